@@ -12,6 +12,8 @@ import msgspec
 
 from idunno.base.errors import DecodeError
 from idunno.gateway.core.access import Key
+from idunno.gateway.core.figures import Counts
+from idunno.gateway.core.history import KEPT, PastRequest
 from idunno.gateway.core.prediction import Route
 
 # -- from the node ---------------------------------------------------------------------------------
@@ -84,6 +86,16 @@ class Drain(msgspec.Struct, frozen=True, tag="drain"):
     grace_s: float
 
 
+class Look(msgspec.Struct, frozen=True, tag="look"):
+    """The node wants the last requests (core/history.py), or the figures of all models."""
+
+    id: int
+    after: int = 0
+    limit: int = KEPT
+    only_traced: bool = False
+    counts: bool = False
+
+
 # -- from the gateway ------------------------------------------------------------------------------
 
 
@@ -101,6 +113,14 @@ class Call(msgspec.Struct, frozen=True, tag="call"):
     name: str
     role: str
     timeout_s: float
+
+
+class Seen(msgspec.Struct, frozen=True, tag="seen"):
+    """The answer to a Look."""
+
+    id: int
+    requests: list[PastRequest] = []
+    counts: list[Counts] = []
 
 
 class Said(msgspec.Struct, frozen=True, tag="said"):
@@ -138,10 +158,14 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
     """The process died of it, or beside it. It may be asked again, each request alone."""
     again: bool = False
     """The asking node has a process with the model by now."""
+    worker: str = ""
+    """The node that has answered."""
 
 
-FromNode: TypeAlias = Listen | ValidKeys | Called | Routes | DoorOpened | DoorCloses | Drain | Predict | Predicted
-FromGateway: TypeAlias = DoorFree | Call | Said | Predict | Predicted
+FromNode: TypeAlias = (
+    Listen | ValidKeys | Called | Routes | DoorOpened | DoorCloses | Drain | Look | Predict | Predicted
+)
+FromGateway: TypeAlias = DoorFree | Call | Said | Seen | Predict | Predicted
 
 encode = msgspec.msgpack.Encoder().encode
 _FROM_NODE: Final[msgspec.msgpack.Decoder[FromNode]] = msgspec.msgpack.Decoder(FromNode)

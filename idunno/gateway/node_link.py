@@ -23,10 +23,12 @@ from idunno.gateway.messages import (
     Drain,
     FromGateway,
     Listen,
+    Look,
     Predict,
     Predicted,
     Routes,
     Said,
+    Seen,
     ValidKeys,
     encode,
     from_node,
@@ -51,6 +53,7 @@ class Gateway(Protocol):
     def withdraw(self, number: int) -> None: ...
     def submit(self, prediction: Prediction) -> None: ...
     def drain(self, grace_s: float) -> None: ...
+    def look(self, look: Look) -> Seen: ...
     def has_no_node(self) -> None: ...
 
 
@@ -126,6 +129,8 @@ class NodeLink:
                     gateway.withdraw(door.number)
                 case Drain() as drain:
                     gateway.drain(drain.grace_s)
+                case Look() as look:
+                    self._answers.put(gateway.look(look))
                 case Predict() as asked:
                     self._asked(gateway, asked, bytes(packet.data))
                 case Predicted() as answer:
@@ -186,6 +191,7 @@ class Passage(Way):
 
     def came(self, answer: Predicted, data: memoryview) -> None:
         """What the node says to the question."""
+        self._trip.worker = answer.worker
         if answer.died:
             asked, self.asked = self.asked, []
             self._owner.has_died(self, asked)

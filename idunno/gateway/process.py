@@ -20,7 +20,7 @@ from idunno.base.tasks import Tasks
 from idunno.gateway.api.models import Models
 from idunno.gateway.core.access import Key, Keys
 from idunno.gateway.core.prediction import Prediction
-from idunno.gateway.messages import Listen, Routes
+from idunno.gateway.messages import Listen, Look, Routes, Seen
 from idunno.gateway.node_link import NodeLink
 from idunno.gateway.predictions import Dispatcher
 from idunno.gateway.server import HttpServer
@@ -52,13 +52,13 @@ class Process:
     def __init__(self, loop: asyncio.AbstractEventLoop, link: NodeLink) -> None:
         self.ended = asyncio.Event()
         self.dispatcher = Dispatcher(loop, link)
+        self.models = Models(self.dispatcher, time.monotonic)
         self._link, self._keys = link, Keys()
         self._servers: list[HttpServer] = []
         self._tasks = Tasks(self._failed)
 
     def listen(self, told: Listen, sockets: Sequence[socket.socket]) -> None:
         self.dispatcher.node = told.node
-        models = Models(self.dispatcher, time.monotonic)
         tls = None
         if any(address.is_open for address in told.addresses):
             tls = http_context(told.certificate, told.key)
@@ -68,7 +68,7 @@ class Process:
                 self.dispatcher,
                 hosts=told.hosts,
                 address=address,
-                models=models,
+                models=self.models,
                 keys=self._keys,
                 node=self._link.calls,
                 share=len(sockets),
@@ -90,6 +90,12 @@ class Process:
 
     def submit(self, prediction: Prediction) -> None:
         self.dispatcher.submit(prediction)
+
+    def look(self, look: Look) -> Seen:
+        if look.counts:
+            return Seen(look.id, counts=self.models.counts())
+        history, node = self.models.history, self.dispatcher.node
+        return Seen(look.id, history.last(node, after=look.after, limit=look.limit, only_traced=look.only_traced))
 
     def drain(self, grace_s: float) -> None:
         self._tasks.begin(self._drain(grace_s), "end")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import math
 import random
+import time
 from collections.abc import Sequence
 from typing import Final, Protocol
 
@@ -26,7 +27,7 @@ from idunno.base.errors import (
     TooLarge,
     from_code,
 )
-from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Relayed, Tensor
+from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Relayed, Tensor, Trip
 from idunno.gateway.core.queueing import Line
 from idunno.worker.door_protocol import Answered, Ask, AskBody, Output, Question, decode_answer, encode
 from idunno.worker.packets import Bytes, Ended, Packets, close_all
@@ -82,11 +83,15 @@ class Way:
         self._owner = owner
         self._id = random.getrandbits(48)  # no answer to an earlier gateway has one of ours
         self._line: Line | None = None
+        self._trip = Trip(0.0)
 
     def ask(self, batch: list[Prediction], line: Line | None, now: float) -> None:
         """Ask about the batch. The way must be idle."""
         self.asked, self._line = batch, line
         self._id += 1
+        trip = self._trip = Trip(time.monotonic())  # the loop's clock counts only milliseconds
+        for prediction in batch:
+            prediction.trip = trip
         question, data = _question(self._id, batch, now)
         self._send(question, data)
 
@@ -102,6 +107,7 @@ class Way:
     def _answered(self, answered: Answered, head: bytes, data: memoryview) -> None:
         """The answer to the question on the way. `head`: as it came."""
         asked, self.asked, content = self.asked, [], bytes(data)
+        self._trip.back, self._trip.compute_s = time.monotonic(), max(answered.took_s, 0.0)
         if self._line is not None:
             self._line.speed.took(max(1, sum(answered.rows)), max(answered.took_s, 0.0))
         self._owner.is_idle(self)

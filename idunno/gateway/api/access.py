@@ -82,6 +82,7 @@ class Access:
             self._keys.count(key, self._clock())
             if not Actor(key.user, Role(key.role)).may(role):
                 raise PermissionDenied(f"this needs the role {role.value}, but {key.user} has the role {key.role}")
+            request.user = key.user
             action(request, **names)
 
         return act

@@ -2,6 +2,8 @@
 from __future__ import annotations
 
 import logging
+import random
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -11,7 +13,8 @@ from idunno.base.errors import IdunnoError, NotFound, NotReady
 from idunno.gateway.core import oip
 from idunno.gateway.core.breaker import Breaker
 from idunno.gateway.core.cache import Cache, max_age
-from idunno.gateway.core.figures import Figures
+from idunno.gateway.core.figures import Counts, Figures
+from idunno.gateway.core.history import ERROR_CHARACTERS_MAX, History
 from idunno.gateway.core.oip_answers import Writer
 from idunno.gateway.core.packing import packer
 from idunno.gateway.core.prediction import DEADLINE_S, Body, Outputs, Packed, Prediction, Predictions, Route
@@ -40,6 +43,7 @@ class Models:
     def __init__(self, predictions: Predictions, clock: Callable[[], float]) -> None:
         self.predictions, self.clock = predictions, clock
         self.cache = Cache(predictions, clock)
+        self.history = History(clock, time.time, random.getrandbits(32))
         self._known: dict[str, Known] = {}
 
     def route(self, model: str) -> Route:
@@ -63,6 +67,13 @@ class Models:
         for name in self._known.keys() - self.predictions.routes.keys():
             del self._known[name]
         return made
+
+    def counts(self) -> list[Counts]:
+        """Of all models."""
+        routes, load = self.predictions.routes, self.predictions.load
+        return [
+            Counts(model, route.version, self.known(model).figures, *load(model)) for model, route in routes.items()
+        ]
 
     def check_knows(self) -> None:
         """Raises NotReady."""
@@ -117,18 +128,38 @@ class HttpPrediction(Prediction):
         self._models.cache.cancel(self)
 
     def done(self, answer: Outputs) -> None:
-        now = self._models.clock()
-        rows = len(answer.values) or (self.content.rows if isinstance(self.content, Packed) else 1)
-        self.known.figures.add(rows, now - self._started, now)
-        self.known.breaker.worked()
+        models, known, content = self._models, self.known, self.content
+        now, number = models.clock(), self._number()
+        rows = len(answer.values) or (content.rows if isinstance(content, Packed) else 1)
+        known.figures.add(rows, now - self._started, now)
+        known.breaker.worked()
         self.answer(answer)
+        self._record(number, answer.version, rows, now, None)
 
     def failed(self, error: IdunnoError) -> None:
-        now = self._models.clock()
+        now, number = self._models.clock(), self._number()
         self.known.figures.add_failure(now - self._started, error.code)
         if self.known.breaker.failed(error, now - self._started, now):
             log.warning("model keeps failing, and is asked less", extra={"model": self.model, "error": str(error)})
         self.request.refuse(error)
+        self._record(number, self.version or self.known.route.version, 0, now, error)
+
+    def _number(self) -> int:
+        """Give the request the id that its answer names."""
+        history = self._models.history
+        number = history.number = history.number + 1
+        self.request.id_header = history.header % number
+        return number
+
+    def _record(self, number: int, version: int, rows: int, now: float, error: IdunnoError | None) -> None:
+        request, history = self.request, self._models.history
+        status, text = (200, "") if error is None else (error.http_status, str(error)[:ERROR_CHARACTERS_MAX])
+        client, written = request.user or request.connection.client, self._models.clock()
+        began, queued = request.began, self._started
+        entry = (number, self.model, version, client, status, text, rows, began, queued, self.trip, now, written)
+        (history.answered if error is None else history.failed).append(entry)
+        if b"traceparent" in request.headers:
+            history.trace(entry, request.headers[b"traceparent"])
 
     def answer(self, answer: Outputs) -> None:
         raise NotImplementedError

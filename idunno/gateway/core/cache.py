@@ -95,7 +95,7 @@ class Cache:
         self._keep(joined, answer)
         for member in joined.members:
             if not member.over:
-                member.over = True
+                member.over, member.trip = True, joined.trip
                 member.done(answer)
 
     def failed(self, joined: _Joined, error: IdunnoError) -> None:
@@ -108,7 +108,7 @@ class Cache:
             if isinstance(error, DeadlineExceeded) and member.deadline > max(now, joined.deadline):
                 self._predictions.submit(member)
             else:
-                member.over = True
+                member.over, member.trip = True, joined.trip
                 member.failed(error)
 
     # -- inside ------------------------------------------------------------------------------------

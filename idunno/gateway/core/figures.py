@@ -4,20 +4,25 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
+import msgspec
+
 BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """Of the classes by which the times of answers are counted."""
 
 
-class Figures:
-    __slots__ = ("answered", "answered_s", "classes", "failed_s", "failures", "last", "rows")
-
-    def __init__(self) -> None:
-        self.answered = 0  # requests
-        self.failures: dict[str, int] = {}  # by the code of the error
-        self.answered_s = self.failed_s = 0.0  # from the whole request to its answer
-        self.classes = [0] * (len(BOUNDS_S) + 1)  # answered requests by their time
-        self.rows = 0
-        self.last = 0.0  # when a request was answered, by the loop's clock
+class Figures(msgspec.Struct):
+    answered: int = 0
+    """Requests."""
+    failures: dict[str, int] = {}
+    """By the code of the error."""
+    answered_s: float = 0.0
+    """From the whole request to its answer."""
+    failed_s: float = 0.0
+    classes: list[int] = msgspec.field(default_factory=lambda: [0] * (len(BOUNDS_S) + 1))
+    """Answered requests by their time."""
+    rows: int = 0
+    last: float = 0.0
+    """When a request was answered, by the loop's clock."""
 
     @property
     def failed(self) -> int:
@@ -33,3 +38,14 @@ class Figures:
     def add_failure(self, seconds: float, code: str) -> None:
         self.failures[code] = self.failures.get(code, 0) + 1
         self.failed_s += seconds
+
+
+class Counts(msgspec.Struct, frozen=True):
+    """What a gateway tells its node of a model."""
+
+    model: str
+    version: int
+    """The one that serves. The figures are those of all versions."""
+    figures: Figures
+    batches: int
+    waiting: int

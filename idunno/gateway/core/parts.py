@@ -32,9 +32,11 @@ class Part(Prediction):
         return not self.of.over
 
     def done(self, answer: Outputs) -> None:
+        self.of.trip = self.trip
         self._whole.answered(self._place, answer)
 
     def failed(self, error: IdunnoError) -> None:
+        self.of.trip = self.trip
         self._whole.fail(error)
 
 

@@ -78,10 +78,20 @@ class Outputs(msgspec.Struct, frozen=True, gc=False):
     """What the client must know of how its input was read."""
 
 
+class Trip(msgspec.Struct, gc=False):
+    """Of a batch to a process and back."""
+
+    left: float
+    back: float = 0.0
+    compute_s: float = 0.0
+    worker: str | None = None
+    """The node of the process. None: this one."""
+
+
 class Prediction:
     """One request. A route makes a subclass that knows where the answer goes."""
 
-    __slots__ = ("client", "content", "deadline", "deaths", "model", "over", "values", "version")
+    __slots__ = ("client", "content", "deadline", "deaths", "model", "over", "trip", "values", "version")
 
     def __init__(
         self,
@@ -101,6 +111,7 @@ class Prediction:
         # What follows belongs to the inner half.
         self.deaths = 0  # of processes that had it
         self.over = False  # answered, failed or cancelled
+        self.trip: Trip | None = None  # its last one
 
     def done(self, answer: Outputs) -> None:
         raise NotImplementedError

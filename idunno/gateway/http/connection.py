@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple, cast
@@ -44,8 +45,8 @@ class Head(NamedTuple):
 class Site:
     """What all connections of a server share."""
 
-    def __init__(self, router: Router, memory: Memory) -> None:
-        self.router, self.memory = router, memory
+    def __init__(self, router: Router, memory: Memory, clock: Callable[[], float] = time.monotonic) -> None:
+        self.router, self.memory, self.clock = router, memory, clock
         self.connections: set[Connection] = set()
         self.connections_max = 0
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
@@ -64,6 +65,7 @@ class Site:
 class Connection(asyncio.Protocol):
     def __init__(self, site: Site) -> None:
         self._site = site
+        self.client = ""  # its address
         self._transport = cast(asyncio.Transport, None)  # until connection_made
         self._parser = httptools.HttpRequestParser(self)
         self._under_way: deque[Request] = deque()  # in the order of their answers
@@ -88,6 +90,7 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         site = self._site
         site.connections.add(self)
+        self.client = self.ends[0][0]
         if len(site.connections) > site.connections_max:
             self._fail(Exhausted(f"there are {site.connections_max} connections already: try again later"))
             self._transport.close()  # at once, because descriptors are what lacks
@@ -168,7 +171,7 @@ class Connection(asyncio.Protocol):
         if len(self._under_way) >= config.UNDER_WAY_MAX:  # they came in one piece
             self._is_last = self._has_rest = True
             return
-        self._receiving = Request(self)
+        self._receiving = Request(self, self._site.clock())
         self._received = self._fed = 0
         self._since = self._site.now
 
@@ -270,7 +273,7 @@ class Connection(asyncio.Protocol):
             return False
         if not self._site.memory.take(head.body_size):
             return False
-        request = Request(self)
+        request = Request(self, self._site.clock())
         request.method, request.target, request.headers, handler, request.size = head
         request.body = data[end:]
         self._has_come(request, handler)
@@ -304,6 +307,7 @@ class Connection(asyncio.Protocol):
             return
         assert request.answered is None, "a second answer"
         request.left = None
+        headers += request.id_header
         if self._is_last and self._under_way[-1] is request:
             headers += b"connection: close\r\n"
         elif b"connection" in request.headers:  # clients of HTTP/1.0 want to hear it

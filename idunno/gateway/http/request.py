@@ -45,10 +45,16 @@ REASONS: Final = {
 class Request:
     """`body` is there when the handler is called, which may answer then or later, but once."""
 
-    __slots__ = ("answered", "body", "connection", "handler", "headers", "left", "method", "size", "target")
+    __slots__ = (
+        *("answered", "began", "body", "connection", "handler", "headers", "id_header", "left", "method", "size"),
+        *("target", "user"),
+    )
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, began: float = 0.0) -> None:
         self.connection = connection
+        self.began = began  # when its first byte came
+        self.user = ""  # of its key
+        self.id_header = b""  # for its answer, whichever that is
         self.target = b""  # the path with its query, as sent
         self.headers: dict[bytes, bytes] = {}  # by lower-case name
         self.method = b""

@@ -39,11 +39,13 @@ from idunno.gateway.messages import (
     Predicted,
     Routes,
     Said,
+    Seen,
     encode,
     from_gateway,
 )
 from idunno.gateway.spawn import Spawn
 from idunno.models.contract import Contract, rules_of
+from idunno.node.services.gateway_looks import GatewayLooks
 from idunno.node.services.people_calls import PeopleCalls
 from idunno.worker.doors import Door, Doors
 from idunno.worker.packets import Bytes, Ended, Packet, Packets, close_all, pair
@@ -88,6 +90,7 @@ class GatewayProcess:
         self._keys_due = people is not None  # the gateway does not know the present ones
         self._packets: Packets | None = None
         self._answers: Answers[FromNode] = Answers(self._tell)
+        self.looks = GatewayLooks(self._tell)
         self._tasks = Tasks()
         self._untold: dict[str, None] = {}  # models
         self._routes_due = False  # even if there are no models
@@ -340,6 +343,8 @@ class GatewayProcess:
                 log.log(
                     said.level, "%s", said.text, extra={f"gateway_{name}": text for name, text in said.fields.items()}
                 )
+            case Seen() as seen:
+                self.looks.answered(seen)
             case Predict() as asked:
                 self._asked(asked, bytes(packet.data))
             case Call() as call if self._people is not None:
@@ -347,7 +352,7 @@ class GatewayProcess:
             case Predicted() as answer:
                 waiting = self._waiting.pop(answer.id, None)
                 if waiting is not None and not waiting.done():
-                    waiting.set_result((answer, bytes(packet.data)))
+                    waiting.set_result((msgspec.structs.replace(answer, worker=self._name), bytes(packet.data)))
 
     async def _carry_out(self, people: PeopleCalls, call: Call) -> None:
         called = await people.carry_out(call)

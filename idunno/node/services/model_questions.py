@@ -17,6 +17,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
+import msgspec
+
 from idunno.base.errors import (
     DeadlineExceeded,
     Exhausted,
@@ -125,8 +127,7 @@ class ModelQuestions:
             answer, data = Predicted(asked.id, code=InternalError.code, text=MISTAKE), b""
         finally:
             self._passed -= 1
-        fields = answer.answer, answer.code, answer.text, answer.died, answer.again
-        self._here.answer(Predicted(asked.id, *fields), data)
+        self._here.answer(msgspec.structs.replace(answer, id=asked.id), data)
 
     async def _predict(self, call: Call[PredictFile]) -> Prediction:
         request = call.request

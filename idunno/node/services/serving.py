@@ -56,6 +56,7 @@ class Serving:
             asked=lambda asked, data: self._questions.pass_on(asked, data),
             people=PeopleCalls(peers.to(me), lambda: machine.roster),
         )
+        self.looks = self._gateway.looks
         self._questions = ModelQuestions(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
         applier.subscribe(self._gateway.follow, ModelChanged, RosterChanged)
 

@@ -33,10 +33,10 @@ class World:
     def __init__(self, *, holds: bool = False) -> None:
         self.now = 100.0
         self.predictions = FakePredictions(holds=holds)
-        models = Models(self.predictions, lambda: self.now)
+        models = self.models = Models(self.predictions, lambda: self.now)
         access = Access(Keys(), lambda: self.now, lambda client, server: None)
         router = Router(own_routes(models, access, FakeNode(self.predictions)), Guard(["gpu-box"]))
-        self.site = Site(router, Memory(10**9))
+        self.site = Site(router, Memory(10**9), lambda: self.now)
         self.site.connections_max = 10
         self.client = Client(self.site)
 

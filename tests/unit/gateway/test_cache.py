@@ -32,7 +32,7 @@ def test_equal_requests_are_one_until_the_last_client_has_left() -> None:
     (asked,) = world.predictions.asked
     world.predictions.go(asked)
     (first, second) = world.client.answers()
-    assert first == second
+    assert first[2] == second[2]
     assert first[0] == 200
 
     world.send("POST", "/models/digits", OTHER, **AGE)

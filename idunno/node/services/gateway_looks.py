@@ -1,0 +1,49 @@
+# idunno/node/services/gateway_looks.py: asks this node's gateway for its last requests and figures.
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable
+from typing import Final
+
+from idunno.gateway.core.figures import Counts
+from idunno.gateway.core.history import KEPT, PastRequest
+from idunno.gateway.messages import Look, Seen
+
+LOOK_S: Final = 2.0
+"""A gateway that is silent for so long has ended or hangs."""
+
+
+class GatewayLooks:
+    """`tell` sends to the gateway, and returns False if none runs or it has no room. Then, and if
+    it does not answer, there is nothing to see."""
+
+    def __init__(self, tell: Callable[[Look], bool]) -> None:
+        self._tell, self._numbers = tell, itertools.count()
+        self._waiting: dict[int, asyncio.Future[Seen]] = {}
+
+    async def requests(self, *, after: int = 0, limit: int = KEPT, only_traced: bool = False) -> list[PastRequest]:
+        """Newest first. `after`: the greatest number that the caller knows."""
+        return (await self._look(Look(next(self._numbers), after, limit, only_traced))).requests
+
+    async def counts(self) -> list[Counts]:
+        """Of all models, since the gateway began: the next one begins at 0."""
+        return (await self._look(Look(next(self._numbers), counts=True))).counts
+
+    def answered(self, seen: Seen) -> None:
+        waiting = self._waiting.get(seen.id)
+        if waiting is not None and not waiting.done():
+            waiting.set_result(seen)
+
+    async def _look(self, look: Look) -> Seen:
+        if not self._tell(look):
+            return Seen(look.id)
+        answer: asyncio.Future[Seen] = asyncio.get_running_loop().create_future()
+        self._waiting[look.id] = answer
+        try:
+            async with asyncio.timeout(LOOK_S):
+                return await answer
+        except TimeoutError:
+            return Seen(look.id)
+        finally:
+            del self._waiting[look.id]
