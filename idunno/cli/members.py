@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from idunno.cli import render
+from idunno.cli import attention, render
 from idunno.cli.options import NODE, Until, command, settings
 from idunno.cli.running import agree, can_ask, note, result, usage, work
 
@@ -101,6 +101,8 @@ def _status_page(answer: StatusAnswer) -> None:
     lines.extend(("warning", warning) for warning in answer.warnings)
     for title, value in lines:
         click.echo(f"{title:<11} {render.cell(value)}")
+    if answer.attention:
+        click.echo("\n".join(["", "needs a decision:", *attention.lines(answer.attention)]))
 
 
 def _names_one_node() -> bool:

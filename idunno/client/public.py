@@ -41,6 +41,7 @@ from idunno.client.operations import Matches
 from idunno.client.predictions import Prediction
 from idunno.client.sync import Cluster, Job, connect
 from idunno.coordinator.api import (
+    Attention,
     ClockAnswer,
     GoneNode,
     Member,
@@ -93,6 +94,7 @@ from idunno.sdfs.core.api import (
 __all__ = [
     "AsyncCluster",
     "AsyncJob",
+    "Attention",
     "BlockCopies",
     "Cancelled",
     "ClockAnswer",

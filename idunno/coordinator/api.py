@@ -183,6 +183,18 @@ class Status(msgspec.Struct, frozen=True):
     own: bool = False
 
 
+class Attention(msgspec.Struct, AsDataclass, frozen=True):
+    """Something that needs a decision of a person."""
+
+    level: str  # now | soon
+    title: str
+    why: str
+    command: str  # what to type next
+    node: str = ""  # the one that it is about, if any
+    model: str = ""
+    since: float = 0.0  # seconds since 1970; 0: not known
+
+
 class StatusAnswer(msgspec.Struct, AsDataclass, frozen=True):
     healthy: bool
     why: str  # what is wrong, "" when healthy
@@ -220,6 +232,7 @@ class StatusAnswer(msgspec.Struct, AsDataclass, frozen=True):
     paused: dict[str, str] = {}  # node -> by whom it was paused, since when and until when
     # How late the asked node's event loop ran: the number of samples by upper bound in ms.
     loop_late: dict[str, int] = {}
+    attention: list[Attention] = []  # the urgent ones first
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Final
 
 from idunno.base.errors import IdunnoError, Unavailable
@@ -26,8 +26,10 @@ from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
 from idunno.membership.detector import Membership
 from idunno.node.members.known_members import Known
+from idunno.node.services.attention import UnreadyModel
 from idunno.node.services.status_report import BLOCKS_TOLD_MAX, LeaderView, Seen, members, status
 from idunno.scheduler.service import SchedulerService
+from idunno.scheduler.views import model_info, versions_that_can_serve
 from idunno.sdfs.leader.leader import Leading
 from idunno.wire.calls import Actor, Call, Empty, Peers, Registrar, Role
 
@@ -176,4 +178,22 @@ class Seat:
             loop_late=self._loop_late(),
             shortage=self._shortage(),
             clock_problem=self._clock_problem(),
+            unready=list(_unready(machine)),
         )
+
+
+def _unready(machine: Machine) -> Iterator[UnreadyModel]:
+    for serving in machine.registry.models():
+        newest = machine.registry.coming(serving.model) or serving
+        has_failed = newest.state == "failed"
+        if has_failed or (newest.state == "undeployed" and not newest.workers and not newest.unloaded_by):
+            yield UnreadyModel(
+                newest.model,
+                newest.version,
+                has_failed,
+                model_info(machine, newest).reason,
+                newest.created_ms / 1000,
+                serving=serving.version if serving.state == "deployed" else 0,
+                can_roll_back=serving is newest
+                and min(versions_that_can_serve(machine, newest.model), default=newest.version) < newest.version,
+            )

@@ -19,6 +19,7 @@ from idunno.coordinator.api import Member, StatusAnswer
 from idunno.coordinator.machine.records import COPIES_WANTED, NodeRecord
 from idunno.coordinator.views import paused
 from idunno.membership.core.messages import MemberView
+from idunno.node.services.attention import UnreadyModel, attention
 
 BLOCKS_TOLD_MAX: Final = 100
 
@@ -59,6 +60,7 @@ class Seen(msgspec.Struct, frozen=True):
     now_ms: int = 0  # machine time
     shortage: str = ""  # the limit that this process has nearly reached
     clock_problem: str = ""  # what is wrong with the cluster's time
+    unready: Sequence[UnreadyModel] = ()
 
 
 def members(
@@ -114,7 +116,7 @@ def status(seen: Seen) -> StatusAnswer:
     if extra is not None:
         tasks["waiting"] = extra.waiting
         tasks["ready"] = max(0, tasks.get("ready", 0) - extra.waiting)
-    return StatusAnswer(
+    answer = StatusAnswer(
         healthy=not why,
         why="; ".join(why),
         cluster=seen.cluster,
@@ -157,6 +159,22 @@ def status(seen: Seen) -> StatusAnswer:
         paused={row.name: row.paused for row in rows if row.paused},
         loop_late=seen.loop_late,
     )
+    entries = attention(
+        answer,
+        rows,
+        seen.unready,
+        since={record.name: state_since_ms(record, seen.view.get(record.node)) / 1000 for record in seen.roster},
+        shortage=seen.shortage,
+        clock_problem=seen.clock_problem,
+        now=seen.now_ms / 1000,
+    )
+    return msgspec.structs.replace(answer, attention=entries)
+
+
+def state_since_ms(record: NodeRecord, seen: MemberView | None) -> int:
+    """The roster knows it for longer, but without a scheduler it learns of no change."""
+    is_news = seen is not None and record.presence == "present" and seen.state != "active"
+    return seen.since_ms if seen is not None and is_news else record.since_ms
 
 
 def _degraded(roster: Sequence[NodeRecord]) -> str:

@@ -1,0 +1,139 @@
+# idunno/node/services/attention.py: the list of what needs a decision of a person. The dashboard,
+# `status`, `top` and `doctor` all show this one.
+#
+# Rule 1: what the cluster mends by itself is not listed: an election, a suspicion, copies that are
+#         being made again, a model that is loading.
+# Rule 2: each entry has the command to type next.
+# Rule 3: many entries of one kind become one, so the list fits on a screen whatever has happened.
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from idunno.coordinator.api import Attention, Member, StatusAnswer
+
+OF_A_KIND_MAX: Final = 5
+NO_WORKER_S: Final = 30.0
+"""A model that has found no worker in this time will hardly find one by itself."""
+
+
+class UnreadyModel(NamedTuple):
+    """The newest version of a model, which has failed or has no worker."""
+
+    model: str
+    version: int
+    has_failed: bool
+    reason: str
+    since: float  # seconds since 1970
+    serving: int = 0  # the version that answers meanwhile; 0: none
+    can_roll_back: bool = False
+
+
+def attention(
+    status: StatusAnswer,
+    members: Sequence[Member],
+    models: Sequence[UnreadyModel],
+    *,
+    since: Mapping[str, float],
+    shortage: str,
+    clock_problem: str,
+    now: float,
+) -> list[Attention]:
+    """The urgent entries come first. `since`: when each member came into its state, by name.
+    `shortage`: the limit that the asked node has nearly reached."""
+    waiting = [model for model in models if model.has_failed or now - model.since >= NO_WORKER_S]
+    found = [
+        *_of_the_cluster(status, members, clock_problem),
+        *_few(
+            [_failed(status, member, since.get(member.name, 0.0)) for member in members if member.state == "failed"],
+            "machines do not answer",
+            "idunno members",
+        ),
+        *_few([_unready(model) for model in waiting], "models could not be set up", "idunno models"),
+        *_few(
+            [_stopped(member, since.get(member.name, 0.0)) for member in members if member.state == "stopped"],
+            "machines are stopped",
+            "idunno members",
+        ),
+        *_few(list(_ailments(status, members, shortage)), "problems of machines", "idunno doctor"),
+    ]
+    return sorted(found, key=lambda entry: entry.level != "now")
+
+
+def _of_the_cluster(status: StatusAnswer, members: Sequence[Member], clock_problem: str) -> Iterator[Attention]:
+    voters = len(status.voters)
+    active = sum(member.state == "active" and member.name in status.voters for member in members)
+    if status.scheduler is None and voters and active <= voters // 2:
+        why = (
+            f"{active} of {voters} voters answer, and {voters // 2 + 1} are needed. Loaded models go on answering, but "
+            "nothing can be stored, deployed or submitted. Start the others; only if they are lost for good, recover."
+        )
+        yield Attention("now", "The cluster has no quorum", why, "idunno recover --help")
+    if status.problem:
+        title = f"{status.node} takes no part in the consensus"
+        yield Attention("now", title, _sentence(status.problem), "idunno doctor", node=status.node)
+    if status.blocks_lost and not status.recovering:
+        why = "No machine that answers has a copy of some of their blocks. Bring back the machines that are away."
+        yield Attention("now", "Some files cannot be read", why, "idunno repair")
+    if clock_problem:
+        yield Attention("soon", "The cluster's time is wrong", _sentence(clock_problem), "idunno clock")
+
+
+def _failed(status: StatusAnswer, member: Member, since: float) -> Attention:
+    title = f"{member.name} does not answer"
+    if status.scheduler is None:  # without one, nothing is copied and nobody can be removed
+        why = f"Start the node at {member.address} again."
+        return Attention("now", title, why, f"idunno grep -i {member.name} --since 1h", node=member.name, since=since)
+    why = "The others have taken over its work. Start it again, or take it out if it will not come back."
+    return Attention("now", title, why, f"idunno remove {member.name}", node=member.name, since=since)
+
+
+def _stopped(member: Member, since: float) -> Attention:
+    why = "It keeps its data and its place. Start it again, or take it out if it will not come back."
+    command = f"idunno remove {member.name}"
+    return Attention("soon", f"{member.name} is stopped", why, command, node=member.name, since=since)
+
+
+def _unready(model: UnreadyModel) -> Attention:
+    name = model.model
+    what = f"Version {model.version} of {name}" if model.serving else name
+    title = f"{what} could not be set up" if model.has_failed else f"{what} has no worker"
+    command = f"idunno rollback {name}" if model.has_failed and model.can_roll_back else f"idunno explain {name}"
+    level = "soon" if model.serving else "now"
+    return Attention(level, title, _sentence(model.reason), command, model=name, since=model.since)
+
+
+def _ailments(status: StatusAnswer, members: Sequence[Member], shortage: str) -> Iterator[Attention]:
+    """What is wrong with machines that answer."""
+    for node, problem in sorted(status.disk_problems.items()):
+        yield Attention("now", f"{node} stores nothing more", _sentence(problem), "idunno repair", node=node)
+    for node, reason in sorted(status.set_aside.items()):
+        why = _sentence(f"it {reason}")
+        yield Attention("soon", f"Tasks fail on {node}", why, f"idunno explain {node}", node=node)
+    for node, count in sorted(status.blocks_rotten.items()):
+        blocks = "1 damaged block" if count == 1 else f"{count} damaged blocks"
+        why = f"It replaced {blocks} from other copies since its start. If that goes on, replace its disk."
+        yield Attention("soon", f"The disk of {node} damages data", why, f"idunno scrub {node}", node=node)
+    for member in members:
+        if member.problem and member.state == "active":
+            title = f"{member.name} is not set up well"
+            yield Attention("soon", title, _sentence(member.problem), "idunno doctor", node=member.name)
+    if shortage:
+        title = f"{status.node} is near a limit of its system"
+        yield Attention("soon", title, _sentence(shortage), "idunno doctor", node=status.node)
+
+
+def _few(entries: list[Attention], what: str, command: str) -> list[Attention]:
+    if len(entries) <= OF_A_KIND_MAX:
+        return entries
+    names = list(dict.fromkeys(entry.node or entry.model for entry in entries))
+    more = f" and {len(names) - OF_A_KIND_MAX} more" if len(names) > OF_A_KIND_MAX else ""
+    why = f"It concerns {', '.join(names[:OF_A_KIND_MAX])}{more}. {entries[0].title}: {entries[0].why}"
+    level = "now" if any(entry.level == "now" for entry in entries) else "soon"
+    return [Attention(level, f"{len(entries)} {what}", why, command, since=min(entry.since for entry in entries))]
+
+
+def _sentence(text: str) -> str:
+    """A text that begins with a name keeps its small letter."""
+    first = text.partition(" ")[0]
+    return f"{text[:1].upper() + text[1:] if first.isalpha() else text}{'' if text.endswith('.') else '.'}"
