@@ -22,7 +22,7 @@ def _home() -> Path:
     return home(os.environ)
 
 
-def _local_directory(given: str | None) -> Path:
+def local_directory(given: str | None) -> Path:
     """The directory for `up` or `down`: --dir, or else the cluster that all other commands use.
 
     Raises UsageError if that is an address.
@@ -62,13 +62,14 @@ def _how_to_reach(path: Path) -> str:
     metavar="PORT",
     help="Its port for HTTP. [default: a free one from 8000 on]",
 )
-def up(nodes: int | None, directory: str | None, port: int | None, http: int | None) -> None:
+@click.option("--restart", is_flag=True, help="Start nodes again when they die, until `idunno down`.")
+def up(nodes: int | None, directory: str | None, port: int | None, http: int | None, restart: bool) -> None:
     """Start a cluster on this machine, or those of its nodes that are not running, and wait until
     it is ready."""
     from idunno.node.offline import up_and_down
 
-    path = _local_directory(directory)
-    answer = up_and_down.up(path, nodes, port, http)
+    path = local_directory(directory)
+    answer = up_and_down.up(path, nodes, port, http, restart=restart)
     export = "" if directory is None and settings().cluster is None else _how_to_reach(path)
 
     def show() -> None:
@@ -81,6 +82,8 @@ def up(nodes: int | None, directory: str | None, port: int | None, http: int | N
             note(f"all nodes of {path} are running already")
         if address := next((member["http"] for member in answer["members"] if member["http"]), ""):
             note(f"models answer at http://{address.split()[0]}/models/NAME, on every node")
+        if answer["restart"]:
+            note("nodes that die are started again, until `idunno down`")
         if export:
             note(f"for other commands to find it: `{export}`")
         if answer["held_back"]:
@@ -108,7 +111,7 @@ def down(directory: str | None, purge: bool, yes: bool) -> None:
     from idunno.node.directory.holder import ELSEWHERE
     from idunno.node.offline import up_and_down
 
-    where = _local_directory(directory)
+    where = local_directory(directory)
     what = _purged(where, named=directory is not None, yes=yes) if purge else ""
     answer = up_and_down.down(where, purge)
     result(answer, lambda: click.echo(_stopped(answer, where, what)))
@@ -121,9 +124,9 @@ def down(directory: str | None, purge: bool, yes: bool) -> None:
 def _purged(where: Path, *, named: bool, yes: bool) -> str:
     """Ask the user to agree to a purge. Returns what it deletes. Raises InvalidArgument, Exit."""
     from idunno.base.errors import InvalidArgument
-    from idunno.node.offline import up_and_down
+    from idunno.node.offline.purge import content
 
-    found = up_and_down.content(where)
+    found = content(where)
     counts = [render.counted(found.nodes, "node")]
     counts += [render.counted(found.files, "file")] if found.files is not None else []
     what = f"{', '.join(counts)}, {'' if found.whole else 'more than '}{render.size(found.bytes)}"

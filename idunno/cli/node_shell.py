@@ -59,7 +59,7 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
 
 def _until_it_answers(directory: Path, process: subprocess.Popen[bytes]) -> bool:
     """Whether the node answers within START_S. Raises Unavailable if it has ended."""
-    from idunno.node.offline.up_and_down import look
+    from idunno.node.offline.readiness import look
     from idunno.node.run import run_async
 
     end_s = time.monotonic() + START_S

@@ -29,6 +29,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "init": "make a new cluster",
         "join": "add this machine to it",
         "node": "run a node",
+        "service": "start a node at boot",
         "login": "use a remote cluster",
         "logins": "remote clusters in use",
         "logout": "log out of one",

@@ -218,7 +218,7 @@ def _new_node(listen: str | None, name: str | None) -> NodeConfig | None:
 def _all_nodes() -> list[Path]:
     """The directories of all nodes in WHERE."""
     from idunno.client.locate import expanded, home
-    from idunno.node.offline.up_and_down import existing_nodes
+    from idunno.node.offline.up_directory import existing_nodes
 
     where = settings().cluster or os.environ.get("IDUNNO_CLUSTER") or str(home(os.environ) / "local")
     path = expanded(where).absolute()

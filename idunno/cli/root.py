@@ -17,6 +17,7 @@ from idunno.cli import (
     models,
     predictions,
     recovery,
+    service,
     tokens_and_users,
     upkeep,
 )
@@ -65,6 +66,7 @@ def _fill(root: Group) -> None:
         *predictions.COMMANDS,
         *jobs.COMMANDS,
         *recovery.COMMANDS,
+        service.service,
         logs.grep,
         shell,
     ):

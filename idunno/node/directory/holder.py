@@ -33,9 +33,10 @@ class Holder(msgspec.Struct, frozen=True):
     """None if no process that is visible here is proved to be the node: it runs ELSEWHERE."""
 
 
-def find_holder(directory: Path) -> Holder | None:
-    """The process that runs the node of this directory; None if the node does not run."""
-    path = directory / PID_FILE
+def find_holder(directory: Path, lock: str = PID_FILE) -> Holder | None:
+    """The process that runs the node of this directory, or holds another `lock` there; None if
+    there is none."""
+    path = directory / lock
     try:
         with open(path, encoding="ascii", errors="replace") as file:
             try:
@@ -47,6 +48,16 @@ def find_holder(directory: Path) -> Holder | None:
             return None  # no node holds the lock, and our own ends when the file is closed
     except FileNotFoundError:
         return None
+
+
+def has_died(directory: Path) -> bool:
+    """Whether the node's last process ended without a stop, which empties `node.pid`."""
+    try:
+        with open(directory / PID_FILE, "rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            return bool(file.read(1))
+    except (FileNotFoundError, BlockingIOError):  # it has never run, or it runs
+        return False
 
 
 def running_nodes() -> list[Path]:
@@ -62,10 +73,10 @@ def running_nodes() -> list[Path]:
     return sorted(node for node in found if (holder := find_holder(node)) is not None and holder.pid is not None)
 
 
-def signal_holder(directory: Path, pid: int, what: signal.Signals) -> bool:
+def signal_holder(directory: Path, pid: int, what: signal.Signals, lock: str = PID_FILE) -> bool:
     """Signal process `pid` if it still runs the node of this directory. Returns whether it did."""
     with _opened(pid) as process:
-        if process is None or not _holds(process, directory / PID_FILE):
+        if process is None or not _holds(process, directory / lock):
             return False
         try:
             signal.pidfd_send_signal(process, what)

@@ -15,7 +15,7 @@ def test_a_cluster_on_this_machine(idunno: Terminal, tmp_path: Path, monkeypatch
 
     calls: list[Any] = []
 
-    def up(directory: Path, nodes: int | None, port: int | None, http: int | None) -> dict[str, Any]:
+    def up(directory: Path, nodes: int | None, port: int | None, http: int | None, restart: bool) -> dict[str, Any]:
         calls.append((directory, nodes, port, http))
         member = {"name": "n1", "id": "1", "address": "127.0.0.1:7400", "state": "active", "role": "scheduler"}
         member["http"] = "127.0.0.1:8000"
@@ -25,6 +25,7 @@ def test_a_cluster_on_this_machine(idunno: Terminal, tmp_path: Path, monkeypatch
             "members": [member],
             "seconds": 1.0,
             "started": 1,
+            "restart": restart,
             "gone": ["n2"],
             "outlived": ["n3"],
             "machine_version": 4,

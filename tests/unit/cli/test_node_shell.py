@@ -17,7 +17,7 @@ from idunno.node.directory import holder
 from idunno.node.directory.config import NodeConfig, parse_address, save_config
 from idunno.node.directory.identity import DirectoryLock, Identity, new_node_id, write_identity
 from idunno.node.members import self_fencing
-from idunno.node.offline import background, init_and_join, up_and_down
+from idunno.node.offline import background, init_and_join, readiness
 from tests.unit.cli.support import Terminal
 
 WAITS = "import sys; sys.stdin.read()"
@@ -53,7 +53,7 @@ def run_with(
 
     (directory / "logs").mkdir()
     monkeypatch.setattr(background, "spawn", spawn)
-    monkeypatch.setattr(up_and_down, "look", look)
+    monkeypatch.setattr(readiness, "look", look)
     monkeypatch.setattr(node_shell, "run", shell)
     try:
         assert node_shell.run_with_shell(directory, "10.0.0.1:7400", cli) == 0

@@ -15,7 +15,7 @@ def test_every_command_has_its_place_and_a_few_words() -> None:
         assert len(brief) <= CELL_WIDTH - NAME_WIDTH - 2, brief
 
 
-@pytest.mark.parametrize(("columns", "lines"), [(80, 40), (200, 40), (50, 70)])
+@pytest.mark.parametrize(("columns", "lines"), [(80, 50), (200, 50), (50, 90)])
 def test_the_overview_fits_a_terminal_and_cuts_nothing(
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch, columns: int, lines: int
 ) -> None:

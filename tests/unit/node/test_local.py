@@ -19,7 +19,7 @@ from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import BOOT_FILE, MADE, UP_FILE, Identity, load_identity, write_identity
 from idunno.node.members.recovered_cluster import RECOVERED_FILE, encode_succession
 from idunno.node.members.self_fencing import LEFT_PATH, has_left
-from idunno.node.offline import init_and_join, up_and_down
+from idunno.node.offline import init_and_join, readiness, up_and_down
 from idunno.node.offline.background import last_words
 
 
@@ -35,7 +35,7 @@ def up(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[[], dict[str
         return [], nodes[0].name, load_identity(nodes[0]).cluster, []
 
     monkeypatch.setattr(up_and_down, "spawn", lambda node: None)
-    monkeypatch.setattr(up_and_down, "_until_ready", ready)
+    monkeypatch.setattr(up_and_down, "until_ready", ready)
     monkeypatch.setattr(up_and_down, "_check_port", lambda config: None)
     return lambda: up_and_down.up(tmp_path / "cluster", 3, 7400)
 
@@ -207,12 +207,12 @@ class Process:
         self.ended = True
 
 
-def looked(me: str, ids: dict[str, NodeId], *, recovering: bool = False) -> up_and_down.Looked:
+def looked(me: str, ids: dict[str, NodeId], *, recovering: bool = False) -> readiness.Looked:
     members = [Member(name, node, "", "active", "worker", 0, "", 1, "") for name, node in ids.items()]
     status = StatusAnswer(
         True, "", "c", me, "n1" if ids else None, 1, [], [], {}, 5, 5, 0, 0, {}, {}, {}, recovering=recovering
     )  # fmt: skip
-    return up_and_down.Looked(members, status)
+    return readiness.Looked(members, status)
 
 
 def test_a_node_that_left_is_neither_waited_for_nor_left_running(
@@ -226,7 +226,7 @@ def test_a_node_that_left_is_neither_waited_for_nor_left_running(
     roster = {name: ids[name] for name in ("n1", "n2")}
     looks = 0
 
-    async def look(node: Path) -> up_and_down.Looked:
+    async def look(node: Path) -> readiness.Looked:
         nonlocal looks
         looks += 1
         if node.name == "n3":
@@ -239,10 +239,10 @@ def test_a_node_that_left_is_neither_waited_for_nor_left_running(
             return msgspec.structs.replace(looked(node.name, roster), members=[])
         return looked(node.name, roster)
 
-    monkeypatch.setattr(up_and_down, "look", look)
+    monkeypatch.setattr(readiness, "look", look)
     processes = {node: Process() for node in nodes}
     started = dict(processes)
-    found = asyncio.run(up_and_down._until_ready(nodes, processes))  # type: ignore[arg-type]
+    found = asyncio.run(readiness.until_ready(nodes, processes))  # type: ignore[arg-type]
     assert ([member.name for member in found[0]], found[1], found[3]) == (["n1", "n2"], "n1", ["n3"])
     assert [started[node].ended for node in nodes] == [False, False, True]
 
@@ -255,7 +255,7 @@ def test_a_node_that_ends_because_it_left_is_no_failed_start(tmp_path: Path, mon
         write_identity(node, Identity(1, "ab" * 16, ids[node.name]))
     processes = {node: Process() for node in nodes}
 
-    async def look(node: Path) -> up_and_down.Looked:
+    async def look(node: Path) -> readiness.Looked:
         if node.name == "n2":  # the others have told it, before any scheduler was asked
             (node / "log").mkdir()
             (node / LEFT_PATH).touch()
@@ -263,8 +263,8 @@ def test_a_node_that_ends_because_it_left_is_no_failed_start(tmp_path: Path, mon
             return looked("n2", {})
         return looked("n1", {"n1": ids["n1"]}, recovering=not has_left(nodes[1]))
 
-    monkeypatch.setattr(up_and_down, "look", look)
-    found = asyncio.run(up_and_down._until_ready(nodes, dict(processes)))  # type: ignore[arg-type]
+    monkeypatch.setattr(readiness, "look", look)
+    found = asyncio.run(readiness.until_ready(nodes, dict(processes)))  # type: ignore[arg-type]
     assert ([member.name for member in found[0]], found[3]) == (["n1"], ["n2"])
 
 
@@ -298,17 +298,17 @@ def test_nodes_that_find_no_scheduler_are_not_said_to_be_silent(
     async def connect(path: str, *, timeout_s: float) -> Alone:
         return Alone()
 
-    monkeypatch.setattr(up_and_down, "connect_unix", connect)
+    monkeypatch.setattr(readiness, "connect_unix", connect)
     told: list[str] = []
-    monkeypatch.setattr(up_and_down, "to_terminal", told.append)
-    monkeypatch.setattr(up_and_down, "STANDS_S", 0.0)
-    monkeypatch.setattr(up_and_down, "LOOK_AGAIN_S", 0.001)
-    monkeypatch.setattr(up_and_down, "READY_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(readiness, "to_terminal", told.append)
+    monkeypatch.setattr(readiness, "STANDS_S", 0.0)
+    monkeypatch.setattr(readiness, "LOOK_AGAIN_S", 0.001)
+    monkeypatch.setattr(readiness, "READY_TIMEOUT_S", 0.05)
     node = tmp_path / "n1"
     node.mkdir()
     write_identity(node, Identity(1, "ab" * 16, NodeId(f"{1:016x}")))
     with pytest.raises(DeadlineExceeded, match=f"waiting for node n1 to know a scheduler: {why}"):
-        asyncio.run(up_and_down._until_ready([node], {}))
+        asyncio.run(readiness.until_ready([node], {}))
     assert told == [f"still waiting for node n1 to know a scheduler: {why}"]
 
 
@@ -384,17 +384,17 @@ def test_up_raises_the_machine_version_once_all_nodes_know_it(tmp_path: Path, mo
     async def connect(path: str, *, timeout_s: float) -> Node:
         return Node()
 
-    async def look(node: Path) -> up_and_down.Looked:
+    async def look(node: Path) -> readiness.Looked:
         found = looked("n1", {})
         return msgspec.structs.replace(found, status=msgspec.structs.replace(found.status, machine_version=version))
 
-    monkeypatch.setattr(up_and_down, "look", look)
-    monkeypatch.setattr(up_and_down, "connect_unix", connect)
-    kept, why = asyncio.run(up_and_down.raise_version(tmp_path))
+    monkeypatch.setattr(readiness, "look", look)
+    monkeypatch.setattr(readiness, "connect_unix", connect)
+    kept, why = asyncio.run(readiness.raise_version(tmp_path))
     assert (kept, "n3: idunno 0.1" in why) == (old, True)
     ready = True
-    assert asyncio.run(up_and_down.raise_version(tmp_path)) == (MACHINE_VERSION, "")
-    assert asyncio.run(up_and_down.raise_version(tmp_path)) == (MACHINE_VERSION, "")
+    assert asyncio.run(readiness.raise_version(tmp_path)) == (MACHINE_VERSION, "")
+    assert asyncio.run(readiness.raise_version(tmp_path)) == (MACHINE_VERSION, "")
     assert asked == [UPGRADE, UPGRADE], "there was nothing to raise any more"
 
 
