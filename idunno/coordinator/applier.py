@@ -13,7 +13,7 @@ from typing import TypeAlias, get_args
 
 from idunno.base.errors import Incompatible
 from idunno.base.ids import Index
-from idunno.coordinator.machine.effects import Effect, JobsReplaced, ModelChanged, RosterChanged
+from idunno.coordinator.machine.effects import ApplicationChanged, Effect, JobsReplaced, ModelChanged, RosterChanged
 from idunno.coordinator.machine.machine import Applied, Machine
 
 log = logging.getLogger("idunno.coordinator")
@@ -50,8 +50,11 @@ class Applier:
         """The machine of a snapshot takes the place of this one. Followers look again at everything
         that they follow. Returns the old machine."""
         models = {model.model: None for model in [*self.machine.registry.models(), *machine.registry.models()]}
+        applications = {one.name: None for one in [*self.machine.applications.each(), *machine.applications.each()]}
         was = self.machine.become(machine)
-        self._tell(machine.index, [RosterChanged(), *(ModelChanged(model) for model in models), JobsReplaced()])
+        changed: list[Effect] = [ModelChanged(model) for model in models]
+        changed += [ApplicationChanged(name) for name in applications]
+        self._tell(machine.index, [RosterChanged(), *changed, JobsReplaced()])
         return was
 
     def _tell(self, index: Index, effects: Iterable[Effect]) -> None:

@@ -15,6 +15,7 @@ import msgspec
 
 from idunno.base.errors import DecodeError
 from idunno.base.ids import BlockId, NodeId
+from idunno.coordinator.machine.applications import ApplicationRecord
 from idunno.coordinator.machine.records import Block, ModelFile, NodeRecord, Record, Timing, TokenRecord, UserRecord
 
 FORMAT: Final = 1
@@ -217,6 +218,29 @@ class Deploy(Record, frozen=True, tag="deploy"):
     workers_min: int
     workers_max: int
     assign: tuple[NodeId, ...]  # the first workers
+    # From machine version 5 on. The version does not take the place of the one that serves: it is
+    # on trial, and answers so many percent of the requests. 0: it is a shadow.
+    trial: int | None = None
+
+
+class Promote(Record, frozen=True, tag="promote"):
+    """Give the version on trial so many percent of the requests. With 100 it serves, and the trial
+    is over."""
+
+    model: str
+    percent: int
+
+
+class Configure(Record, frozen=True, tag="configure"):
+    """Change the settings of a version, without a deploy."""
+
+    model: str
+    version: int
+    workers_wanted: int
+    batch_size: int
+    weight: int
+    workers_min: int
+    workers_max: int
 
 
 class Undeploy(Record, frozen=True, tag="undeploy"):
@@ -266,6 +290,20 @@ class ReportWorker(Record, frozen=True, tag="report-worker"):
 class SetBatchSize(Record, frozen=True, tag="set-batch-size"):
     model: str
     batch_size: int
+
+
+# -- applications ----------------------------------------------------------------------------------
+
+
+class SetApplication(Record, frozen=True, tag="set-application"):
+    """Make the application, or replace it. Its owner is whoever made it."""
+
+    application: ApplicationRecord
+    only_new: bool = False
+
+
+class RemoveApplication(Record, frozen=True, tag="remove-application"):
+    name: str
 
 
 # -- ledger ----------------------------------------------------------------------------------------
@@ -367,6 +405,10 @@ Command: TypeAlias = (
     | Unassign
     | ReportWorker
     | SetBatchSize
+    | Promote
+    | Configure
+    | SetApplication
+    | RemoveApplication
     | SubmitJob
     | PlanJob
     | CompleteTask
@@ -382,7 +424,18 @@ Command: TypeAlias = (
 )
 
 
-SINCE: Final[dict[type[Any], int]] = {SetTimeBack: 5, Rollback: 5, PauseNode: 5, ExpireJob: 5, AddKey: 5, SetLoaded: 5}
+SINCE: Final[dict[type[Any], int]] = {
+    SetTimeBack: 5,
+    Rollback: 5,
+    PauseNode: 5,
+    ExpireJob: 5,
+    AddKey: 5,
+    SetLoaded: 5,
+    Promote: 5,
+    Configure: 5,
+    SetApplication: 5,
+    RemoveApplication: 5,
+}
 """The machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks. A
 machine that knows only older versions stops at such a command. Until the cluster's version is
 raised, all machines refuse it alike.
@@ -402,6 +455,10 @@ REPEATED_AS: Final[dict[type[Any], str]] = {
     Undeploy: "Undeploy",
     SetLoaded: "SetLoaded",
     SetBatchSize: "SetBatchSize",
+    Promote: "Promote",
+    Configure: "Configure",
+    SetApplication: "SetApplication",
+    RemoveApplication: "RemoveApplication",
     SubmitJob: "SubmitJob",
     ForgetJob: "ForgetJob",
 }

@@ -65,6 +65,12 @@ class ModelChanged(_Effect, frozen=True):
     model: str
 
 
+class ApplicationChanged(_Effect, frozen=True):
+    """An application was made, changed or removed."""
+
+    name: str
+
+
 class JobChanged(_Effect, frozen=True):
     """A job's state, counts or tasks changed, or it was forgotten and is gone."""
 
@@ -110,6 +116,7 @@ Effect: TypeAlias = (
     | BlocksFreed
     | RetentionChanged
     | ModelChanged
+    | ApplicationChanged
     | JobChanged
     | JobsReplaced
     | TaskCompleted

@@ -1,5 +1,5 @@
 # idunno/coordinator/machine/machine.py: the replicated state machine. It applies log entries to
-# roster, namespace, registry and ledger.
+# roster, namespace, registry, applications and ledger.
 #
 # Rule 1: The same entries make the same machine on every node, byte for byte. So it uses no clock,
 #         no random numbers, no floats, no iteration over sets, and no hash(). Machine time is the
@@ -19,13 +19,14 @@ from typing import Any, Final, Protocol, TypeVar
 import msgspec
 from blake3 import blake3
 
-from idunno.base.errors import Conflict, DecodeError, IdunnoError, Incompatible, InvalidArgument
+from idunno.base.errors import Conflict, DecodeError, IdunnoError, Incompatible, InvalidArgument, NotFound
 from idunno.base.ids import Index
 from idunno.consensus.core.voters import decode_voters, names_voters
 from idunno.coordinator.machine import commands as c
 from idunno.coordinator.machine import effects as e
 from idunno.coordinator.machine import permissions
 from idunno.coordinator.machine import snapshot as snapshots
+from idunno.coordinator.machine.applications import ApplicationRecord, Applications, check_application, variants
 from idunno.coordinator.machine.block_checks import check_blocks, small_block
 from idunno.coordinator.machine.block_references import References, model_blocks
 from idunno.coordinator.machine.latency import check_timing
@@ -37,6 +38,7 @@ from idunno.coordinator.machine.namespace import Namespace
 from idunno.coordinator.machine.recent_requests import Recent
 from idunno.coordinator.machine.records import (
     MACHINE_VERSION,
+    NEVER_SERVED,
     Block,
     JobRecord,
     ModelRecord,
@@ -96,6 +98,7 @@ class Machine:
         self.roster = Roster()
         self.namespace = Namespace()
         self.registry = Registry()
+        self.applications = Applications()
         self.ledger = Ledger()
         self.references = References()
         self._recent = Recent()
@@ -200,7 +203,7 @@ class Machine:
             self.leaps,
             self._void_from_ms,
         )
-        parts = (self.roster, self.namespace, self.registry, self.ledger, self._recent)
+        parts = (self.roster, self.namespace, self.registry, self.applications, self.ledger, self._recent)
         rows = [part.capture() for part in parts]
         return snapshots.encode(head, chain.from_iterable(rows), seen)
 
@@ -230,6 +233,7 @@ class Machine:
         machine.roster = Roster(reader.roster())
         machine.namespace = Namespace(reader.namespace())
         machine.registry = Registry(reader.registry())
+        machine.applications = Applications(reader.rows["application"])
         machine.ledger = Ledger(reader.ledger())
         machine._recent = Recent(reader.recent())
         machine.references = machine.recount()
@@ -454,6 +458,15 @@ class Machine:
 
     # -- registry ----------------------------------------------------------------------------------
 
+    def asked_versions(self, model: str) -> list[int]:
+        """The versions that must answer at once, also while another one serves: those that
+        applications name, and the one on trial. Rising."""
+        trial = self.registry.trial(model)
+        return sorted({*self.applications.versions(model), *([trial.version] if trial is not None else [])})
+
+    def _needs(self, model: str, version: int) -> bool:
+        return self.ledger.needs(model, version) or self.applications.names(model, version)
+
     def _deploy(self, command: c.Deploy, asked: _Asked) -> msgspec.Struct:
         for node in command.assign:
             self.roster.node(node)
@@ -466,7 +479,7 @@ class Machine:
             self.namespace,
             self.now_ms,
             self.roster.machine_version,
-            self.ledger.needs,
+            self._needs,
         )
         if done.changed:
             self._tell(e.ModelChanged(command.model))
@@ -477,7 +490,7 @@ class Machine:
         for node in command.assign:
             self.roster.node(node)
         old = self.registry.versions(command.model)
-        done = self.registry.rollback(command, asked.request, self.roster.name, self.now_ms)
+        done = self.registry.rollback(command, asked.request, self.roster.name, self.now_ms, self._needs)
         if done.changed:
             self._tell(e.ModelChanged(command.model))
             self._follow_versions(command.model, old)
@@ -486,6 +499,7 @@ class Machine:
     def _undeploy(self, command: c.Undeploy, asked: _Asked) -> Done:
         def undeploy() -> Done:
             self.registry.get(command.model)
+            self.applications.check_unnamed(command.model)
             waiting = [job.job for job in self.ledger.unfinished() if job.model == command.model]
             if waiting:
                 raise Conflict(
@@ -548,6 +562,55 @@ class Machine:
             asked,
             lambda: self._told(self.registry.set_batch_size(model, command.batch_size), e.ModelChanged(model)),
         )
+
+    def _promote(self, command: c.Promote, asked: _Asked) -> Done:
+        told = e.ModelChanged(command.model)
+        return self._once(command, command.model, asked, lambda: self._told(self.registry.promote(command), told))
+
+    def _configure(self, command: c.Configure, asked: _Asked) -> Done:
+        told = e.ModelChanged(command.model)
+        return self._once(command, command.model, asked, lambda: self._told(self.registry.configure(command), told))
+
+    # -- applications ------------------------------------------------------------------------------
+
+    def _set_application(self, command: c.SetApplication, asked: _Asked) -> Done:
+        def set_application() -> Done:
+            check_application(command.application)
+            old = self.applications.find(command.application.name)
+            if old is not None and command.only_new:
+                raise Conflict(f"application {old.name} already exists")
+            new = msgspec.structs.replace(command.application, owner=old.owner if old else asked.actor.name)
+            for variant in variants(new):
+                if variant.version:
+                    self._check_may_be_named(variant.model, variant.version)
+            if new == old:
+                return Done(changed=False)
+            self.applications.set(new)
+            return self._application_changed(new.name, old, new)
+
+        return self._once(command, command.application.name, asked, set_application)
+
+    def _remove_application(self, command: c.RemoveApplication, asked: _Asked) -> Done:
+        def remove() -> Done:
+            old = self.applications.get(command.name)
+            self.applications.remove(command.name)
+            return self._application_changed(command.name, old)
+
+        return self._once(command, command.name, asked, remove)
+
+    def _check_may_be_named(self, model: str, version: int) -> None:
+        serving, record = self.registry.get(model), self.registry.version(model, version)
+        if record is None:
+            kept = ", ".join(map(str, sorted(one.version for one in self.registry.versions(model))))
+            raise NotFound(f"model {model} has no version {version}: it has {kept}")
+        if record is serving and record.before == NEVER_SERVED:  # the next deploy would replace it
+            raise Conflict(f"version {version} of model {model} is {record.state}: wait until it is deployed")
+
+    def _application_changed(self, name: str, *records: ApplicationRecord | None) -> Done:
+        for model in dict.fromkeys(one.model for record in records for one in variants(record) if one.version):
+            self._tell(e.ModelChanged(model))
+        self._tell(e.ApplicationChanged(name))
+        return Done()
 
     # -- ledger ------------------------------------------------------------------------------------
 
@@ -717,6 +780,10 @@ _APPLY: Final[dict[type[Any], Callable[[Machine, Any, _Asked], msgspec.Struct]]]
     c.Unassign: Machine._unassign,
     c.ReportWorker: Machine._report_worker,
     c.SetBatchSize: Machine._set_batch_size,
+    c.Promote: Machine._promote,
+    c.Configure: Machine._configure,
+    c.SetApplication: Machine._set_application,
+    c.RemoveApplication: Machine._remove_application,
     c.SubmitJob: Machine._submit_job,
     c.PlanJob: Machine._plan_job,
     c.CompleteTask: Machine._complete_task,

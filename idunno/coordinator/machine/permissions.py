@@ -145,14 +145,28 @@ def _system_name(name: str, actor: Actor, machine: Machine) -> None:
 
 
 def _model(
-    command: c.Deploy | c.Undeploy | c.Rollback | c.SetLoaded | c.SetBatchSize, actor: Actor, machine: Machine
+    command: c.Deploy | c.Undeploy | c.Rollback | c.SetLoaded | c.SetBatchSize | c.Promote | c.Configure,
+    actor: Actor,
+    machine: Machine,
 ) -> None:
     model = machine.registry.find(command.model)
     if model is not None:
         instead = "choose another name" if isinstance(command, c.Deploy) else "leave it as it is"
         _owner(f"model {command.model}", model.owner, actor, instead)
+    elif isinstance(command, c.Deploy) and (application := machine.applications.find(command.model)) is not None:
+        _owner(f"application {command.model}", application.owner, actor, "choose another name")
     for file in command.files if isinstance(command, c.Deploy) else ():
         check_read(file.name, actor, machine)
+
+
+def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, machine: Machine) -> None:
+    """An application gets the requests for a model of its name, so that model must be one's own."""
+    name = command.application.name if isinstance(command, c.SetApplication) else command.name
+    application, model = machine.applications.find(name), machine.registry.find(name)
+    if application is not None:
+        _owner(f"application {name}", application.owner, actor, "leave it as it is")
+    elif model is not None:
+        _owner(f"model {name}", model.owner, actor, "choose another name")
 
 
 def _submit(command: c.SubmitJob, actor: Actor, machine: Machine) -> None:
@@ -200,6 +214,10 @@ RULES: Final[dict[type[Any], tuple[Role, Owns | None]]] = {
     c.Unassign: (Role.NODE, None),
     c.ReportWorker: (Role.NODE, None),
     c.SetBatchSize: (Role.USER, _model),
+    c.Promote: (Role.USER, _model),
+    c.Configure: (Role.USER, _model),
+    c.SetApplication: (Role.USER, _application),
+    c.RemoveApplication: (Role.USER, _application),
     c.SubmitJob: (Role.USER, _submit),
     c.PlanJob: (Role.NODE, None),
     c.CompleteTask: (Role.NODE, None),

@@ -9,9 +9,12 @@
 # Rule 3: A new version is set up beside the one that serves. The command that makes it `deployed`
 #         also lets it serve, so there is no state in between. Up to machine version 4 a deploy
 #         replaces the old version at once, and unfinished jobs go on with the new one.
-# Rule 4: A version stays while an unfinished job belongs to it. Of the others the last ones that
-#         have served stay, for a rollback. One that never served goes with the next deploy.
-# Rule 5: Every method either raises and has changed nothing, or has done all of it.
+# Rule 4: A version stays while an unfinished job belongs to it, or an application names it. Of the
+#         others the last ones that have served stay, for a rollback. One that never served goes
+#         with the next deploy.
+# Rule 5: A version on trial stands beside the one that serves until it is promoted. A rollback or
+#         the next deploy gives it up.
+# Rule 6: Every method either raises and has changed nothing, or has done all of it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
@@ -21,7 +24,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady
 from idunno.base.ids import NodeId, check_label
-from idunno.coordinator.machine.commands import Deploy, Rollback, SetLoaded
+from idunno.coordinator.machine.commands import Configure, Deploy, Promote, Rollback, SetLoaded
 from idunno.coordinator.machine.latency import TimingTotal
 from idunno.coordinator.machine.namespace import Namespace
 from idunno.coordinator.machine.records import (
@@ -49,12 +52,17 @@ WEIGHT_MAX: Final = 1_000_000  # thousandths: a thousand times the default
 ERROR_MAX: Final = 1_000  # characters kept of a model's own message
 NameOf: TypeAlias = Callable[[NodeId], str]
 Needs: TypeAlias = Callable[[str, int], bool]
-"""Whether an unfinished job belongs to that version of the model."""
+"""Whether an unfinished job or an application needs that version of the model."""
 
 
 class Deployed(Record, frozen=True):
     request: str
     version: int
+
+
+class Trial(Record, frozen=True):
+    version: int
+    percent: int  # of the requests that it answers; 0: it is a shadow
 
 
 class ModelState(Record, frozen=True):
@@ -67,9 +75,10 @@ class ModelState(Record, frozen=True):
     deploys: tuple[Deployed, ...] = ()  # the last requests: a retry finds its version
     queries_done: int = 0
     timing: Timing = Timing()
-    # Both are written from machine version 5 on.
+    # These are written from machine version 5 on.
     others: tuple[ModelRecord, ...] = ()  # the other versions, rising
     coming: int = 0  # the one of them that serves as soon as it is deployed; 0: none
+    trial: Trial | None = None
 
 
 class RegistryState(Record, frozen=True):
@@ -79,13 +88,13 @@ class RegistryState(Record, frozen=True):
 
 
 class _Model:
-    __slots__ = ("coming", "deploys", "last", "others", "queries_done", "record", "timing")
+    __slots__ = ("coming", "deploys", "last", "others", "queries_done", "record", "timing", "trial")
 
     def __init__(self, state: ModelState) -> None:
         self.last, self.record, self.deploys = state.last, state.record, state.deploys
         self.queries_done, self.timing = state.queries_done, TimingTotal(state.timing)
         self.others = {record.version: record for record in state.others}
-        self.coming = state.coming
+        self.coming, self.trial = state.coming, state.trial
 
     def versions(self) -> list[ModelRecord]:
         return [self.record, *self.others.values()] if self.record is not None else []
@@ -104,10 +113,11 @@ class _Model:
             self.record, self.coming = msgspec.structs.replace(record, before=before), 0
             self.others = dict(sorted((*self.others.items(), (old.version, old))))
 
-    def abandon(self) -> None:
-        """Nothing takes the place of the version that serves."""
-        coming, self.coming = self.others.get(self.coming), 0
-        if coming is not None and coming.before == NEVER_SERVED:
+    def abandon(self, needs: Needs) -> None:
+        """Nothing takes the place of the version that serves, and none is on trial."""
+        coming = self.others.get(self.trial.version if self.trial is not None else self.coming)
+        self.coming, self.trial = 0, None
+        if coming is not None and coming.before == NEVER_SERVED and not needs(coming.model, coming.version):
             del self.others[coming.version]
 
 
@@ -129,6 +139,7 @@ class Registry:
                     m.timing.record(),
                     tuple(m.others.values()),
                     m.coming,
+                    m.trial,
                 )
                 for name, m in self._models.items()
             ),
@@ -185,6 +196,10 @@ class Registry:
         held = self._models.get(model)
         return held.others.get(held.coming) if held is not None else None
 
+    def trial(self, model: str) -> Trial | None:
+        held = self._models.get(model)
+        return held.trial if held is not None else None
+
     def all_versions(self) -> Iterator[ModelRecord]:
         """All versions of all models."""
         return (record for held in self._models.values() for record in held.versions())
@@ -233,6 +248,8 @@ class Registry:
         _check_kind(command.runtime, machine_version)
         _check_settings(command)
         _check_files(command, namespace)
+        if command.trial is not None:
+            _check_trial(command.model, command.trial, self.find(command.model), machine_version)
         if held is None:
             if len(self._models) >= MODELS_MAX:
                 self._make_room()
@@ -262,22 +279,26 @@ class Registry:
         if machine_version < 5 or held.record is None or held.record.before == NEVER_SERVED:
             held.record = record
         else:
-            held.abandon()
-            held.others[held.last], held.coming = record, held.last
+            held.abandon(needs)
+            held.others[held.last] = record
+            if command.trial is None:
+                held.coming = held.last
+            else:
+                held.trial = Trial(held.last, command.trial)
             for version in [one for one in held.others if not needs(command.model, one)]:
-                if len(held.others) >= VERSIONS_KEPT and version != held.coming:
+                if len(held.others) >= VERSIONS_KEPT and version != held.last:
                     del held.others[version]
         return ModelResult(command.model, held.last, record.state)
 
-    def rollback(self, command: Rollback, request: str, name_of: NameOf, now_ms: int) -> ModelResult:
-        """Let an earlier version serve again. While a new one is being set up, that is given up and
-        the present one goes on."""
+    def rollback(self, command: Rollback, request: str, name_of: NameOf, now_ms: int, needs: Needs) -> ModelResult:
+        """Let an earlier version serve again. While a new one is being set up or on trial, that is
+        given up and the present one goes on."""
         before = self._repeated(command.model, request)
         if before is not None:
             return before
         record, coming = self.get(command.model), self.coming(command.model)
         is_new = coming is not None and coming.before == NEVER_SERVED and coming.state != "failed"
-        to = command.to or (record.version if is_new else record.before)
+        to = command.to or (record.version if is_new or self.trial(command.model) else record.before)
         target = self.version(command.model, to) if to > 0 else None
         if target is None or target.before == NEVER_SERVED:
             served = sorted(one.version for one in self.versions(command.model) if one.before != NEVER_SERVED)
@@ -288,7 +309,7 @@ class Registry:
             raise NotFound(f"{what}: the versions that can serve are {kept or 'none'}")
         held = self._models[command.model]
         _remember(held, request, to)
-        held.abandon()
+        held.abandon(needs)
         if target is not record:
             # All workers must report anew: orders to unload this version may still be on their way.
             workers = _assigned(command.assign, now_ms)
@@ -298,6 +319,25 @@ class Registry:
             )
             held.put(judge(target, name_of))
         return ModelResult(command.model, to, target.state)
+
+    def promote(self, command: Promote) -> Done:
+        serving, trial = self.get(command.model), self.trial(command.model)
+        if trial is None:
+            raise NotFound(
+                f"no version of {command.model} is on trial, and version {serving.version} serves: "
+                f"`idunno deploy {command.model} PATH --canary 10` begins a trial"
+            )
+        _check_range("the share in percent", command.percent, 0, 100)
+        held = self._models[command.model]
+        record = held.others[trial.version]
+        if record.state == "failed":
+            raise Conflict(f"version {record.version} of {command.model} has failed: {record.reason}")
+        if command.percent < 100:
+            held.trial = Trial(trial.version, command.percent)
+        else:
+            held.trial, held.coming = None, trial.version
+            held.put(record)
+        return Done(changed=held.trial != trial)
 
     def _repeated(self, model: str, request: str) -> ModelResult | None:
         """What a deploy or rollback with the same request id has made before."""
@@ -319,7 +359,7 @@ class Registry:
     def undeploy(self, model: str) -> Done:
         self.get(model)
         held = self._models.pop(model)
-        held.record, held.others, held.coming = None, {}, 0
+        held.record, held.others, held.coming, held.trial = None, {}, 0, None
         self._models[model] = held  # after all models that were undeployed before
         return Done()
 
@@ -351,6 +391,15 @@ class Registry:
             return Done(changed=False)
         self._models[model].record = msgspec.structs.replace(record, batch_size=batch_size)
         return Done()
+
+    def configure(self, command: Configure) -> Done:
+        record = self.version(command.model, command.version)
+        if record is None:
+            raise NotFound(f"model {command.model[:80]!r} has no version {command.version}; see `idunno models`")
+        _check_settings(command)
+        changed = msgspec.structs.replace(record, **msgspec.structs.asdict(command))
+        self._models[command.model].put(changed)
+        return Done(changed=changed != record)
 
     # -- workers -----------------------------------------------------------------------------------
 
@@ -482,7 +531,15 @@ def _check_kind(kind: str, machine_version: int) -> None:
         )
 
 
-def _check_settings(command: Deploy) -> None:
+def _check_trial(model: str, percent: int, serving: ModelRecord | None, machine_version: int) -> None:
+    _check_range("the share of a canary in percent", percent, 0, 99)
+    if machine_version < 5:
+        raise Conflict(f"the cluster's machine version {machine_version} has no trials: run `idunno upgrade`")
+    if serving is None or serving.before == NEVER_SERVED:
+        raise Conflict(f"no version of {model} serves, beside which another could be tried: deploy one first")
+
+
+def _check_settings(command: Deploy | Configure) -> None:
     _check_range("workers", command.workers_wanted, 0, 10_000)
     _check_range("batch size", command.batch_size, 0, BATCH_SIZE_MAX)
     _check_range("weight in thousandths", command.weight, 1, WEIGHT_MAX)

@@ -27,6 +27,7 @@ import msgspec
 from blake3 import blake3
 
 from idunno.base.errors import Corrupt, DecodeError, Exhausted, Incompatible
+from idunno.coordinator.machine.applications import ApplicationRecord
 from idunno.coordinator.machine.job_tasks import JobState
 from idunno.coordinator.machine.leaps import Leaps
 from idunno.coordinator.machine.ledger import LedgerState
@@ -90,6 +91,7 @@ KINDS: Final[dict[str, type[Any]]] = {
     "retention": RetentionRule,
     "registry": RegistryState,
     "model": ModelState,
+    "application": ApplicationRecord,
     "ledger": LedgerState,
     "job": JobState,
     "recent": RecentState,

@@ -10,6 +10,7 @@ from blake3 import blake3
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.machine import commands as c
+from idunno.coordinator.machine.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.machine.block_checks import small_block
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.names import output_name
@@ -130,6 +131,11 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
         (c.Unassign(model, current if at % 5 == 0 else 99, who, "less"), SYSTEM),
         *[(c.ReportWorker(model, current, n, rng.choice(["", "", "no"])), SYSTEM) for n in nodes[:3]],
         (c.SetBatchSize(model, i), person),
+        (c.Deploy(model, "onnx", files, 0, i, 1_000, 0, 0, (who,), trial=10 * (at % 3)), person),
+        (c.Promote(model, 50 * (at % 3)), person),
+        (c.Configure(model, current, i, i, 1_000, 0, 0), person),
+        (c.SetApplication(ApplicationRecord(f"a{at % 2}", (StageRecord((VariantRecord(model, current),)),))), person),
+        (c.RemoveApplication(f"a{at % 2}"), person),
         *[(c.SubmitJob(job, model, f".idunno/jobs/{job}/input", 1, "lines"), ALICE)] * 3,
         (c.SubmitJob(job, model, name, 1, "lines"), person),
         (c.PlanJob(job, rng.choice([0, 3, 6, 9]), 3), SYSTEM),

@@ -12,6 +12,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator import api, messages
 from idunno.coordinator.machine import commands as c
 from idunno.coordinator.machine import permissions
+from idunno.coordinator.machine.applications import ApplicationRecord
 from idunno.coordinator.machine.block_checks import small_block
 from idunno.coordinator.machine.names import output_name
 from idunno.coordinator.machine.records import ModelFile
@@ -68,6 +69,10 @@ COMMANDS: list[c.Command] = [
     c.Unassign("digits", 1, N1, ""),
     c.ReportWorker("digits", 1, N1),
     c.SetBatchSize("digits", 5),
+    c.Promote("digits", 100),
+    c.Configure("digits", 1, 2, 0, 1_000, 0, 0),
+    c.SetApplication(ApplicationRecord("digits", default="0")),
+    c.RemoveApplication("digits"),
     c.SubmitJob("job2", "digits", "file", 1, "lines"),
     c.PlanJob("job1", 1, 1),
     done("job1", 0, 4),

@@ -101,6 +101,10 @@ def test_keys_of_repeated_requests_never_change_whatever_commands_are_called() -
         "restore-trash": "RestoreTrash",
         "undeploy": "Undeploy",
         "set-batch-size": "SetBatchSize",
+        "promote": "Promote",
+        "configure": "Configure",
+        "set-application": "SetApplication",
+        "remove-application": "RemoveApplication",
         "submit-job": "SubmitJob",
         "forget-job": "ForgetJob",
     }
