@@ -3,60 +3,42 @@
 #
 # Rule 1: This file decides nothing; the cores do. It answers polls, proposes commands, and tells
 #         the cores what was applied.
-# Rule 2: The commands to propose are computed anew from the machine at every tick. For a model this
-#         happens when the model or the roster has changed, or when a proposal about the model has
-#         ended. So a failed proposal is repeated by itself, and one that became pointless is not.
-#         Only one proposal about the same thing is under way at a time.
+# Rule 2: The commands to propose are computed anew from the machine at every tick (proposals.py). So
+#         a failed proposal is repeated by itself, and one that became pointless is not.
 # Rule 3: No state survives the term. `stop` answers all polls with NotLeader and cancels all tasks.
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Hashable, Mapping
-from itertools import islice
-from typing import Any
+from collections.abc import Callable
 
-import msgspec
-
-from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, NotLeader, PermissionDenied
+from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import NodeId, Term
-from idunno.coordinator.machine.commands import Assign, FailAttempt, SetPresence, Unassign
+from idunno.coordinator.machine.commands import FailAttempt
 from idunno.coordinator.machine.ledger import ATTEMPTS_ALLOWED, FINISHED
-from idunno.coordinator.machine.records import JobRecord, ModelRecord, may_work
+from idunno.coordinator.machine.records import JobRecord, may_work
 from idunno.coordinator.ports import Cluster
 from idunno.membership.core.events import Changed, MemberView
-from idunno.models.contract import RULES
-from idunno.scheduler.core import model_placement
 from idunno.scheduler.core.assignments import Assigned, Rank
 from idunno.scheduler.core.config import SchedulerConfig
 from idunno.scheduler.core.decisions import Decisions
 from idunno.scheduler.core.dispatch import Dispatch
-from idunno.scheduler.core.failed_setups import FailedSetups
 from idunno.scheduler.core.health import was_lost
-from idunno.scheduler.core.leases import Answer, EndAttempt, Lease, Output, Polled
-from idunno.scheduler.core.messages import Lease as LeaseMessage
+from idunno.scheduler.core.leases import EndAttempt, Output, Polled
 from idunno.scheduler.core.messages import Poll, PollAnswer
 from idunno.scheduler.core.presence import Presence
 from idunno.scheduler.core.queues import PLAN, JobHead
 from idunno.scheduler.core.recall import Recall
 from idunno.scheduler.ledger_tasks import LedgerReady
-from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Role
+from idunno.scheduler.model_holders import ModelHolders
+from idunno.scheduler.open_polls import OpenPolls
+from idunno.scheduler.proposals import Proposals
 
 log = logging.getLogger("idunno.scheduler")
 
-ANSWER_BYTES_MAX = HEADER_BYTES_MAX - 64 * 1024
-"""The limit for a poll's leases and assignments: a lease names up to 2,000 blocks, and a worker
-with many slots asks for many leases."""
 JOBS_A_TURN = 200
 """Jobs opened in one turn of the loop: about 2 ms."""
-MODELS_A_TURN = 20
-"""Models whose workers are checked in one turn of the loop: about 2 ms with 100 nodes."""
 GONE = ("failed", "deleted", "stopped", "left")
-
-
-class _Waiting(msgspec.Struct):
-    future: asyncio.Future[Answer]
-    seen: int  # the mark of the assignments that the worker knows
 
 
 class Leading:
@@ -73,14 +55,11 @@ class Leading:
         self.term, self.me = term, me
         self._cluster, self._members, self._config, self._machine_ms = cluster, members, config, machine_ms
         self._loop = asyncio.get_running_loop()
-        self._actor = Actor(me, Role.NODE)
         self.decisions = Decisions()
         self._ready = LedgerReady(cluster)
         self.dispatch = Dispatch(self._now(), self._may_hold_tasks(), self.decisions, self._ready)
         self._presence = Presence(me)
-        self._polls: dict[NodeId, _Waiting] = {}
         self._ends: dict[tuple[str, int, int], EndAttempt] = {}
-        self._tasks: dict[Hashable, asyncio.Task[bool]] = {}
         # Jobs of older terms that the dispatcher does not know yet, with their place in the order.
         # The oldest is last.
         self._unopened: dict[str, int] = {}
@@ -92,18 +71,12 @@ class Leading:
         # What the next turn of the loop must check. `_look` does it once for all changes of this
         # turn.
         self._rejudge = self._retell = True
-        registry = cluster.machine.registry
-        models = registry.models()
-        self.assigned = Assigned(registry.all_versions(), self._rank)
-        self._failed_setups = FailedSetups()
-        # Workers that may try again to set up a model that they failed to set up.
-        self._may_retry: dict[tuple[str, int], set[NodeId]] = {}
-        for record in models:
-            self._failed_setups.changed(record.model, registry.versions(record.model), self._now())
-        # Models whose workers are to be checked: now (`_rearrange`), or at the next tick because a
-        # proposal failed (`_retry`).
-        self._rearrange = {record.model: None for record in models}
-        self._retry: set[str] = set()
+        self.assigned = Assigned(cluster.machine.registry.all_versions(), self._rank)
+        self.proposals = Proposals(cluster, me, self.decisions, machine_ms, timeout_s=config.propose_s)
+        self.holders = ModelHolders(
+            cluster, me, config, self.dispatch, self.assigned, self.proposals, now_ms=self._now, again=self._soon_again
+        )
+        self._polls = OpenPolls(cluster, term, self.dispatch, self.assigned)
         self._present = {record.node: (record.presence, record.boot) for record in cluster.machine.roster.nodes()}
         self._stopped = False
 
@@ -130,14 +103,8 @@ class Leading:
         for handle in (self._timer, self._soon):
             if handle is not None:
                 handle.cancel()
-        for waiting in self._polls.values():
-            if not waiting.future.done():
-                waiting.future.set_exception(NotLeader("this node is not the leader any more"))
-        self._polls.clear()
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        self._polls.close()
+        await self.proposals.stop()
         log.info("scheduler ended", extra={"term": self.term})
 
     # -- what is heard ------------------------------------------------------------------------------------------------
@@ -150,10 +117,8 @@ class Leading:
         else:
             self.dispatch.queues.drop_model(model)
             self.dispatch.turns.model_gone(model)
-        versions = self._cluster.machine.registry.versions(model)
-        self.assigned.changed(model, versions)
-        self._failed_setups.changed(model, versions, self._now())
-        self._rearrange[model] = None
+        self.assigned.changed(model, self._cluster.machine.registry.versions(model))
+        self.holders.model_changed(model)
         self._retell = True
         self._soon_again()
 
@@ -170,9 +135,7 @@ class Leading:
                 self._lost(node, f"worker {worker.name} was restarted")
         self._present = now
         self._look_at_pauses()
-        # Models that already wait keep their place. If the roster changes all the time, the last
-        # models by name would otherwise never get a turn.
-        self._rearrange.update(dict.fromkeys(record.model for record in self._cluster.machine.registry.models()))
+        self.holders.look_at_all()
         self._rejudge = True
         self._soon_again()
 
@@ -197,7 +160,7 @@ class Leading:
         if record is None or record.state in FINISHED:
             versions = self._cluster.machine.registry.versions(record.model) if record is not None else ()
             if record is not None and (len(versions) > 1 or any(one.unloaded_by for one in versions)):
-                self._rearrange[record.model] = None  # it may have been the last job of its version
+                self.holders.look_at(record.model)  # it may have been the last job of its version
             self._unopened.pop(job, None)
             self.dispatch.deadly.drop(job)
             self._carry_out(self.dispatch.close(job))
@@ -220,14 +183,14 @@ class Leading:
         if len(attempts) < ATTEMPTS_ALLOWED and self._ready.attempts(record.job, task) < 0:
             return  # the task ended with this attempt: no worker can read the input
         self._stamp()
-        self.dispatch.judge(record.model, record.job, task, None, attempts[-1].error, self._now())
+        self.dispatch.verdicts.judge(record.model, record.job, task, None, attempts[-1].error, self._now())
 
     def task_completed(self, job: str, task: int, node: NodeId, errors: int) -> None:
         """`node` has answered the task, `errors` of its queries with an error."""
         self._stamp()
         if not errors:
             self.dispatch.deadly.drop(job, task)
-        self.dispatch.judge(self._cluster.machine.ledger.job(job).model, job, task, node, "", self._now())
+        self.dispatch.verdicts.judge(self._cluster.machine.ledger.job(job).model, job, task, node, "", self._now())
         self.dispatch.deadly.drop(job, task)
         self._carry_out(self.dispatch.completed(job, task, self._now()))
 
@@ -258,7 +221,7 @@ class Leading:
         """The workers that get no tasks of the model (None: of any one model), by name, with the
         reasons. Only admins may see the `errors`, which may hold another user's data."""
         told: dict[str, list[str]] = {}
-        for one in self.dispatch.set_aside(model):
+        for one in self.dispatch.verdicts.set_aside(model):
             error = f"; the last error: {one.error}" if errors else ""
             told.setdefault(self._name(one.node), []).append(f"{one.why(self._now())}{error}")
         return {name: "; ".join(reasons) for name, reasons in told.items()}
@@ -267,7 +230,7 @@ class Leading:
         """Write that the attempt ended without a result. Try until the entry is written or no
         longer needed."""
         self._ends[end.job, end.task, end.attempt] = end
-        self._spawn(("end", end.job, end.task, end.attempt), self._end(end))
+        self.proposals.begin(("end", end.job, end.task, end.attempt), self._end(end))
 
     # -- polls --------------------------------------------------------------------------------------------------------
 
@@ -275,12 +238,9 @@ class Leading:
         """Raises NotLeader when the term ends meanwhile, Conflict for a process that was replaced,
         NotFound."""
         record = self._cluster.machine.roster.node(request.node)
-        self._supersede(request.node)
-        waiting = _Waiting(self._loop.create_future(), request.assignments_seen)
-        # Register the poll before the core is called, because the core's outputs may answer this
-        # very poll.
-        self._polls[request.node] = waiting
-        try:
+        # The poll is open before the core is called, because the core's outputs may answer this very
+        # poll.
+        with self._polls.opened(request) as poll:
             self._stamp()
             for item in request.held:
                 self._open_old(item.job)
@@ -297,83 +257,7 @@ class Leading:
                 request.room,
             )
             self._carry_out(self.dispatch.poll(polled, self._now()))
-            mark, _ = self.assigned.of(request.node)
-            answer = Answer(request.node)
-            if mark == request.assignments_seen or waiting.future.done():
-                limit_s = min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2)
-                answer = await self._wait(waiting, max(0.0, limit_s))
-            return self._answer(request, answer)
-        finally:
-            if self._polls.get(request.node) is waiting:
-                del self._polls[request.node]
-                self.dispatch.poll_over(request.node)
-
-    async def _wait(self, waiting: _Waiting, limit_s: float) -> Answer:
-        try:
-            async with asyncio.timeout(limit_s if not waiting.future.done() else None):
-                return await waiting.future
-        except TimeoutError:
-            # The timeout and the answer may come in the same turn of the loop. An answer with
-            # leases must not get lost.
-            if waiting.future.done() and not waiting.future.cancelled():
-                return waiting.future.result()
-            return Answer(NodeId(""))
-
-    def _answer(self, request: Poll, answer: Answer) -> PollAnswer:
-        mark, assignments = self.assigned.of(request.node)
-        told = assignments if mark != request.assignments_seen else None
-        left_bytes = ANSWER_BYTES_MAX - len(msgspec.msgpack.encode(told))
-        leases: list[LeaseMessage] = []
-        for lease, version in answer.leases:
-            message = self._message(lease, version)
-            if message is None:
-                continue
-            left_bytes -= len(msgspec.msgpack.encode(message))
-            if left_bytes < 0 and leases:
-                # The worker's next poll does not name the other leases, so it gets them again, as
-                # after a lost answer.
-                break
-            leases.append(message)
-        return PollAnswer(
-            term=self.term, leases=leases, assignments_mark=mark, assignments=told, drop=list(answer.drop)
-        )
-
-    def _message(self, lease: Lease, version: int) -> LeaseMessage | None:
-        """The lease as the worker needs it, or None when its job has just ended."""
-        machine = self._cluster.machine
-        record = machine.ledger.find(lease.head.job)
-        if record is None or record.state in FINISHED:
-            return None
-        first = last = 0
-        if lease.task != PLAN:
-            task = machine.ledger.task(record.job, lease.task)
-            first, last = task.first, task.last
-        elif machine.roster.machine_version >= 5:
-            record = msgspec.structs.replace(record, rules=RULES)
-        return LeaseMessage(
-            job=record.job,
-            task=lease.task,
-            attempt=lease.attempt,
-            model=record.model,
-            model_version=version,
-            first=first,
-            last=last,
-            input_kind=record.input_kind,
-            input_size=record.input_size,
-            input_blocks=list(record.input_blocks),
-            input_name=record.input_name,
-            input_version=record.input_version,
-            rules=record.rules,
-            deadly=self.dispatch.deadly.of(record.job, lease.task),
-        )
-
-    def _supersede(self, node: NodeId) -> None:
-        """End the node's older poll. A node has only one: the older came over a broken connection
-        or from an older process."""
-        old = self._polls.pop(node, None)
-        if old is not None and not old.future.done():
-            self.dispatch.poll_over(node)
-            old.future.set_result(Answer(node))
+            return await self._polls.answer(poll, min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2))
 
     # -- inside -------------------------------------------------------------------------------------------------------
 
@@ -435,10 +319,8 @@ class Leading:
                     extra={"job": output.job, "task": output.task, "node": output.node, "reason": output.error},
                 )
                 self.end_attempt(output)
-                continue
-            waiting = self._polls.pop(output.node, None)
-            if waiting is not None and not waiting.future.done():
-                waiting.future.set_result(output)
+            else:
+                self._polls.give(output)
         if self._unopened and not self.dispatch.recovering:
             self._soon_again()
         again_ms = self.dispatch.turns.again_ms
@@ -463,11 +345,8 @@ class Leading:
         self._look_at_pauses()  # one may have ended
         self._carry_out(self.dispatch.tick(self._now()))
         for key, end in list(self._ends.items()):
-            self._spawn(("end", *key), self._end(end))
-        self._may_retry = self._failed_setups.due(self._now())
-        again = self._retry | {model for model, _ in self._may_retry}
-        self._rearrange.update(dict.fromkeys(sorted(again)))
-        self._retry.clear()
+            self.proposals.begin(("end", *key), self._end(end))
+        self.holders.tick()
         self._rejudge = True
         self._look()
 
@@ -478,116 +357,30 @@ class Leading:
         self._carry_out(self.dispatch.wake(self._now()))
         if self._retell:
             self._retell = False
-            self._tell_assignments()
+            self._polls.tell_news()
         if self._rejudge:
             self._rejudge = False
             self._write_presence()
-        if self._rearrange:
-            self._arrange()
-
-    def _tell_assignments(self) -> None:
-        """Answer the polls of workers whose assignments changed."""
-        for node, waiting in list(self._polls.items()):
-            if self.assigned.of(node)[0] != waiting.seen and not waiting.future.done():
-                self._supersede(node)
+        self.holders.arrange()
 
     def _look_at_pauses(self) -> None:
         now_ms, machine = self._machine_ms(), self._cluster.machine
         paused = frozenset(record.node for record in machine.roster.nodes() if not may_work(record, now_ms))
         if paused != self.dispatch.paused:
             self.dispatch.pause(paused)
-            self._rearrange.update(dict.fromkeys(record.model for record in machine.registry.models()))
+            self.holders.look_at_all()
 
     def _write_presence(self) -> None:
         roster = self._cluster.machine.roster.nodes()
         for command in self._presence.decide(roster, self._members(), self._now()):
-            self._spawn(("presence", command.node), self._propose(command))
-
-    def _arrange(self) -> None:
-        """Check the workers of the models that wait for it, a few models at a time: there may be a
-        thousand models and a hundred nodes."""
-        nodes = self._cluster.machine.roster.nodes()
-        able = model_placement.eligible(nodes, self.me, self._config.scheduler_works)
-        present = {record.node for record in nodes if record.presence == "present"}
-        load = self.assigned.load()
-        busy = {key[1] for key in self._tasks if isinstance(key, tuple) and key[0] == "deploy"}
-        for model in list(islice(self._rearrange, MODELS_A_TURN)):
-            del self._rearrange[model]
-            if model in busy:
-                continue  # decide again when the proposal that is under way has ended
-            for record in self._cluster.machine.registry.versions(model):
-                for command in self._changes(record, able, present, load):
-                    self._spawn(("deploy", model, record.version, command.node), self._propose(command))
-        if self._rearrange:
-            self._soon_again()
-
-    def _changes(
-        self, record: ModelRecord, able: list[NodeId], present: set[NodeId], load: Mapping[NodeId, int]
-    ) -> list[Assign | Unassign]:
-        """What to change now about the workers that hold this version."""
-        model, version = record.model, record.version
-        registry = self._cluster.machine.registry
-        serving, retried = registry.get(model).version, self._may_retry.pop((model, version), set())
-        coming = registry.coming(model)
-        paused = self.dispatch.paused
-        if (version == serving and not record.unloaded_by) or (coming is not None and version == coming.version):
-            return model_placement.changes(record, able, present, load, self._name, retried, paused)
-        if not self._cluster.machine.ledger.needs(model, version):
-            why = f"{record.unloaded_by} has unloaded it" if record.unloaded_by else f"version {serving} serves"
-            return model_placement.unload(record, f"{why}, and no job needs version {version}")
-        if record.state == "failed":
-            return model_placement.retry(record, [node for node in able if node not in paused], retried)
-        return model_placement.changes(record, able, present, load, self._name, retried, paused)
-
-    async def _propose(self, command: SetPresence | Assign | Unassign) -> bool:
-        about = [command.node] if isinstance(command, SetPresence) else [command.model, command.node]
-        what = type(command).__struct_config__.tag
-        state = f" {command.presence}" if isinstance(command, SetPresence) else f" {command.model} v{command.version}"
-        why = f"{what}{state} {self._name(command.node)}: {command.reason}"
-        self.decisions.record(self._machine_ms(), why, *about)
-        log.info("scheduler decided", extra={"what": str(what), "node": command.node, "reason": why})
-        done, _ = await self._cluster.propose(command, actor=self._actor, timeout_s=self._config.propose_s)
-        return bool(done.changed)
+            self.proposals.begin(("presence", command.node), self.proposals.decided(command))
 
     async def _end(self, end: EndAttempt) -> bool:
         command = FailAttempt(end.job, end.task, end.node, end.attempt, end.error)
         try:
-            await self._cluster.propose(command, actor=self._actor, timeout_s=self._config.propose_s)
+            await self.proposals.write(command)
         except (NotFound, InvalidArgument, PermissionDenied) as error:  # it will never be written
             log.warning("end of attempt refused", extra={"job": end.job, "task": end.task, "error": str(error)})
         self._ends.pop((end.job, end.task, end.attempt), None)
         self.sync_task(end.job, end.task)
         return False
-
-    def _spawn(self, key: Hashable, work: Coroutine[Any, Any, bool]) -> None:
-        """Run `work` unless work with the same key is under way. Errors are logged, and the next
-        tick tries again.
-
-        After a deploy proposal its model is checked again: at once if the proposal changed
-        something (True), otherwise at the next tick.
-        """
-        if key in self._tasks or self._stopped:
-            work.close()
-            return
-        task = self._loop.create_task(work)
-        self._tasks[key] = task
-
-        def over(done: asyncio.Task[bool]) -> None:
-            del self._tasks[key]
-            if done.cancelled():
-                return
-            error = done.exception()
-            if isinstance(error, IdunnoError):
-                log.warning(
-                    "scheduler's command failed", extra={"what": str(key), "error": str(error), "code": error.code}
-                )
-            elif error is not None:
-                log.error("scheduler's command failed by a bug", extra={"what": str(key)}, exc_info=error)
-            if isinstance(key, tuple) and key[0] == "deploy":
-                if error is None and done.result():
-                    self._rearrange[key[1]] = None
-                    self._soon_again()
-                else:
-                    self._retry.add(key[1])
-
-        task.add_done_callback(over)

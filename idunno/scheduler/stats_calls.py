@@ -200,7 +200,7 @@ def node_waits_for(machine: Machine, dispatch: Dispatch, node: NodeRecord) -> st
     if loading:
         return f"loading {', '.join(loading)}"
     if not worker.leases:
-        aside = [one.model or "any model" for one in dispatch.set_aside() if one.node == node.node]
+        aside = [one.model or "any model" for one in dispatch.verdicts.set_aside() if one.node == node.node]
         if aside:
             return f"set aside: tasks of {', '.join(aside)} fail on it, so it is only tried again now and then"
         ready = sum(dispatch.queues.ready_of_model(model) for model in worker.ready)

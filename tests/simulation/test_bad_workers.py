@@ -18,7 +18,7 @@ def set_aside(cluster: Cluster) -> list[SetAside]:
     assert leader.node is not None
     leading = leader.node.scheduler.leading()
     assert leading is not None
-    return leading.dispatch.set_aside()
+    return leading.dispatch.verdicts.set_aside()
 
 
 @pytest.mark.parametrize("bad", [1, 2] if SHARE == 1 else [2])

@@ -24,16 +24,16 @@ from typing import Final
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.ledger import ATTEMPTS_ALLOWED
 from idunno.scheduler.core.deadly_queries import DeadlyQueries
 from idunno.scheduler.core.decisions import Decisions
 from idunno.scheduler.core.fairness import WEIGHT_ONE
-from idunno.scheduler.core.health import Health, SetAside
+from idunno.scheduler.core.health import Health
 from idunno.scheduler.core.leases import Answer, EndAttempt, Lease, Output, Polled, Worker
 from idunno.scheduler.core.messages import Held
 from idunno.scheduler.core.model_turns import ModelTurns
-from idunno.scheduler.core.queues import PATIENCE_MS, PLAN, JobHead, Pick, Queues, Ready, Tried
+from idunno.scheduler.core.queues import PLAN, JobHead, Pick, Queues, Ready, Tried
 from idunno.scheduler.core.second_copies import SecondCopies
+from idunno.scheduler.core.verdicts import Verdicts
 
 GRACE_MS: Final = 3_000
 """How long a new leader waits for workers that have not said what they hold. A worker polls again
@@ -63,7 +63,9 @@ class Dispatch:
         self.deadly = DeadlyQueries()
         self.paused: frozenset[NodeId] = frozenset()
         self._holders: dict[str, set[NodeId]] = {}  # model -> workers that have it ready
-        self._told_aside: dict[tuple[NodeId, str], SetAside] = {}
+        self.verdicts = Verdicts(
+            self.health, self.deadly, ready, self._holders, self._name, lambda node: node in self.paused, self._decided
+        )
         self.decisions = decisions
         self.wall_ms = 0
         self._planning: dict[str, int] = {}  # client -> plannings under way
@@ -152,50 +154,6 @@ class Dispatch:
         if (worker is not None and (job, task) in worker.leases) or self.copies.leave(lease):
             return []
         return [self._give_back(lease, f"worker {node} was lost while it reported")]
-
-    def judge(self, model: str, job: str, task: int, done_by: NodeId | None, error: str, now_ms: int) -> None:
-        """An attempt at the task ended, as applied. If `done_by` is None, it failed with
-        `error`."""
-        failed_on = self._ready.failed_on(job, task)
-        changed = False
-        if done_by is not None and self.deadly.of(job, task):
-            # Its bad queries failed there too, so the task is to blame, not the workers before.
-            changed = self.health.judge(model, (job, task), failed_on | {done_by}, None, error, now_ms)
-            failed_on = frozenset()
-        changed |= self.health.judge(model, (job, task), failed_on, done_by, error, now_ms)
-        if done_by is None:
-            what = "planning" if task == PLAN else f"task {task}"
-            names = ", ".join(sorted(self._name(node) for node in failed_on))
-            self._decided(
-                f"{what} of job {job} failed on {names}; {self._next_try(job, task)}",
-                job,
-                *sorted(failed_on),
-                error=error,
-            )
-        if not changed:
-            return
-        before, self._told_aside = self._told_aside, {(one.node, one.model): one for one in self.set_aside()}
-        for node, about in sorted(self._told_aside.keys() - before.keys()):
-            one = self._told_aside[node, about]
-            self._decided(f"{self._name(node)} {one.why(now_ms)}", node, about or model, error=one.error)
-        for node, about in sorted(before.keys() - self._told_aside.keys()):
-            if node not in self.paused:
-                self._decided(f"{self._name(node)} gets tasks of {about or 'all models'} again", node, about or model)
-
-    def _next_try(self, job: str, task: int) -> str:
-        attempts = self._ready.attempts(job, task)
-        if attempts < 0:
-            return "it is not tried again"
-        if attempts == ATTEMPTS_ALLOWED - 1:
-            return "its last attempt is for another worker, if one has the model"
-        return f"another worker may take it, or the same one if no other does within {PATIENCE_MS // 1000} s"
-
-    def set_aside(self, model: str | None = None) -> list[SetAside]:
-        """The workers that get no tasks of the model (None: of any one model), except one at a time
-        to try."""
-        if model is None:
-            return self.health.set_aside(self._holders)
-        return self.health.set_aside({model: self._holders.get(model, set())})
 
     # -- workers ------------------------------------------------------------------------------------------------------
 

@@ -137,6 +137,17 @@ class WorkerReport(msgspec.Struct, frozen=True):
     error: str = ""  # "" means ready
 
 
+class Demand(msgspec.Struct, frozen=True):
+    """The requests for a version that one gateway has counted in about a second."""
+
+    model: str
+    version: int
+    computed: list[tuple[int, int]] = []  # on its node: microseconds for each row, and rows that took so long
+    waited_us: int = 0  # by all rows together, in its queue
+    waiting: int = 0  # rows that are in its queue now
+    passed: int = 0  # rows that it gave to other nodes
+
+
 POLL: Final = Method("worker.poll", Poll, PollAnswer, Role.NODE)
 MODEL_FILES: Final = Method("worker.model-files", AskFiles, ModelFiles, Role.NODE)
 PLAN_DONE: Final = Method("worker.plan-done", PlanDone, Empty, Role.NODE)

@@ -224,12 +224,12 @@ class Toil:
                 self.ready.again(job, task, lease.attempt + 1)
             else:
                 self.failed.add((job, task))
-            self.dispatch.judge("m", job, task, None, "no memory", self.now_ms)
+            self.dispatch.verdicts.judge("m", job, task, None, "no memory", self.now_ms)
             self.dispatch.reporting(job, task, node)
             self.take(self.dispatch.ended(job, task, lease.attempt + 1, again=again))
         else:
             self.done[job, task], self.done_ms[job, task] = name, self.now_ms
-            self.dispatch.judge("m", job, task, node, "", self.now_ms)
+            self.dispatch.verdicts.judge("m", job, task, node, "", self.now_ms)
             self.take(self.dispatch.completed(job, task, self.now_ms))
         self.poll(name)
         self.take(self.dispatch.wake(self.now_ms))
@@ -258,7 +258,7 @@ def test_a_job_that_fails_everywhere_leaves_every_worker_in_service(speeds: list
     toil.run("bad", tasks)
     assert len(toil.failed) == tasks
     toil.poison.clear()
-    assert toil.dispatch.set_aside() == []
+    assert toil.dispatch.verdicts.set_aside() == []
     toil.run("good", 10 * len(speeds))
     assert len({name for (job, _), name in toil.done.items() if job == "good"}) > 1
 

@@ -15,7 +15,8 @@ from idunno.scheduler.core import model_placement
 from idunno.scheduler.core.assignments import Assigned
 from idunno.scheduler.core.fairness import CREDIT_GRAINS, FairClock
 from idunno.scheduler.core.queues import Queues
-from idunno.scheduler.leader import JOBS_A_TURN, MODELS_A_TURN, Leading
+from idunno.scheduler.leader import JOBS_A_TURN, Leading
+from idunno.scheduler.model_holders import MODELS_A_TURN, ModelHolders
 from tests.unit.scheduler.cluster import ANN, ROOT, World, node_id, until
 from tests.unit.scheduler.users import deployed, info, planned, put
 
@@ -177,13 +178,13 @@ async def test_a_model_that_changes_is_looked_at_alone_and_a_tick_without_change
 ) -> None:
     looked: list[str] = []
     turns: list[int] = []
-    changes, arrange = model_placement.changes, Leading._arrange
+    changes, arrange = model_placement.changes, ModelHolders.arrange
 
     def counted(record: ModelRecord, *args: Any) -> Any:
         looked.append(record.model)
         return changes(record, *args)
 
-    def arranged(self: Leading) -> None:
+    def arranged(self: ModelHolders) -> None:
         before = len(looked)
         arrange(self)
         turns.append(len(looked) - before)
@@ -195,14 +196,14 @@ async def test_a_model_that_changes_is_looked_at_alone_and_a_tick_without_change
             await deployed(world, model, workers=2)
         leading = world.nodes[node_id(1)].service.leading()
         assert leading is not None
-        await until(lambda: not leading._rearrange)
+        await until(lambda: not leading.holders.due)
         monkeypatch.setattr(model_placement, "changes", counted)
-        monkeypatch.setattr(Leading, "_arrange", arranged)
+        monkeypatch.setattr(ModelHolders, "arrange", arranged)
         leading._tick()
         await asyncio.sleep(0)
         assert looked == []
         world.do(c.SetBatchSize("m07", 4), ROOT)
-        await until(lambda: not leading._rearrange)
+        await until(lambda: not leading.holders.due)
         assert looked == ["m07"]
         looked.clear()
         world.do(c.SetPresence(node_id(5), "stopped", 0, "it stopped"), world.node)
@@ -251,7 +252,7 @@ async def test_a_command_about_a_model_that_came_to_nothing_is_decided_anew_with
         [first, second] = [w.node for w in world.machine.registry.get("digits").workers]
         world.failing = NoQuorum("a majority is away")
         world.do(c.SetPresence(first, "stopped", 0, "it stopped"), world.node)
-        await until(lambda: bool(leading._retry))
+        await until(lambda: bool(leading.holders.later))
         assert first in {w.node for w in world.machine.registry.get("digits").workers}
         world.failing = None
         leading._tick()

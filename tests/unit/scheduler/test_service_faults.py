@@ -184,7 +184,7 @@ async def test_a_second_poll_of_a_worker_ends_its_first() -> None:
         assert (await first).leases == []
         await deployed(world)
         assert (await second).assignments is not None
-        assert leading._polls == {}
+        assert not leading._polls
 
 
 async def test_a_poll_that_is_cut_leaves_its_worker_out_of_what_is_handed_out() -> None:
