@@ -79,7 +79,9 @@ class ModelHolders:
 
     def answers(self, record: ModelRecord) -> bool:
         """Whether requests go to this version."""
-        return record.version == self._cluster.machine.registry.get(record.model).version and not record.unloaded_by
+        machine = self._cluster.machine
+        asked = machine.registry.get(record.model).version, *machine.asked_versions(record.model)
+        return record.version in asked and not record.unloaded_by
 
     def arrange(self) -> None:
         """Propose what is to change about the workers of the next few models that are due."""

@@ -1,5 +1,5 @@
-# idunno/gateway/core/demand.py: counts what each model computed here and how long its requests waited,
-# for the scheduler, which places models by it.
+# idunno/gateway/core/demand.py: counts what each model computed here and how long its requests
+# waited, for the scheduler, which places models by it.
 from __future__ import annotations
 
 from collections import defaultdict
@@ -23,7 +23,8 @@ class _Counts:
 
 
 class Meter:
-    """Call `take` once a second, until it returns nothing. Times are seconds of one steady clock."""
+    """Call `take` once a second, until it returns nothing. Times are seconds of one steady
+    clock."""
 
     def __init__(self) -> None:
         self._counts: defaultdict[Key, _Counts] = defaultdict(_Counts)
