@@ -16,6 +16,7 @@ from __future__ import annotations
 import ctypes
 import gc
 import os
+import random
 import resource
 import select
 import sys
@@ -58,7 +59,9 @@ from idunno.worker.protocol import (
     Stop,
     one_line,
 )
-from idunno.worker.runtimes import Answered, Model, Rejected, load_model
+from idunno.worker.runtimes import Answered, Model, Rejected, Watcher, load_model
+from idunno.worker.sample_page import SamplePage
+from idunno.worker.sampler import Sampler
 from idunno.worker.tally import Tally, are_good
 from idunno.worker.task_output import TaskOutput
 from idunno.worker.turns import Turns
@@ -106,6 +109,7 @@ class Child:
     ) -> None:
         self._pause, self._turns, self._aside = pause, turns or Turns(), aside
         self._model: Model | None = None
+        self.watcher: Watcher | None = None
         self._chunk_size = ChunkSize()
         self._sources: dict[tuple[str, str, str], Source] = {}
         self._lines = msgspec.json.Encoder()
@@ -117,6 +121,7 @@ class Child:
                     model = load_model(
                         request.runtime, request.folder, request.threads, request.contract, prove=request.prove
                     )
+                    model.watcher = self.watcher
                     self._model, self._chunk_size = model, ChunkSize()
                     return Loaded(model.signature, model.contract)
                 case Settle():
@@ -372,6 +377,7 @@ def main() -> None:
         door, page = map(int, sys.argv[2:])
         sys.setswitchinterval(SWITCH_S)
         work.open(Online(Packets(inherited_socket(door)), child.model, Activity(page)))
+        child.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
         os.close(page)
     answers.write(protocol.encode(Ready()))
     answers.flush()

@@ -9,12 +9,12 @@ from __future__ import annotations
 import itertools
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
 from idunno.base.memory_files import memory_file
 from idunno.models.contract import Contract
-from idunno.worker import packets
+from idunno.worker import packets, sample_page
 from idunno.worker.activity import SIZE, Activity
 
 _NUMBERS: Final[Iterator[int]] = itertools.count(1)
@@ -29,8 +29,8 @@ class Door:
         self.contract: Contract | None = None
         self.gateways, self._process = packets.pair()
         self._page = memory_file("idunno-activity")
-        os.ftruncate(self._page, SIZE)
-        self.activity = Activity(self._page)
+        os.ftruncate(self._page, SIZE + sample_page.SIZE)
+        self.activity, self.sample = Activity(self._page), sample_page.SamplePage(self._page)
 
     @property
     def descriptors(self) -> tuple[int, int]:
@@ -45,6 +45,7 @@ class Door:
     def close(self) -> None:
         self.gateways.close()
         self.activity.close()
+        self.sample.close()
 
 
 class Listener(Protocol):
@@ -68,6 +69,8 @@ class Doors:
 
     def __init__(self) -> None:
         self.listener: Listener | None = None
+        self.last_look: Callable[[Door], None] = lambda door: None
+        """Called when a process has ended, before its door is closed."""
         self._open: dict[int, Door] = {}
 
     def __iter__(self) -> Iterator[Door]:
@@ -85,6 +88,7 @@ class Doors:
             await self.listener.door_closes(door)
 
     def ended(self, door: Door) -> None:
+        self.last_look(door)
         if self._open.pop(door.number, None) is not None and self.listener is not None:
             self.listener.door_closed(door)
 

@@ -4,9 +4,9 @@
 # Rule 2: a row that cannot be used, or that the model rejects, gets an error of its own.
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -38,11 +38,24 @@ class Rejected(Bad):
     lacks_memory: bool = False
 
 
+Watcher: TypeAlias = Callable[[Contract, Group, Callable[[int], Mapping[str, Any]]], None]
+"""Hears of each group that a model has answered. The function gives a row's outputs by their names."""
+
+
+def named_outputs(contract: Contract, answer: Answered | Bad) -> Mapping[str, Any]:
+    if isinstance(answer, Bad):
+        return {}
+    if len(contract.outputs) > 1 and isinstance(answer.output, dict):
+        return answer.output
+    return {contract.outputs[0].name if contract.outputs else "output": answer.output}
+
+
 class Model(Protocol):
     """A loaded model."""
 
     contract: Contract
     """What the model takes and gives. Real queries may settle whether they run together."""
+    watcher: Watcher | None
 
     @property
     def signature(self) -> str:

@@ -32,7 +32,9 @@ from idunno.worker.runtimes import (
     CHUNK_BYTES,
     Answered,
     BatchRejected,
+    Watcher,
     batch_proof,
+    named_outputs,
     onnx_memory,
     onnx_notes,
     outputs,
@@ -66,6 +68,8 @@ class OnnxModel:
 
     `contract`: what an earlier load of this version has settled. Without one it is made here.
     """
+
+    watcher: Watcher | None = None
 
     def __init__(self, folder: str, threads: int, contract: Contract | None = None, *, prove: bool = True) -> None:
         self._folder, self._path = folder, _model_file(folder)
@@ -152,6 +156,8 @@ class OnnxModel:
             step = (self.contract.batch or last - first) if self.contract.batched else 1
             for at in range(first, last, step):
                 answers += rejections.each(answer, at, min(at + step, last))
+        if self.watcher is not None:
+            self.watcher(self.contract, group, lambda row: named_outputs(self.contract, answers[row]))
         return answers
 
     def tensors(self, group: Group) -> list[Array | list[Any]]:
@@ -166,9 +172,16 @@ class OnnxModel:
             results, ran = self._run(rows, group.whole, last), self.contract.batch or last
             ports = self.contract.outputs
             parts.append([outputs.by_row(one, port, ran)[:last] for one, port in zip(results, ports, strict=True)])
-        if len(parts) == 1:
-            return parts[0]
-        return [[value for part in column for value in part] for column in zip(*parts, strict=True)]
+        columns = parts[0]
+        if len(parts) > 1:
+            columns = [[value for part in column for value in part] for column in zip(*parts, strict=True)]
+        if self.watcher is not None:
+            self.watcher(
+                self.contract,
+                group,
+                lambda row: {port.name: one[row] for port, one in zip(ports, columns, strict=True)},
+            )
+        return columns
 
     def free_memory(self) -> None:
         onnx_memory.free_unused()
