@@ -50,7 +50,9 @@ class Arrays:
                 arrays = _queries_first(arrays, contract.inputs)
                 if port.batch_axis and arrays[""] is array and is_one(array.shape, port.shape):
                     self.note = f"the first axis of the array was taken for the queries, the model's input is {port}"
-            if port.meaning == "picture" and fitted(arrays[""].shape[1:], port.row_shape) is None:
+            # Rows of a table are told one by one that they do not fit, as for any other model.
+            are_pictures = port.meaning == "picture" and array.ndim > 2
+            if are_pictures and fitted(arrays[""].shape[1:], port.row_shape) is None:
                 raise InvalidArgument(
                     f"the array has shape {list(array.shape)}, the model's input is {port}: arrays are taken as they are, so "
                     "give the pictures themselves"
