@@ -69,6 +69,10 @@ def test_with_all_disks_full_deleting_frees_them_and_with_space_again_everything
         with idunno.connect(str(cluster.directory), timeout_s=20.0) as client:
             client.put(tmp_path / "huge", "one")
             client.put(tmp_path / "large", "two")
+            until(  # a copy that is under way would fail, and give its space back
+                lambda: blocks() == [300_000] * 3 + [8_000_000] * 3 and not any(cluster.directory.glob("n*/tmp/*")),
+                "all copies to be written",
+            )
             fill(cluster.directory / "filler")
             with (
                 idunno.connect(str(cluster.directory), timeout_s=4.0) as hasty,
