@@ -46,6 +46,13 @@ LIMIT_MAX = 100_000
     show_default=True,
     help="At most this many lines per node.",
 )
+@click.option("--by-time", is_flag=True, help="Merge the lines of all nodes by their times, when all have come.")
+@click.option(
+    "--files",
+    type=Text(),
+    metavar="GLOB",
+    help="For admins: search these files of each machine instead. A relative path begins at the node's logs.",
+)
 def grep(
     pattern: str,
     count_only: bool,
@@ -59,8 +66,11 @@ def grep(
     level: str | None,
     nodes: tuple[str, ...],
     limit: int,
+    by_time: bool,
+    files: str | None,
 ) -> None:
-    """Search the logs of all living nodes for a regular expression."""
+    """Search the logs of all nodes for a regular expression. Of a node that is gone, the last
+    lines are found in the copies that others keep."""
     found: list[Line] = []
     as_json = settings().json
 
@@ -70,7 +80,8 @@ def grep(
             return
         for line in lines:
             mark = "-" if line.context else ":"
-            click.echo(f"{line.node}{mark}{line.line}{mark} {render.printable(line.text)}")
+            about = "(gone) " if line.gone else f"{render.printable(line.file)}: " if files else ""
+            click.echo(f"{line.node}{mark}{line.line}{mark} {about}{render.printable(line.text)}")
 
     async def body(cluster: Cluster) -> QueryAnswer:
         return await cluster.grep(
@@ -86,6 +97,8 @@ def grep(
             level=level or "",
             nodes=nodes,
             limit=limit,
+            by_time=by_time,
+            files=files or "",
         )
 
     answer = work(body)
@@ -93,7 +106,7 @@ def grep(
         json_line(_document(found, answer))
     elif count_only:
         for node, count in sorted(answer.counts.items()):
-            click.echo(f"{node}: {count}")
+            click.echo(f"{node}: {count}{' (gone)' if node in answer.gone else ''}")
     _summary(answer)
 
 
@@ -101,13 +114,14 @@ def _document(found: list[Line], answer: QueryAnswer) -> dict[str, Any]:
     matches: list[dict[str, Any]] = []
     for line in found:
         match: dict[str, Any] = {"node": line.node, "file": line.file, "line": line.line, "text": line.text}
-        matches.append(match | {"context": True} if line.context else match)
+        matches.append(match | {mark: True for mark in ("context", "gone") if getattr(line, mark)})
     return {
         "matches": matches,
         "counts": answer.counts,
         "unreachable": sorted(answer.unreachable),
         "seconds": answer.seconds,
         "truncated": answer.truncated,
+        "gone": answer.gone,
     }
 
 
@@ -120,3 +134,5 @@ def _summary(answer: QueryAnswer) -> None:
         note("not all are shown: give a narrower pattern or a larger --limit")
     for node, why in sorted(answer.unreachable.items()):
         note(f"no answer from {node}: {render.printable(why)}")
+    for node, copy in answer.gone.items():
+        note(f"{node} is gone: only its last lines, until {copy.until}, were searched, in the copy on {copy.holder}")

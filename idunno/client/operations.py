@@ -55,7 +55,8 @@ from idunno.coordinator.api import (
     UpgradeAnswer,
     UserRow,
 )
-from idunno.grep.messages import QUERY, Line, LineBatch, Query, QueryAnswer
+from idunno.grep.by_time import by_time as merged
+from idunno.grep.messages import QUERY, QUERY_FILES, Line, LineBatch, Query, QueryAnswer
 from idunno.wire.calls import Empty
 
 LEAVE_S: Final = 3_600.0
@@ -65,7 +66,7 @@ GREP_S: Final = 300.0
 TOKEN_ROLES: Final = ("node", "admin", "user", "reader")
 
 
-class Matches(QueryAnswer, frozen=True):
+class Matches(QueryAnswer, frozen=True, kw_only=True):
     """The result of a search. It iterates over the lines, and has their number for each node."""
 
     matches: list[Line]  # empty when the lines were given to `heard`
@@ -252,12 +253,16 @@ class Operations(Base):
         level: str = "",
         nodes: Sequence[str] = (),
         limit: int = 10_000,
+        by_time: bool = False,
+        files: str = "",
     ) -> Matches:
-        """Search the logs of all nodes that are up for a regular expression.
+        """Search the logs of all nodes for a regular expression.
 
         The answer iterates over the lines. With `heard` it has only the counts: `heard` is called
-        with lists of lines as they come. `limit` bounds the lines of each node. Raises
-        InvalidArgument.
+        with lists of lines as they come. `limit` bounds the lines of each node. Lines with `gone`
+        are from the copy of a node that gave no answer. `by_time` merges the lines, when all have
+        come. `files`, for admins, is a shell pattern of files to search instead. Raises
+        InvalidArgument, PermissionDenied.
 
         >>> for line in await cluster.grep("leader", since_ms=1_790_000_000_000):
         ...     print(line.node, line.text)
@@ -274,10 +279,13 @@ class Operations(Base):
             level=level,
             nodes=list(nodes),
             limit=limit,
+            files=files,
         )
         deadline = self._deadline(GREP_S)
         matches: list[Line] = []
-        async with self.session.open(QUERY, query, timeout_s=deadline.left_s("grep")) as stream:
+        async with self.session.open(
+            QUERY_FILES if files else QUERY, query, timeout_s=deadline.left_s("grep")
+        ) as stream:
             while (item := await stream.receive()) is not None:
                 try:
                     batch = msgspec.msgpack.decode(item.note, type=LineBatch)
@@ -285,5 +293,10 @@ class Operations(Base):
                     raise DecodeError(
                         f"{len(item.note)} bytes of grep's answer are not valid lines: {error}"
                     ) from error
-                (heard or matches.extend)(batch.lines)
-            return Matches(**msgspec.structs.asdict(await stream.answer()), matches=matches)
+                (matches.extend if by_time or heard is None else heard)(batch.lines)
+            answer = await stream.answer()
+        if by_time:
+            matches = merged(matches)
+            if heard is not None:
+                heard(matches)
+        return Matches(**msgspec.structs.asdict(answer), matches=matches if heard is None else [])

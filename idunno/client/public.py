@@ -56,7 +56,7 @@ from idunno.coordinator.api import (
     UpgradeNode,
     UserRow,
 )
-from idunno.grep.messages import Line
+from idunno.grep.messages import CopyUsed, Line
 from idunno.models.contract import PictureRule, Port
 from idunno.scheduler.core.api import (
     Decision,
@@ -101,6 +101,7 @@ __all__ = [
     "Cluster",
     "Conflict",
     "ConnectionLost",
+    "CopyUsed",
     "Corrupt",
     "DeadlineExceeded",
     "Decision",

@@ -19,44 +19,16 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from idunno.base.errors import DiskFailed, IdunnoError
+from idunno.base.errors import IdunnoError
 from idunno.base.open_files import lower_limit
-from idunno.grep.engine import Search, log_order
-from idunno.grep.messages import LineBatch, NodeResult, Order
+from idunno.grep.engine import Search
+from idunno.grep.files import PACKED, open_files
+from idunno.grep.messages import NICENESS, LineBatch, NodeResult, Order
 
 CHUNK_BYTES: Final = 1024 * 1024
-FILES_MAX: Final = 256
 MEMORY_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Address space. Python and one block need 50 MB. An expression that needs far more fails here, not
 in the node."""
-NICENESS: Final = 5
-"""On a machine with two cores a search must give way to the failure detector and to consensus."""
-
-
-def open_logs(directory: str) -> list[tuple[str, BinaryIO]]:
-    """The log files, oldest first, all opened now.
-
-    The newest is opened first. So a rotation in between can show a file twice, but never hide one.
-    The second is known by its inode, and dropped.
-    """
-    try:
-        names = {name: key for name in os.listdir(directory) if (key := log_order(name)) is not None}
-    except OSError as error:
-        raise DiskFailed(f"cannot read the logs in {directory}: {error.strerror}") from error
-    opened: list[tuple[str, BinaryIO]] = []
-    seen: set[tuple[int, int]] = set()
-    for name in sorted(names, key=names.__getitem__, reverse=True)[:FILES_MAX]:
-        try:
-            handle = open(os.path.join(directory, name), "rb", buffering=0)  # noqa: SIM115  they live as long as the process
-        except FileNotFoundError:
-            continue  # rotated since it was listed: its bytes have another name now
-        except OSError as error:
-            raise DiskFailed(f"cannot read {name}: {error.strerror}") from error
-        stat = os.fstat(handle.fileno())
-        if (stat.st_dev, stat.st_ino) not in seen:
-            seen.add((stat.st_dev, stat.st_ino))
-            opened.append((name, handle))
-    return opened[::-1]
 
 
 def chunks(name: str, handle: BinaryIO) -> Iterator[bytes]:
@@ -65,7 +37,7 @@ def chunks(name: str, handle: BinaryIO) -> Iterator[bytes]:
             while chunk := unpacked.read(CHUNK_BYTES):
                 yield chunk
         return
-    if not name[-1].isdigit() and not name.endswith(".jsonl"):
+    if name.endswith(PACKED):
         # The result names the file among its problems, so that nobody thinks that it was searched.
         raise OSError(f"not searched: of packed logs only .gz can be read, not {os.path.splitext(name)[1]}")
     # Lines written from now on are not searched, or the search might never end.
@@ -78,8 +50,8 @@ def chunks(name: str, handle: BinaryIO) -> Iterator[bytes]:
 def run(order: Order, out: BinaryIO) -> None:
     encode = msgspec.msgpack.encode
     began_s = time.perf_counter()
-    search = Search(order.query, order.node)
-    for name, handle in open_logs(order.directory):
+    search = Search(order.query, order.node, gone=order.gone)
+    for name, handle in open_files(order):
         for batch in search.file(name, chunks(name, handle)):
             out.write(encode(("lines", encode(LineBatch(batch)))))
             out.flush()

@@ -69,6 +69,10 @@ def check(query: Query) -> None:
         raise InvalidArgument(f"a limit of {query.limit} lines from each node: 1 to {LIMIT_MAX} are possible")
     if len(query.nodes) > NODES_MAX:
         raise InvalidArgument(f"{len(query.nodes)} nodes are named, at most {NODES_MAX} can be")
+    if len(query.files) > PATTERN_CHARS_MAX or not query.files.isprintable():
+        raise InvalidArgument(f"a pattern of files has at most {PATTERN_CHARS_MAX} characters, all of them printable")
+    if "**" in query.files:
+        raise InvalidArgument("** is not supported in a pattern of files: write one */ for each level of folders")
     if query.level and query.level.lower() not in LEVELS:
         raise InvalidArgument(f"{query.level[:40]!r} is not a level: use debug, info, warning, error or critical")
     if query.since_ms is not None and query.until_ms is not None and query.since_ms > query.until_ms:
@@ -128,6 +132,14 @@ class Filter:
         return LEVELS.get(head.level.lower(), 0) >= self._level
 
 
+def time_of(line: bytes) -> str:
+    """The time of a line of a node's log; "" if it has none."""
+    try:
+        return _HEAD.decode(line).time
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return ""
+
+
 def _iso(time_ms: int | None) -> str:
     """A time as log lines have it, without the Z; "" for None.
 
@@ -177,9 +189,9 @@ class Search:
     """One query over one node's files. Feed `file` with each file, oldest first; stop when
     `found.truncated`."""
 
-    def __init__(self, query: Query, node: str) -> None:
+    def __init__(self, query: Query, node: str, *, gone: bool = False) -> None:
         self.found = Found()
-        self._query, self._node = query, node
+        self._query, self._node, self._gone = query, node, gone
         self._search = _compile(query).search
         self._filter = Filter(query)
         self._batch: list[Line] = []
@@ -222,7 +234,8 @@ class Search:
                 if found.count >= self._query.limit:
                     found.truncated = True
                     return
-            number += block.count(b"\n", counted)
+            if not self._query.count_only:
+                number += block.count(b"\n", counted)
             found.lines_skipped += _too_long(block)
             if self._batch:
                 yield self._flush()
@@ -265,7 +278,7 @@ class Search:
                 yield self._flush()
 
     def _add(self, name: str, number: int, line: bytes, *, context: bool) -> None:
-        self._batch.append(Line(self._node, name, number, line.decode(errors="replace"), context))
+        self._batch.append(Line(self._node, name, number, line.decode(errors="replace"), context, self._gone))
         self._batch_bytes += len(line) + LINE_OVERHEAD_BYTES
 
     def _flush(self) -> list[Line]:

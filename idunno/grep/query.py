@@ -6,6 +6,8 @@
 #         with the reason. The results of the other nodes are complete.
 # Rule 3: when the client has gone, everything that was begun for it ends (the streams are
 #         cancelled, the children killed).
+# Rule 4: for a node that gave no line and no answer, the newest copy of its log is searched, also
+#         if it is no longer a member.
 from __future__ import annotations
 
 import asyncio
@@ -14,9 +16,21 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import NodeId
-from idunno.grep.messages import SEARCH, NodeResult, Query, QueryAnswer
+from idunno.grep.messages import (
+    LIST_COPIES,
+    SEARCH,
+    SEARCH_COPY,
+    SEARCH_FILES,
+    CopyUsed,
+    ListCopies,
+    LogCopy,
+    NodeResult,
+    Query,
+    QueryAnswer,
+    SearchCopy,
+)
 from idunno.membership.core.messages import MemberView
-from idunno.wire.calls import Peers
+from idunno.wire.calls import Method, Peers, Q
 
 AT_ONCE_MAX: Final = 32
 """Nodes searched at the same time. Each may have STREAM_CREDIT_BYTES (2 MiB) under way: 64 MiB at
@@ -29,24 +43,12 @@ Emit = Callable[[bytes], Awaitable[None]]
 """Pass on one packed LineBatch. Waits until the client takes it."""
 SearchHere = Callable[[Query, float, Emit], Awaitable[NodeResult]]
 
-_ALIVE: Final = ("active", "suspicious")
+LIST_S: Final = 2.0
+"""For a node to say which copies it has. Each copy is on another node too."""
 
 
-def choose(members: Sequence[MemberView], wanted: Sequence[str]) -> tuple[list[MemberView], dict[str, str]]:
-    """Return (members to ask, names of those that are not alive, each with the reason).
-
-    `wanted` holds names or ids; [] means all members but those that left. Raises NotFound for a
-    name that no member has.
-    """
-    chosen = [member for member in members if member.state != "left"]
-    if wanted:
-        names = set(wanted)
-        chosen = [member for member in members if member.name in names or member.node in names]
-        missing = sorted(names - {m.name for m in chosen} - {m.node for m in chosen})
-        if missing:
-            raise NotFound(f"there is no member {', '.join(missing)[:200]}; see `idunno members`")
-    dead = {m.name: f"{m.state}: {m.reason}" for m in chosen if m.state not in _ALIVE}
-    return [member for member in chosen if member.state in _ALIVE], dead
+def is_alive(member: MemberView) -> bool:
+    return member.state in ("active", "suspicious")
 
 
 async def ask_all(
@@ -60,46 +62,130 @@ async def ask_all(
 ) -> QueryAnswer:
     """Search on all `members`, passing lines on by `emit`. Raises NotFound for an unknown name in
     `query.nodes`."""
-    loop = asyncio.get_running_loop()
-    began_s = loop.time()
-    asked, unreachable = choose(members, query.nodes)
-    results: dict[str, NodeResult] = {}
-    slots = asyncio.Semaphore(AT_ONCE_MAX)
-    end_s = began_s + timeout_s * ANSWER_SHARE
+    return await _Round(query, members, me, search_here, peers, emit, timeout_s * ANSWER_SHARE).run()
 
-    async def ask(member: MemberView) -> None:
+
+class _Round:
+    def __init__(
+        self,
+        query: Query,
+        members: Sequence[MemberView],
+        me: NodeId,
+        search_here: SearchHere,
+        peers: Peers,
+        emit: Emit,
+        timeout_s: float,
+    ) -> None:
+        self._query, self._members, self._me, self._peers = query, members, me, peers
+        self._search_here, self._emit, self._timeout_s = search_here, emit, timeout_s
+        self._loop = asyncio.get_running_loop()
+        self._end_s = self._loop.time() + timeout_s
+        self._slots = asyncio.Semaphore(AT_ONCE_MAX)
+        self._results: dict[str, NodeResult] = {}
+        self._unreachable: dict[str, str] = {}
+        self._heard: set[NodeId] = set()  # the nodes that gave lines or an answer
+
+    async def run(self) -> QueryAnswer:
+        began_s, wanted = self._loop.time(), set(self._query.nodes)
+        chosen = [m for m in self._members if (wanted & {m.name, m.node} if wanted else m.state != "left")]
+        unknown = wanted - {m.name for m in chosen} - {m.node for m in chosen}
+        if unknown:  # they may have been removed
+            copies = await self._copies([m.node for m in self._members if is_alive(m)])
+            if missing := sorted(unknown - {name for _, copy in copies for name in (copy.name, copy.node)}):
+                raise NotFound(f"there is no member {', '.join(missing)[:200]}; see `idunno members`")
+        self._unreachable = {m.name: f"{m.state}: {m.reason}" for m in chosen if not is_alive(m)}
+        async with asyncio.TaskGroup() as group:
+            for member in filter(is_alive, chosen):
+                group.create_task(self._ask(member))
+        needs_copies = not wanted or unknown or self._unreachable
+        gone = await self._ask_copies(wanted) if needs_copies else {}
+        results = dict(sorted(self._results.items()))
+        return QueryAnswer(
+            counts={name: result.count for name, result in results.items()},
+            node_seconds={name: result.seconds for name, result in results.items()},
+            unreachable=dict(sorted(self._unreachable.items())),
+            seconds=self._loop.time() - began_s,
+            truncated=any(result.truncated for result in results.values()),
+            gone=gone,
+        )
+
+    async def _ask(self, member: MemberView) -> None:
+        async def emit(batch: bytes) -> None:
+            self._heard.add(member.node)
+            await self._emit(batch)
+
+        def search(left_s: float) -> Awaitable[NodeResult]:
+            if member.node == self._me:
+                return self._search_here(self._query, left_s, emit)
+            method = SEARCH_FILES if self._query.files else SEARCH
+            return _ask_one(self._peers, member.node, method, self._query, left_s, emit)
+
+        why = await self._take(member.name, search)
+        if why:
+            self._unreachable[member.name] = why
+        if member.name in self._results:
+            self._heard.add(member.node)
+
+    async def _take(self, name: str, search: Callable[[float], Awaitable[NodeResult]]) -> str:
+        """Search, and keep the result under `name`. Returns why it is not complete; "" if it is."""
         try:
-            async with asyncio.timeout_at(end_s), slots:
-                left_s = max(0.01, end_s - loop.time())
-                if member.node == me:
-                    result = await search_here(query, left_s, emit)
-                else:
-                    result = await _ask_one(peers, member.node, query, left_s, emit)
-            results[member.name] = result
-            if result.problem:
-                unreachable[member.name] = f"incomplete: {result.problem}"
+            async with asyncio.timeout_at(self._end_s), self._slots:
+                result = self._results[name] = await search(max(0.01, self._end_s - self._loop.time()))
         except IdunnoError as error:
-            unreachable[member.name] = f"{error.code}: {error}"
+            return f"{error.code}: {error}"
         except TimeoutError:
-            unreachable[member.name] = (
-                "deadline-exceeded: the search was not done within "
-                f"{timeout_s * ANSWER_SHARE:.1f} s; what it found is above"
+            return f"deadline-exceeded: the search was not done within {self._timeout_s:.1f} s; what it found is above"
+        return result.problem and f"incomplete: {result.problem}"
+
+    async def _ask_copies(self, wanted: set[str]) -> dict[str, CopyUsed]:
+        members = {member.node: member for member in self._members}
+        taken = {member.name for member in self._members}
+        gone: dict[str, CopyUsed] = {}
+
+        async def ask(holder: MemberView, copy: LogCopy, name: str) -> None:
+            request = SearchCopy(self._query, copy, name)
+            why = await self._take(
+                name, lambda left_s: _ask_one(self._peers, holder.node, SEARCH_COPY, request, left_s, self._emit)
             )
+            if name in self._results:
+                gone[name] = CopyUsed(holder.name, copy.until)
+            if why:
+                own = self._unreachable.get(name, "it is no longer a member")
+                self._unreachable[name] = f"{own}; the copy of its log on {holder.name}: {why}"
 
-    async with asyncio.TaskGroup() as group:
-        for member in asked:
-            group.create_task(ask(member))
-    return QueryAnswer(
-        counts={name: results[name].count for name in sorted(results)},
-        node_seconds={name: results[name].seconds for name in sorted(results)},
-        unreachable=dict(sorted(unreachable.items())),
-        seconds=loop.time() - began_s,
-        truncated=any(result.truncated for result in results.values()),
-    )
+        copies = await self._copies(sorted(self._heard))
+        async with asyncio.TaskGroup() as group:
+            for holder, copy in copies:
+                member = members.get(copy.node)
+                # A new node may have the name of one that was removed.
+                name = member.name if member is not None else copy.node if copy.name in taken else copy.name
+                taken.add(name)
+                if not wanted or wanted & {name, copy.node}:
+                    group.create_task(ask(holder, copy, name))
+        return dict(sorted(gone.items()))
+
+    async def _copies(self, besides: list[NodeId]) -> list[tuple[MemberView, LogCopy]]:
+        """The newest copy of each other node's log, with its holder."""
+        timeout_s = min(LIST_S, self._end_s - self._loop.time())
+        if self._query.files or timeout_s <= 0:
+            return []
+
+        async def ask(holder: MemberView) -> list[tuple[MemberView, LogCopy]]:
+            try:
+                answer = await self._peers.to(holder.node).call(LIST_COPIES, ListCopies(besides), timeout_s=timeout_s)
+            except IdunnoError:  # it has died too, or is of an older release and has no copies
+                return []
+            return [(holder, copy) for copy in answer.copies]
+
+        lists = await asyncio.gather(*(ask(member) for member in self._members if is_alive(member)))
+        found = sorted((pair for one in lists for pair in one), key=lambda pair: (pair[1].until, pair[1].size))
+        return list({copy.node: (holder, copy) for holder, copy in found}.values())
 
 
-async def _ask_one(peers: Peers, node: NodeId, query: Query, timeout_s: float, emit: Emit) -> NodeResult:
-    async with peers.to(node).open(SEARCH, query, timeout_s=timeout_s) as stream:
+async def _ask_one(
+    peers: Peers, node: NodeId, method: Method[Q, NodeResult], request: Q, timeout_s: float, emit: Emit
+) -> NodeResult:
+    async with peers.to(node).open(method, request, timeout_s=timeout_s) as stream:
         await stream.end()
         while (item := await stream.receive()) is not None:
             await emit(item.note)

@@ -1,7 +1,7 @@
-# idunno/grep/service.py: the two calls of grep on a node.
+# idunno/grep/service.py: the calls of grep on a node.
 #
 # Rule 1: `grep.query` (for all users who may read) asks the ring. `grep.search` (only for nodes)
-#         searches this node's files.
+#         searches this node's files. Only admins choose other files than the logs.
 # Rule 2: a search runs in a child process (child.py says why). It is killed when its time is over
 #         or its client has gone.
 # Rule 3: at most SEARCHES_MAX children and QUERIES_MAX queries at a time; more are refused, not
@@ -18,15 +18,28 @@ import msgpack
 import msgspec
 
 from idunno.base.disk import Disk
-from idunno.base.errors import DeadlineExceeded, Exhausted, InternalError, from_code
+from idunno.base.errors import DeadlineExceeded, Exhausted, InternalError, PermissionDenied, from_code
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
+from idunno.grep.copy_store import COPIES_DIRECTORY, copy_file
 from idunno.grep.engine import check
-from idunno.grep.messages import QUERY, SEARCH, NodeResult, Order, Query, QueryAnswer
+from idunno.grep.messages import (
+    QUERY,
+    QUERY_FILES,
+    SEARCH,
+    SEARCH_COPY,
+    SEARCH_FILES,
+    NodeResult,
+    Order,
+    Query,
+    QueryAnswer,
+    SearchCopy,
+)
 from idunno.grep.process import Child, Spawn, spawn_child
 from idunno.grep.query import Emit, ask_all
+from idunno.grep.ripgrep import CountLines
 from idunno.membership.core.messages import MemberView
-from idunno.wire.calls import HEADER_BYTES_MAX, Call, Peers, Registrar
+from idunno.wire.calls import HEADER_BYTES_MAX, Call, Peers, Registrar, Role
 
 log = logging.getLogger("idunno.grep")
 
@@ -43,7 +56,7 @@ LOGS_DIRECTORY: Final = "logs"
 
 
 class GrepService:
-    """Registers both calls. `members` gives the membership's view; "logs/" on `disk` is
+    """Registers the calls. `members` gives the membership's view; "logs/" on `disk` is
     searched."""
 
     def __init__(
@@ -55,14 +68,23 @@ class GrepService:
         disk: Disk,
         *,
         spawn: Spawn = spawn_child,
+        count: CountLines | None = None,
     ) -> None:
         self._peers, self._members, self._me, self._disk, self._spawn = peers, members, me, disk, spawn
+        self._count = count
         self._searches = self._queries = 0
         registrar.register(QUERY, self._query)
         registrar.register(SEARCH, self._search)
+        registrar.register(QUERY_FILES, self._query)
+        registrar.register(SEARCH_FILES, self._search)
+        registrar.register(SEARCH_COPY, self._search_copy)
 
     async def _query(self, call: Call[Query]) -> QueryAnswer:
         check(call.request)
+        if call.request.files:
+            if not call.actor.may(Role.ADMIN):
+                raise PermissionDenied("only admins search other files than the logs: leave out --files")
+            log.info("files are searched", extra={"files": call.request.files, "by": call.actor.name})
         if self._queries >= QUERIES_MAX:
             raise Exhausted(
                 f"{QUERIES_MAX} searches are running through this node already; wait for one to "
@@ -90,21 +112,33 @@ class GrepService:
 
         return await self._search_here(call.request, _time_s(call), emit)
 
+    async def _search_copy(self, call: Call[SearchCopy]) -> NodeResult:
+        request, timeout_s = call.request, _time_s(call)
+        check(request.query)
+        directory, only = self._disk.local_path(COPIES_DIRECTORY), copy_file(request.copy.node, request.copy.name)
+        order = Order(request.query, request.label, directory, int(timeout_s) + 1, only, gone=True)
+        return await self._carry_out(order, timeout_s, lambda batch: call.send(note=batch))
+
     async def _search_here(self, query: Query, timeout_s: float, emit: Emit) -> NodeResult:
-        """Search this node's logs in a child. Raises Exhausted, DeadlineExceeded, and what the
-        child reports."""
+        name = next((member.name for member in self._members() if member.node == self._me), self._me)
+        order = Order(query, name, self._disk.local_path(LOGS_DIRECTORY), int(timeout_s) + 1)
+        return await self._carry_out(order, timeout_s, emit)
+
+    async def _carry_out(self, order: Order, timeout_s: float, emit: Emit) -> NodeResult:
+        """Search in a child. Raises Exhausted, DeadlineExceeded, and what the child reports."""
         if self._searches >= SEARCHES_MAX:
             raise Exhausted(f"{SEARCHES_MAX} searches are running on this node already; wait for one to end")
         self._searches += 1
         child: Child | None = None
         try:
             async with asyncio.timeout(timeout_s):
+                began_s = asyncio.get_running_loop().time()
+                if self._count is not None and (count := await self._count(order)) is not None:
+                    return NodeResult(count, asyncio.get_running_loop().time() - began_s, truncated=False)
                 try:
                     child = await self._spawn()
                 except OSError as error:
                     raise Exhausted(f"the process for the search could not be started: {reason(error)}") from error
-                name = next((member.name for member in self._members() if member.node == self._me), self._me)
-                order = Order(query, name, self._disk.local_path(LOGS_DIRECTORY), max(1, int(timeout_s) + 1))
                 await child.give(msgspec.msgpack.encode(order))
                 return await self._pass_on(child, emit)
         except TimeoutError as error:
@@ -150,5 +184,5 @@ class GrepService:
             raise
 
 
-def _time_s(call: Call[Query]) -> float:
+def _time_s(call: Call[Any]) -> float:
     return min(call.remaining_s(), SEARCH_S_MAX)

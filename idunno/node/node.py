@@ -52,6 +52,8 @@ from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine_snapshots import Keeper
 from idunno.coordinator.messages import LEFT
 from idunno.coordinator.service import CoordinatorService
+from idunno.grep.copy_sender import CopySender
+from idunno.grep.copy_store import CopyStore
 from idunno.grep.service import GrepService
 from idunno.membership import service as membership_service
 from idunno.membership.core.config import SwimConfig
@@ -285,7 +287,16 @@ class Node:
                 rng=rng,
                 certificate=platform.certificate_paths,
             )
-        GrepService(self.server, self.peers, self.membership.view, me, self.disk, spawn=platform.spawn_search)
+        GrepService(
+            self.server,
+            self.peers,
+            self.membership.view,
+            me,
+            self.disk,
+            spawn=platform.spawn_search,
+            count=platform.count_lines,
+        )
+        CopyStore(self.server, self.disk, self.membership.view, platform.now_ms)
         self.lineage = Lineage(
             platform.identity.cluster,
             held,
@@ -422,6 +433,11 @@ class Node:
         self._seed_members()
         await self.membership.start(host, port)
         self._to_stop.add("membership", self.membership.stop)
+        if (tail := self.platform.log_tail) is not None:
+            log_copies = CopySender(tail, self.me, self.config.name, self.membership.view, self.peers)
+            self.membership.subscribe(lambda _: log_copies.wake())
+            log_copies.start()
+            self._to_stop.add("log copies", log_copies.stop)
         self.scheduler.start()
         self._to_stop.add("scheduler", self.scheduler.stop)
         await self.outcast.check()

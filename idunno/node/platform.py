@@ -21,7 +21,9 @@ from idunno.base.open_files import shortage
 from idunno.coordinator.api import Succession
 from idunno.gateway.spawn import Spawn as SpawnGateway
 from idunno.gateway.spawn import spawn_gateway
+from idunno.grep.log_tail import LogTail
 from idunno.grep.process import Spawn, spawn_child
+from idunno.grep.ripgrep import CountLines, count_lines
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import Identity, KnownPeers, Secrets, load_peers, load_secrets, next_boot
 from idunno.node.members.recovered_cluster import load_succession
@@ -62,6 +64,9 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     rng: random.Random
     spawn_runner: RunnerFactory
     spawn_search: Spawn
+    count_lines: CountLines | None = None
+    log_tail: LogTail | None = None
+    """None: the log of this node is not copied to others."""
     spawn_gateway: SpawnGateway | None = None
     """None: this node has no gateway, and answers no predictions."""
     doors: Doors = msgspec.field(default_factory=Doors)
@@ -104,7 +109,7 @@ def steady_ms() -> int:
     return time.clock_gettime_ns(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)) // 1_000_000
 
 
-def real_platform(directory: Path, config: NodeConfig, identity: Identity) -> Platform:
+def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_tail: LogTail | None = None) -> Platform:
     """The real world of the node of `directory`. Raises Corrupt for a damaged directory."""
     held = load_secrets(directory)
     boot = next_boot(directory)
@@ -132,6 +137,8 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity) -> Pl
         spawn_gateway=spawn_gateway,
         doors=doors,
         spawn_search=spawn_child,
+        count_lines=count_lines,
+        log_tail=log_tail,
         server_tls=server_context(certificate, key, held.ca_pem),
         client_tls=client_context(certificate, key, held.ca_pem),
         anonymous_tls=client_context(None, None, None),

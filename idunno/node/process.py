@@ -7,11 +7,13 @@ import logging
 import os
 import signal
 import sys
+import time
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import Incompatible
 from idunno.base.open_files import raise_limit
+from idunno.grep.log_tail import LogTail
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import DirectoryLock, Identity
 from idunno.node.members.self_fencing import farewell, has_left
@@ -59,7 +61,8 @@ async def run_node(
     raise_limit()
     (directory / "logs").mkdir(exist_ok=True)
     level = logging.getLevelNamesMapping()[config.log_level.upper()]
-    start_logging(str(directory / "logs" / "node.jsonl"), config.name, level=level, also_stderr=verbose)
+    tail = LogTail(run=time.time_ns())
+    start_logging(str(directory / "logs" / "node.jsonl"), config.name, level=level, also_stderr=verbose, tail=tail)
     loop = asyncio.get_running_loop()
     wanted = asyncio.Event()
     first_s = 0.0
@@ -84,7 +87,7 @@ async def run_node(
         loop.add_reader(0, read)
     loop.add_signal_handler(signal.SIGHUP, lambda: log.warning("hangup: the node goes on"))
     while True:
-        node = Node(config, real_platform(directory, config, identity), seed)
+        node = Node(config, real_platform(directory, config, identity, tail), seed)
         ended = await _until(wanted, node, say)
         if not node.again or wanted.is_set() or not ended:
             break

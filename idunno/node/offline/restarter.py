@@ -2,8 +2,8 @@
 # one directory again when they have died.
 #
 # Rule 1: a node that was stopped, that has left, or that said why it cannot go on stays down.
-# Rule 2: the pause before a start doubles while a node keeps dying, and the restarter never gives
-#         up, because a full disk or a taken port may pass.
+# Rule 2: the pause before a start doubles while a node keeps dying. After STARTS_MAX such
+#         starts it stays down until the next `up`, and `doctor` shows its last words.
 # Rule 3: when the restarter has ended, no node is about to start. So `down` finds them all.
 from __future__ import annotations
 
@@ -26,6 +26,8 @@ LOOK_S: Final = 0.5
 PAUSE_MAX_S: Final = 30.0
 STEADY_S: Final = 60.0
 """A node that dies later than this after its start is started again at once."""
+STARTS_MAX: Final = 10
+"""They take two and a half minutes, in which a taken port may have become free."""
 STOP_S: Final = 15.0
 """The restarter ends at once, unless it waits for a node that it has just started."""
 
@@ -35,16 +37,20 @@ class Backoff:
     """When one node may be started again (rule 2)."""
 
     started_s: float = -math.inf
-    pause_s: float = 0.0
+    starts: int = 0
 
     def take(self, now_s: float) -> bool:
         """Whether the node may be started now. If so, that start is counted."""
         passed_s = now_s - self.started_s
-        if passed_s < self.pause_s:
+        if self.starts >= STARTS_MAX or passed_s < min(2 ** (self.starts - 1), PAUSE_MAX_S):
             return False
-        self.pause_s = 1.0 if passed_s > STEADY_S else min(2 * self.pause_s, PAUSE_MAX_S)
-        self.started_s = now_s
+        self.started_s, self.starts = now_s, self.starts + 1
         return True
+
+    def runs(self, now_s: float) -> None:
+        """The node was not found dead."""
+        if now_s - self.started_s > STEADY_S:
+            self.starts = 0
 
 
 def start_restarter(directory: Path) -> None:
@@ -91,11 +97,10 @@ def watch(directory: Path) -> None:
         started = {node: process for node, process in started.items() if process.poll() is None}
         for node in existing_nodes(directory):
             try:
-                if (
-                    node not in started
-                    and has_died(node)
-                    and backoffs.setdefault(node, Backoff()).take(time.monotonic())
-                ):
+                backoff = backoffs.setdefault(node, Backoff())
+                if not has_died(node):
+                    backoff.runs(time.monotonic())
+                elif node not in started and backoff.take(time.monotonic()):
                     started[node] = _start_again(node)
             except OSError:  # memory or disk is short, so nothing can be written either: rule 2
                 continue

@@ -19,6 +19,8 @@ import time
 import traceback
 from typing import Final
 
+from idunno.grep.log_tail import LogTail
+
 LOG_BYTES_MAX: Final = 16 * 1024 * 1024
 LOG_FILES_KEPT: Final = 4
 LINE_BYTES_MAX: Final = 16 * 1024
@@ -66,6 +68,25 @@ class RotatingLog(logging.handlers.RotatingFileHandler):
     may go to the same full disk."""
 
     lost = 0
+    tail: LogTail | None = None
+    """It gets each line first, so other nodes have those that a full disk loses."""
+    _formatted: tuple[logging.LogRecord | None, str] = (None, "")
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            self._formatted = record, super().format(record)
+            if self.tail is not None:
+                self.tail.add(f"{self._formatted[1]}\n".encode(errors="backslashreplace"))
+        except Exception:  # noqa: BLE001 - as in the handlers of logging: a wrong record must not stop its caller
+            self.handleError(record)
+        else:
+            super().emit(record)
+        finally:
+            self._formatted = None, ""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """The base class asks twice for each line."""
+        return self._formatted[1] if self._formatted[0] is record else super().format(record)
 
     def shouldRollover(self, record: logging.LogRecord) -> bool | int:
         if self.stream is not None and _is_renamed(self.baseFilename, self.stream.fileno()):
@@ -85,13 +106,16 @@ def _is_renamed(path: str, descriptor: int) -> bool:
         return True
 
 
-def start_logging(path: str, node: str, *, level: int = logging.INFO, also_stderr: bool = False) -> RotatingLog:
+def start_logging(
+    path: str, node: str, *, level: int = logging.INFO, also_stderr: bool = False, tail: LogTail | None = None
+) -> RotatingLog:
     """Send everything that is logged in this process to the file at `path`. Raises OSError when it
     cannot be opened."""
     handler = RotatingLog(
         path, maxBytes=LOG_BYTES_MAX, backupCount=LOG_FILES_KEPT, encoding="utf-8", errors="backslashreplace"
     )
     handler.setFormatter(JsonFormatter(node))
+    handler.tail = tail
     handlers: list[logging.Handler] = [handler]
     if also_stderr:
         screen = logging.StreamHandler(sys.stderr)

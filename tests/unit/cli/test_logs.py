@@ -17,7 +17,7 @@ def test_grep_prints_lines_a_summary_and_who_did_not_answer(idunno: Terminal) ->
     (query,) = idunno.fake.world.asked("grep.query")
     assert (query.ignore_case, query.before, query.after, query.nodes) == (True, 1, 1, ["n1", "n2"])
     document = idunno.ok("grep", "x", "--json", "-A", "2", "-C", "5").json
-    assert list(document) == ["matches", "counts", "unreachable", "seconds", "truncated"]
+    assert list(document) == ["matches", "counts", "unreachable", "seconds", "truncated", "gone"]
     assert document["matches"][0] == {"node": "n1", "file": "node.jsonl", "line": 7, "text": "task failed \x1b[31m"}
     assert document["matches"][1]["context"] is True
     assert (document["counts"], document["unreachable"]) == ({"n1": 2}, ["n2"])

@@ -157,11 +157,13 @@ class _Caller:
     def open(
         self, method: Method[Any, Any], request: Query, *, timeout_s: float, actor: Actor | None = None
     ) -> FakeStream:
-        assert method is SEARCH
         assert actor is None, "a search is the node's own call: whoever may query may not search"
         if self._number in self._ring.dead:
             raise Unavailable(self._ring.dead[self._number])
         return FakeStream(self._ring.handlers[self._number, method.name], request, timeout_s)
+
+    async def call(self, method, request, *, timeout_s):
+        raise Unavailable("these nodes keep no copies")
 
 
 class _Disk:

@@ -15,7 +15,8 @@ def test_only_a_node_that_did_not_stop_has_died(tmp_path):
     assert has_died(tmp_path)
 
 
-def test_a_node_that_keeps_dying_is_started_ever_more_rarely_until_it_has_run_for_a_while():
+def test_a_node_that_keeps_dying_is_started_ever_more_rarely_and_then_not_until_it_has_run():
     backoff = Backoff()
-    assert [second for second in range(125) if backoff.take(second)] == [0, 1, 3, 7, 15, 31, 61, 91, 121]
+    assert [second for second in range(900) if backoff.take(second)] == [0, 1, 3, 7, 15, 31, 61, 91, 121, 151]
+    backoff.runs(999)
     assert [second for second in range(1000, 1004) if backoff.take(second)] == [1000, 1001, 1003]
