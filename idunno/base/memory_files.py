@@ -1,20 +1,28 @@
 # idunno/base/memory_files.py: files without a name that lie in memory, to hand to other processes.
 from __future__ import annotations
 
+import fcntl
 import os
 
-_CLOSE_ON_EXEC = 1  # MFD_CLOEXEC
+_FLAGS = 1 | 2  # MFD_CLOEXEC, MFD_ALLOW_SEALING
+_ADD_SEALS, _SIZE_SEALS = 1033, 1 | 2 | 4  # F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW
 
 
 def memory_file(name: str) -> int:
     """The descriptor of an empty one. `name` shows up in /proc. Raises OSError."""
     if hasattr(os, "memfd_create"):
-        return os.memfd_create(name)
+        return os.memfd_create(name, _FLAGS)
     # The Python of conda is made for older systems and lacks the call. The C library has it.
     import ctypes
 
     libc = ctypes.CDLL(None, use_errno=True)
-    found: int = libc.memfd_create(name.encode(), _CLOSE_ON_EXEC)
+    found: int = libc.memfd_create(name.encode(), _FLAGS)
     if found < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return found
+
+
+def fix_size(descriptor: int, size: int) -> None:
+    """Give a memory file its size for good. Whoever has mapped it would die if it were cut."""
+    os.ftruncate(descriptor, size)
+    fcntl.fcntl(descriptor, _ADD_SEALS, _SIZE_SEALS)

@@ -233,6 +233,7 @@ class StatusAnswer(msgspec.Struct, AsDataclass, frozen=True):
     # How late the asked node's event loop ran: the number of samples by upper bound in ms.
     loop_late: dict[str, int] = {}
     attention: list[Attention] = []  # the urgent ones first
+    unconfined: dict[str, str] = {}  # worker -> why it has no sandbox; only the leader knows
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

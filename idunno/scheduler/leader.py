@@ -238,6 +238,8 @@ class Leading:
         """Raises NotLeader when the term ends meanwhile, Conflict for a process that was replaced,
         NotFound."""
         record = self._cluster.machine.roster.node(request.node)
+        if self.holders.unconfined.heard(request.node, request.unconfined):
+            self.holders.look_at_all()
         # The poll is open before the core is called, because the core's outputs may answer this very
         # poll.
         with self._polls.opened(request) as poll:

@@ -113,16 +113,22 @@ class ModelCalls:
             weight=round(request.weight * 1000),
             workers_min=request.workers_min,
             workers_max=request.workers_max,
-            assign=self._first_workers(request.model, request.workers, request.workers_min, request.workers_max),
+            assign=self._first_workers(
+                request.model, request.workers, request.workers_min, request.workers_max, actor.name, request.runtime
+            ),
         )
         done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
         return awaited_info(machine, request.model, done.version)
 
-    def _first_workers(self, model: str, workers: int, workers_min: int, workers_max: int) -> tuple[NodeId, ...]:
+    def _first_workers(
+        self, model: str, workers: int, workers_min: int, workers_max: int, owner: str, kind: str
+    ) -> tuple[NodeId, ...]:
         machine = self._cluster.machine
         leading = self._leading()
         paused = leading.dispatch.paused if leading is not None else frozenset()
         able = model_placement.eligible(machine.roster.nodes(), self._me, self._config.scheduler_works)
+        if leading is not None:
+            able = leading.holders.unconfined.able(able, machine.roster, owner, kind)
         able = [node for node in able if node not in paused]
         wanted = model_placement.workers_wanted(workers, workers_min, workers_max, len(able))
         load = model_placement.model_load(record for record in machine.registry.all_versions() if record.model != model)
@@ -139,7 +145,9 @@ class ModelCalls:
             if version < SINCE[Rollback]:  # nodes of older releases would stop at the command
                 raise Conflict(f"the cluster's machine version {version} keeps no earlier models: run `idunno upgrade`")
             goal = machine.registry.version(request.model, request.to or serving.before) or serving
-            workers = self._first_workers(request.model, goal.workers_wanted, goal.workers_min, goal.workers_max)
+            workers = self._first_workers(
+                request.model, goal.workers_wanted, goal.workers_min, goal.workers_max, goal.owner, goal.runtime
+            )
             command = Rollback(request.model, request.to, workers)
             done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
             return awaited_info(machine, request.model, done.version)
@@ -157,7 +165,7 @@ class ModelCalls:
             assign: tuple[NodeId, ...] = ()
             if request.loaded:
                 wanted = record.workers_wanted, record.workers_min, record.workers_max
-                assign = self._first_workers(request.model, *wanted)
+                assign = self._first_workers(request.model, *wanted, record.owner, record.runtime)
             command = SetLoaded(request.model, request.loaded, assign)
             await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
             return model_info(machine, machine.registry.get(request.model))

@@ -22,6 +22,7 @@ from idunno.scheduler.core.config import SchedulerConfig
 from idunno.scheduler.core.dispatch import Dispatch
 from idunno.scheduler.core.failed_setups import FailedSetups
 from idunno.scheduler.proposals import Proposals
+from idunno.scheduler.unconfined import Unconfined
 
 MODELS_A_TURN: Final = 20
 """About 2 ms with 100 nodes."""
@@ -45,7 +46,7 @@ class ModelHolders:
         self._cluster, self._me, self._config = cluster, me, config
         self._dispatch, self._assigned, self._proposals = dispatch, assigned, proposals
         self._now_ms, self._again = now_ms, again
-        self._failed_setups = FailedSetups()
+        self._failed_setups, self.unconfined = FailedSetups(), Unconfined()
         # Workers that may try again to set up a version that they failed to set up.
         self._may_retry: dict[tuple[str, int], set[NodeId]] = {}
         self.due: dict[str, None] = {}  # the models to look at now
@@ -75,7 +76,7 @@ class ModelHolders:
 
     def able(self, record: ModelRecord, eligible: list[NodeId]) -> list[NodeId]:
         """Those of the eligible nodes that may hold this version."""
-        return eligible
+        return self.unconfined.able(eligible, self._cluster.machine.roster, record.owner, record.runtime)
 
     def answers(self, record: ModelRecord) -> bool:
         """Whether requests go to this version."""

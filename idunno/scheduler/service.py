@@ -166,6 +166,11 @@ class SchedulerService:
         `errors`: with the last error of each, for admins."""
         return self._leading.set_aside(errors=errors) if self._leading is not None else {}
 
+    def unconfined(self) -> dict[str, str]:
+        """Why workers have no sandbox, by their names; empty where this node does not lead."""
+        leading = self._leading
+        return leading.holders.unconfined.by_name(self._cluster.machine.roster) if leading is not None else {}
+
     def jobs_wait(self) -> dict[str, str]:
         """Why jobs stand still, by model, as the oldest jobs show it; empty where this node does not
         lead."""

@@ -46,6 +46,7 @@ from idunno.scheduler.core.messages import (
 from idunno.wire.attempts import Attempts, pause_s
 from idunno.wire.calls import Method
 from idunno.worker.cache import BYTES_MAX, Cache
+from idunno.worker.code_of_models import CodeOfModels
 from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.core.task_stock import HELD_PER_SLOT, TaskStock
 from idunno.worker.model_host import Host, WarmRunners
@@ -123,10 +124,11 @@ class Agent:
         rng: random.Random,
         config: WorkerConfig | None = None,
         available_memory: Callable[[], int] = lambda: UNLIMITED,
+        code: CodeOfModels | None = None,
     ) -> None:
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
         self._config = config or WorkerConfig()
-        self._files = files
+        self._files, self._code = files, code or CodeOfModels()
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
         self._warm = WarmRunners(spawn, keep_one=self._config.warm_runner)
         memory = ModelMemory(self._config.memory_bytes, strict=self._config.memory_is_strict)
@@ -284,6 +286,7 @@ class Agent:
             loaded,
             self._config.memory_bytes,
             self._loads.room(),
+            unconfined=self._code.unconfined,
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
         news = asyncio.create_task(self._poll_news.wait())
@@ -393,6 +396,7 @@ class Agent:
             files_of=self._files_of,
             changed=self._host_changed,
             store=self._files,
+            code=self._code,
         )
         self._hosts[host.key] = host
         host.start()

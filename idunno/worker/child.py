@@ -1,11 +1,11 @@
 # idunno/worker/child.py: the process that holds one model, started by the agent (model_process.py)
-# as `python -m idunno.worker.child`.
+# in a sandbox (launcher.py).
 #
 # Rule 1: the process dies with the agent. A signal kills it when the agent's process ends, and it
 #         also ends when its stdin does.
 # Rule 2: stdin and stdout belong to the protocol. Whatever a model prints goes to stderr.
 # Rule 3: the process runs at a lower priority than the node, leaves no core file, and has no
-#         secrets in its environment (model_process.py).
+#         secrets in its environment (sandboxes.py).
 # Rule 4: a request that fails gets one error, and the child lives on. If a failure kills the child,
 #         the agent reports how it ended.
 # Rule 5: the process reports to nobody but the agent: the telemetry of runtimes is off.
@@ -17,7 +17,6 @@ import ctypes
 import gc
 import os
 import random
-import resource
 import select
 import sys
 import time
@@ -30,7 +29,6 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import Cancelled, DiskFailed, IdunnoError, InvalidArgument, ModelFailed
-from idunno.base.open_files import lower_limit
 from idunno.coordinator.machine.latency import TimingTotal
 from idunno.coordinator.machine.records import NOTE_CHARACTERS_MAX
 from idunno.models.contract import rules_of
@@ -43,8 +41,8 @@ from idunno.worker.inputs.opening import open_source
 from idunno.worker.inputs.rows import HEAD_ROWS, Bad, Budget, Chunk, QueryId, Source
 from idunno.worker.online import Online
 from idunno.worker.packets import Ended, Packets
-from idunno.worker.parent import die_with
 from idunno.worker.protocol import (
+    SOURCES_MAX,
     Answer,
     Count,
     Counted,
@@ -68,8 +66,6 @@ from idunno.worker.turns import Turns
 
 NICE: Final = 5
 """The node goes first: its heartbeats and the syncs of its log must not wait for a model."""
-SOURCES_MAX: Final = 2
-"""Inputs kept open (this job's, and one more), so that no task reads a zip's index again."""
 GARBAGE: Final = 200_000
 """New objects before the collector looks at them: it takes a fourth of the time otherwise."""
 FREE_S: Final = 10.0
@@ -266,13 +262,6 @@ class Child:
                 raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
 
 
-def _confine(parent: int) -> None:
-    """Make this process die with its parent, and leave no core file."""
-    die_with(parent)
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    lower_limit()
-
-
 class Work:
     """The loop of the process: it waits for the agent and the gateway at once."""
 
@@ -352,7 +341,6 @@ class Work:
 
 
 def main() -> None:
-    _confine(int(sys.argv[1]))
     # The protocol uses a copy of stdout that no other code knows. What a model writes to descriptor
     # 1 goes to stderr.
     answers = os.fdopen(os.dup(1), "wb")
@@ -362,7 +350,7 @@ def main() -> None:
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     import onnxruntime  # a warm process has its runtime imported before there is a model
 
-    # Some builds do not know the variable that model_process.py sets.
+    # Some builds do not know the variable that sandboxes.py sets.
     onnxruntime.disable_telemetry_events()
     # Pillow's are about EXIF and other things beside the pixels.
     warnings.filterwarnings("ignore", module="PIL")
@@ -373,8 +361,8 @@ def main() -> None:
     os.nice(NICE)
     work = Work(pipe, lambda: child.free_memory())
     child = Child(work.pause, work.turns, work.aside)
-    if len(sys.argv) > 2:
-        door, page = map(int, sys.argv[2:])
+    if len(sys.argv) > 1:
+        door, page = map(int, sys.argv[1:])
         sys.setswitchinterval(SWITCH_S)
         work.open(Online(Packets(inherited_socket(door)), child.model, Activity(page)))
         child.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
@@ -384,7 +372,3 @@ def main() -> None:
     for request in work.requests():
         answers.write(protocol.encode(child.handle(request)))
         answers.flush()
-
-
-if __name__ == "__main__":
-    main()

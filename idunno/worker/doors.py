@@ -12,7 +12,7 @@ import socket
 from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
-from idunno.base.memory_files import memory_file
+from idunno.base.memory_files import fix_size, memory_file
 from idunno.models.contract import Contract
 from idunno.worker import packets, sample_page
 from idunno.worker.activity import SIZE, Activity
@@ -29,7 +29,7 @@ class Door:
         self.contract: Contract | None = None
         self.gateways, self._process = packets.pair()
         self._page = memory_file("idunno-activity")
-        os.ftruncate(self._page, SIZE + sample_page.SIZE)
+        fix_size(self._page, SIZE + sample_page.SIZE)
         self.activity, self.sample = Activity(self._page), sample_page.SamplePage(self._page)
 
     @property

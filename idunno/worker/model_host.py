@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, ModelFailed, NotReady
@@ -27,6 +27,7 @@ from idunno.models.contract import Contract
 from idunno.scheduler.core.messages import Assignment
 from idunno.scheduler.kinds import check_kind
 from idunno.worker.cache import Cache, Part, Pin
+from idunno.worker.code_of_models import CodeOfModels
 from idunno.worker.contracts import Store, StoredContract
 from idunno.worker.model_loads import ModelLoads
 from idunno.worker.model_process import Runner, RunnerFactory
@@ -79,9 +80,11 @@ class WarmRunners:
             self._needed = asyncio.Event()
             self._next = asyncio.create_task(self._start_soon(self._needed, after_s), name="warm runner")
 
-    async def take(self) -> Runner:
+    async def take(self, environment: str = "") -> Runner:
         """A process without a model; the caller closes it. Raises ModelFailed when none can be
         started."""
+        if environment:  # the process that waits has imported the node's own numpy
+            return await self._spawn(environment)
         warm, self._next = self._next, None
         self._needed.set()
         try:
@@ -136,11 +139,13 @@ class Host:
         files_of: Callable[[Assignment], Awaitable[Sequence[ModelFile]]],
         changed: Callable[[Host], None],
         store: Store,
+        code: CodeOfModels,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self._cache, self._runners, self._slots, self._threads = cache, runners, slots, threads
         self._local_path, self._files_of, self._changed = local_path, files_of, changed
         self._store, self._loads = store, loads
+        self._code, self._environment, self._held = code, "", AsyncExitStack()
         self._files: Sequence[ModelFile] = ()
         self._stored: StoredContract | None = None
         self._contract: Contract | None = None  # None: its runtime makes none
@@ -306,6 +311,7 @@ class Host:
         if self._burials:
             await asyncio.wait(self._burials)
         await self._end_all()
+        await self._held.aclose()
         self._loads.drop(self.key, self)
 
     # -- inside -------------------------------------------------------------------------------------------------------
@@ -332,6 +338,9 @@ class Host:
         try:
             check_kind(self.assignment.runtime)
             self._files = await self._files_of(self.assignment)
+            self._environment = await self._held.enter_async_context(
+                self._code.environment(self.assignment, self._files)
+            )
             await self._loads.hold(self.key, sum(file.size for file in self._files), self)
             self._stored = StoredContract(self._store, *self.key, self._files)
             self._contract = await self._stored.read()
@@ -489,7 +498,7 @@ class Host:
         self._count += 1
         runner: Runner | None = None
         try:
-            runner = await self._runners.take()
+            runner = await self._runners.take(self._environment)
             try:
                 await self._load_into(runner, prove=True)
             except ModelFailed:
@@ -497,7 +506,7 @@ class Host:
                     raise
                 # Made-up queries may have killed the process: real ones may not.
                 await runner.close()
-                runner = await self._runners.take()
+                runner = await self._runners.take(self._environment)
                 await self._load_into(runner, prove=False)
             return runner
         except BaseException:

@@ -7,15 +7,14 @@
 # Rule 2: the process leads its own process group, so the processes that it forked die with it.
 # Rule 3: the error after the death of a process says how it ended (signal or exit status), and has
 #         its last lines.
-# Rule 4: the environment of the process is made here from a short list, so that nothing
-#         else of the node's environment reaches model code.
+# Rule 4: the process is confined (sandboxes.py). Callers name files by their own paths, and the
+#         process gets them in its folder (given_files.py).
 from __future__ import annotations
 
 import asyncio
 import logging
 import os
 import signal
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn, Protocol, TypeVar
@@ -26,6 +25,7 @@ from idunno.base.os_errors import reason
 from idunno.models.contract import Contract
 from idunno.worker import protocol
 from idunno.worker.doors import Door, Doors
+from idunno.worker.given_files import GivenFiles
 from idunno.worker.last_lines import LastLines
 from idunno.worker.protocol import (
     Answer,
@@ -42,6 +42,7 @@ from idunno.worker.protocol import (
     Stop,
     one_line,
 )
+from idunno.worker.sandboxes import INHERITED, VARIABLES, Sandbox, Sandboxes
 
 log = logging.getLogger("idunno.worker")
 
@@ -49,6 +50,8 @@ START_S: Final = 30.0
 """To import the runtime: 0.1 s from a warm page cache, ten and more from a cold SD card."""
 END_S: Final = 2.0
 """An idle child ends within milliseconds after its stdin is closed. A slower one is killed."""
+LAST_LINES_S: Final = 0.1
+"""To read what a process has printed before its end."""
 STOP_S: Final = 5.0
 """For a task that is not wanted any more. Chunks take a quarter of a second; only one that is much
 slower costs the process, and with it seconds without answers."""
@@ -59,6 +62,8 @@ LOOK_S: Final = 5.0
 """How often the process is looked at for that."""
 GIVEN_BACK_S: Final = 0.01
 """A task that is late only because of requests gets the time that they took, if it is worth it."""
+GIVEN_BACK_MAX: Final = 10
+"""Times its limit, because a task is owed a tenth of the time, and the process says itself what requests took."""
 
 REFUSALS: Final = (InvalidArgument.code, ModelFailed.code, DiskFailed.code)
 """The errors with which a child may refuse a request.
@@ -157,102 +162,58 @@ class Runner(Protocol):
 
 
 class RunnerFactory(Protocol):
-    async def __call__(self) -> Runner:
-        """A started process with its runtimes imported and no model. Raises ModelFailed when it
-        does not start."""
+    async def __call__(self, environment: str = "") -> Runner:
+        """A started process with its runtimes imported and no model. `environment`: the folder with
+        its packages; "": it has the node's. Raises ModelFailed when it does not start."""
         ...
 
 
 class ChildFactory:
-    """Starts real child processes. `folder` is their working directory, absolute. `doors`: by which
-    the gateway reaches them; None: there is no gateway."""
+    """Starts real child processes. `doors`: by which the gateway reaches them; None: there is no gateway."""
 
-    def __init__(self, folder: str, environment: Mapping[str, str] | None = None, doors: Doors | None = None) -> None:
-        self._folder, self._doors = folder, doors
-        self._environment = child_environment(os.environ if environment is None else environment)
+    def __init__(self, sandboxes: Sandboxes | str, doors: Doors | None = None) -> None:
+        self._sandboxes, self._doors = Sandboxes(sandboxes) if isinstance(sandboxes, str) else sandboxes, doors
 
-    async def __call__(self) -> Runner:
-        loop = asyncio.get_running_loop()
+    async def __call__(self, environment: str = "") -> Runner:
         door: Door | None = None
         try:
             door = None if self._doors is None else Door()
             inherited = door.descriptors if door is not None else ()
-            transport, pipes = await loop.subprocess_exec(
-                lambda: Pipes(loop),
-                sys.executable,
-                "-P",  # never import from the working directory
-                "-m",
-                "idunno.worker.child",
-                str(os.getpid()),
-                *map(str, inherited),
-                pass_fds=inherited,
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.PIPE,
-                env=self._environment,
-                cwd=self._folder,
-                start_new_session=True,
+            sandbox = await self._sandboxes.start(
+                "idunno.worker.child", list(map(str, inherited)), inherited=inherited, environment=environment
             )
-        except OSError as error:
+        except BaseException as error:
             if door is not None:
                 door.inherited()
                 door.close()
-            raise ModelFailed(f"no process for a model can be started: {reason(error)}") from error
+            if isinstance(error, OSError):
+                raise ModelFailed(f"no process for a model can be started: {reason(error)}") from error
+            raise
         if door is not None:
             door.inherited()
-        runner = ChildRunner(transport, pipes, door, self._doors)
-        await runner.started()
+        runner = ChildRunner(sandbox, door, self._doors)
+        try:
+            await runner.started()
+        except BaseException:
+            await runner.close()
+            raise
         return runner
 
 
-class Pipes(asyncio.subprocess.SubprocessStreamProtocol):
-    """The process's pipes as streams, and an event for its exit.
-
-    `Process.wait` would be too late: it may wait for a grandchild that holds a pipe open.
-    """
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        super().__init__(limit=64 * 1024, loop=loop)
-        self.exited = asyncio.Event()
-
-    def process_exited(self) -> None:
-        super().process_exited()
-        self.exited.set()
-
-
 def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """The environment of a model's process: a few variables of `environment`, and our own."""
-    kept = {
-        k: environment[k] for k in ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH", "TMPDIR") if k in environment
-    }
-    package_parent = str(Path(idunno.__file__).resolve().parent.parent)
-    paths = [package_parent, environment.get("PYTHONPATH", "")]
-    # numpy's own thread pool would cost each child a stack per core, and is never used: the runtime
-    # has its own.
-    threads = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
-    # Without this, onnxruntime makes an identifier of this machine when it is imported, and reports
-    # to its makers.
-    silent = {"ORT_DISABLE_TELEMETRY": "1"}
-    return {
-        **kept,
-        **threads,
-        **silent,
-        "PYTHONPATH": os.pathsep.join(filter(None, paths)),
-        "PYTHONUNBUFFERED": "1",
-    }
+    """The environment of a process that runs only idunno's code: a few variables of `environment`, and our
+    own."""
+    kept = {name: environment[name] for name in (*INHERITED, "TMPDIR") if name in environment}
+    paths = [str(Path(idunno.__file__).resolve().parent.parent), environment.get("PYTHONPATH", "")]
+    return {**kept, **VARIABLES, "PYTHONPATH": os.pathsep.join(filter(None, paths)), "PYTHONUNBUFFERED": "1"}
 
 
 class ChildRunner:
     """Implements Runner over a child process (child.py)."""
 
-    def __init__(
-        self,
-        transport: asyncio.SubprocessTransport,
-        pipes: Pipes,
-        door: Door | None = None,
-        doors: Doors | None = None,
-    ) -> None:
-        self._transport, self._exited, self._doors = transport, pipes.exited, doors or Doors()
+    def __init__(self, sandbox: Sandbox, door: Door | None = None, doors: Doors | None = None) -> None:
+        self._sandbox, self._files, pipes = sandbox, GivenFiles(sandbox), sandbox.pipes
+        self._transport, self._exited, self._doors = sandbox.transport, pipes.exited, doors or Doors()
         self._door = door  # None once the process has ended
         if pipes.stdin is None or pipes.stdout is None or pipes.stderr is None:
             raise AssertionError("a model's process has three pipes")
@@ -314,6 +275,7 @@ class ChildRunner:
         ended: Callable[[bool], None] = lambda was_useful: None,
     ) -> Loaded:
         self._model, self._ended = model, ended
+        folder = await self._files.model(folder) if self.alive else folder
         loaded = await self._ask(Load(folder, runtime, threads, contract, prove), Loaded, "load", timeout_s)
         if self._door is not None:
             self._door.model, self._door.version = model, version
@@ -327,6 +289,7 @@ class ChildRunner:
         return loaded
 
     async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
+        path = await self._files.input(path) if self.alive else path
         return await self._ask(Count(path, kind, rules), Counted, "count the queries", timeout_s)
 
     async def run(
@@ -343,8 +306,11 @@ class ChildRunner:
         inline: int = 0,
         more: Sequence[tuple[int, int]] = (),
     ) -> Ran:
-        request = Run(path, kind, first, last, out_path, rules, bad or {}, inline, list(more))
+        path = await self._files.input(path) if self.alive else path
+        request = Run(path, kind, first, last, self._files.output, rules, bad or {}, inline, list(more))
         ran = await self._ask(request, Ran, "finish a task", timeout_s)
+        if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
+            await self._broken(f"it left no output of the {ran.size} bytes that it named")
         if ran.contract is not None:
             self._opened(ran.contract)
         return ran
@@ -414,12 +380,15 @@ class ChildRunner:
         TimeoutError."""
         now_s, activity = asyncio.get_running_loop().time, None if self._door is None else self._door.activity
         ends_s, others_s = now_s() + timeout_s, 0.0 if activity is None else activity.requests_s
+        latest_s = now_s() + GIVEN_BACK_MAX * timeout_s
         while True:
             try:
-                async with asyncio.timeout_at(ends_s):
+                async with asyncio.timeout_at(min(latest_s, ends_s)):
                     return await self._next()
             except TimeoutError:
                 if self._door is None or activity is None or activity.requests_s - others_s < GIVEN_BACK_S:
+                    raise
+                if now_s() >= latest_s:
                     raise
                 ends_s, others_s = now_s() + activity.requests_s - others_s, activity.requests_s
 
@@ -481,6 +450,9 @@ class ChildRunner:
             self._doors.ended(self._door)
             self._door.close()
             self._door = None
+        if self._sandbox.passed or self._in_request:  # perhaps no task will tell of it
+            await asyncio.wait(self._tasks[:1], timeout=LAST_LINES_S)
+            log.warning("model's process ended", extra={"model": self._model, "error": self._how() + self._last()})
         self._ended(was_useful)
 
     def _opened(self, contract: Contract | None) -> None:
@@ -493,6 +465,7 @@ class ChildRunner:
         since_s = None if self._door is None else self._door.activity.request_since()
         if since_s is not None and loop.time() - since_s > REQUEST_S:
             log.warning("request hangs: model killed", extra={"model": self._model, "seconds": REQUEST_S})
+            self._sandbox.passed = f"it did not answer a request within {REQUEST_S:g} s"
             self._kill()
         else:
             self._hung = loop.call_later(LOOK_S, self._look)
@@ -511,7 +484,7 @@ class ChildRunner:
         _, pending = await asyncio.wait(self._tasks, timeout=END_S)
         for task in pending:
             task.cancel()
-        self._transport.close()
+        await self._sandbox.close()
 
     @property
     def _name(self) -> str:
@@ -520,13 +493,15 @@ class ChildRunner:
     def _last(self) -> str:
         return f"; last lines: {said}" if (said := self._lines.last()) else ""
 
+    def _how(self) -> str:
+        return self._sandbox.passed or ending(self.returncode)
+
     def _died(self) -> ModelDied | NotReady:
+        how = self._how()
         if self._in_request:
-            return NotReady(f"model {self._name} died of a request, not of this task: {ending(self.returncode)}")
-        how = ending(self.returncode)
-        return ModelDied(
-            f"model {self._name} died: {how}{self._last()}", how, killed=self.returncode == -signal.SIGKILL
-        )
+            return NotReady(f"model {self._name} died of a request, not of this task: {how}")
+        killed = self.returncode == -signal.SIGKILL and not self._sandbox.passed
+        return ModelDied(f"model {self._name} died: {how}{self._last()}", how, killed=killed)
 
 
 def ending(returncode: int | None) -> str:

@@ -22,6 +22,8 @@ from idunno.models.contract import Contract
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest frames carry a contract with all its labels."""
 LENGTH: Final = struct.Struct("<I")
+SOURCES_MAX: Final = 2
+"""Inputs that a child keeps open (this job's, and one more), so that no task reads a zip's index again."""
 
 
 class Load(msgspec.Struct, frozen=True, tag="load"):

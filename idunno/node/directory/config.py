@@ -47,6 +47,13 @@ class NodeConfig:
     model_memory: str = ""
     """The memory for loaded models, as in "4 GB". Models that do not fit beside others take turns.
     "": 60 % of what the node may use; then a model that needs more is still tried alone."""
+    sandbox: bool = True
+    """false: models may read what this node's user can, start programs, and use the network. Then
+    only the code of admins runs here."""
+    sandbox_disk: str = "4 GB"
+    """What one process of a model, or one training, may write to the disk."""
+    environments_disk: str = "20 GB"
+    """The space for the installed packages of models. Those that no model here needs go first."""
     task_limit_s: int = 300
     """A model that takes longer than this for one task is killed."""
     warm_runner: bool = True
@@ -101,6 +108,8 @@ class NodeConfig:
                 raise InvalidArgument(f"{field}={getattr(self, field)} in {CONFIG_FILE} must not be negative")
         if self.model_memory:
             parse_size("model_memory", self.model_memory)
+        for field in ("sandbox_disk", "environments_disk"):
+            parse_size(field, getattr(self, field))
         if self.scheduler_works not in ("auto", "always", "never"):
             raise InvalidArgument(f"scheduler_works={self.scheduler_works!r} must be auto, always or never")
         if self.log_level not in ("debug", "info", "warning", "error"):

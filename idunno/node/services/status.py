@@ -130,6 +130,7 @@ class Seat:
             answer.blocks_rotten,
             answer.set_aside,
             answer.jobs_wait,
+            answer.unconfined,
         )
 
     def _leader_view(self, *, errors: bool) -> LeaderView:
@@ -153,6 +154,7 @@ class Seat:
             rotten,
             self._scheduler.set_aside(errors=errors),
             self._scheduler.jobs_wait(),
+            self._scheduler.unconfined(),
         )
 
     def _seen(self, leader_view: LeaderView | None) -> Seen:

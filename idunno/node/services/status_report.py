@@ -36,6 +36,7 @@ class LeaderView(msgspec.Struct, frozen=True):
     blocks_rotten: Mapping[str, int] = msgspec.field(default_factory=dict)  # by node's name
     set_aside: Mapping[str, str] = msgspec.field(default_factory=dict)  # why workers get no tasks, by name
     jobs_wait: Mapping[str, str] = msgspec.field(default_factory=dict)  # why jobs stand still, by model
+    unconfined: Mapping[str, str] = msgspec.field(default_factory=dict)  # why workers have no sandbox, by name
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -112,6 +113,7 @@ def status(seen: Seen) -> StatusAnswer:
     disks = dict(extra.disk_problems) if extra is not None else {}
     rotten = dict(extra.blocks_rotten) if extra is not None else {}
     set_aside = dict(extra.set_aside) if extra is not None else {}
+    unconfined = dict(extra.unconfined) if extra is not None else {}
     tasks = dict(seen.tasks)
     if extra is not None:
         tasks["waiting"] = extra.waiting
@@ -150,11 +152,16 @@ def status(seen: Seen) -> StatusAnswer:
                 for node, count in sorted(rotten.items())
             ),
             *(f"{node} {reason}" for node, reason in sorted(set_aside.items())),
+            *(
+                f"{node} has no sandbox, and runs only code of admins: {why}"
+                for node, why in sorted(unconfined.items())
+            ),
         ],
         blocks_lost=list(extra.blocks_lost) if extra is not None else [],
         disk_problems=disks,
         blocks_rotten=rotten,
         set_aside=set_aside,
+        unconfined=unconfined,
         jobs_wait=dict(extra.jobs_wait) if extra is not None else {},
         paused={row.name: row.paused for row in rows if row.paused},
         loop_late=seen.loop_late,

@@ -129,7 +129,7 @@ def _fitting(rows: list[_Row]) -> list[Assignment]:
 
 
 def _rows(record: ModelRecord, may_load: Collection[NodeId]) -> dict[NodeId, _Row]:
-    assignment = Assignment(record.model, record.version, record.runtime, list(record.files))
+    assignment = Assignment(record.model, record.version, record.runtime, list(record.files), owner=record.owner)
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))
     later, later_bare = (msgspec.structs.replace(one, load=False) for one in (assignment, bare))

@@ -41,6 +41,7 @@ class Assignment(msgspec.Struct, frozen=True):
     runtime: str
     files: list[ModelFile]
     load: bool = True  # False: let others load the version first, because there is no room for two
+    owner: str = ""
 
 
 class AskFiles(msgspec.Struct, frozen=True):
@@ -86,6 +87,7 @@ class Poll(msgspec.Struct, frozen=True):
     loaded: list[LoadedModel] | None = None
     memory: int = 0  # bytes that it may use for models; 0: unknown
     room: int = 0  # bytes of that which are free
+    unconfined: str = ""  # why it has no sandbox; "": it has one
 
 
 class PollAnswer(msgspec.Struct, frozen=True):

@@ -16,6 +16,7 @@ from idunno.base.errors import WHEN_FULL, WHEN_MANY_OPEN, ModelFailed, when_left
 from idunno.base.open_files import USUAL_MAX, lower_limit, raise_limit, shortage
 from idunno.base.os_errors import reason
 from idunno.worker.model_process import ChildFactory
+from idunno.worker.sandboxes import Sandboxes
 
 
 @pytest.fixture(autouse=True)
@@ -46,14 +47,16 @@ def test_a_node_may_open_what_the_system_allows_and_its_children_what_is_usual()
 
 
 def test_a_process_without_descriptors_names_its_limit(tmp_path: Path) -> None:
+    factory = ChildFactory(Sandboxes(str(tmp_path)))
+
     async def start_model() -> None:
         with ExitStack() as stack:
             with pytest.raises(OSError, match="Too many") as refused:
                 open_all(stack)
             assert reason(refused.value) == f"Too many open files; {WHEN_MANY_OPEN}"
             assert shortage() == f"256 of 256 possible files and connections are open; {WHEN_MANY_OPEN}"
-            with pytest.raises(ModelFailed, match=r"can be started: .*open; allow more open files"):
-                await ChildFactory(str(tmp_path))()  # uvloop says "Unknown error -1" here
+            with pytest.raises(ModelFailed, match=r"can be started: .*; allow more open files"):
+                await factory()  # uvloop says "Unknown error -1" here
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(asyncio.sleep(0))

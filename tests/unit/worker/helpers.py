@@ -196,3 +196,8 @@ async def until(condition: Callable[[], bool], *, within_s: float = 20.0) -> Non
 
 def rng() -> random.Random:
     return random.Random(1)
+
+
+def output_under_way(directory: Path) -> list[Path]:
+    """The files into which the processes of a node's directory are writing the outputs of tasks."""
+    return list(directory.glob("sandboxes/*/own/*.jsonl"))

@@ -37,6 +37,7 @@ from idunno.worker.agent import Agent, WorkerConfig
 from idunno.worker.model_process import ChildFactory, ModelDied, Runner, RunnerFactory
 from idunno.worker.protocol import Counted, Loaded, Ran
 from idunno.worker.runtimes import RUNTIMES
+from idunno.worker.sandboxes import Sandboxes
 from tests.unit.worker.helpers import EXAMPLES, MemoryFiles, labels, rng, until
 
 ME = NodeId("00000000000000aa")
@@ -569,7 +570,7 @@ async def test_one_warm_process_waits_and_is_replaced_when_it_is_taken(tmp_path:
 
 @pytest.mark.slow
 async def test_the_digits_are_served_by_a_real_process(tmp_path: Path) -> None:
-    async with world(tmp_path, ChildFactory(str(tmp_path)), model=False) as w:
+    async with world(tmp_path, ChildFactory(Sandboxes(str(tmp_path))), model=False) as w:
         (tmp_path / "m").mkdir()
         (tmp_path / "m" / "digits.onnx").write_bytes((EXAMPLES / "digits.onnx").read_bytes())
         w.scheduler.assign(w.files.model("digits", tmp_path / "m"))

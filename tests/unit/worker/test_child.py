@@ -23,16 +23,18 @@ from idunno.worker.agent_pipe import AgentPipe
 from idunno.worker.child import Child, Work
 from idunno.worker.chunk_size import ChunkSize
 from idunno.worker.inputs import delimited
-from idunno.worker.model_process import RUNNER, ChildFactory, ChildRunner, Pipes, child_environment, ending
+from idunno.worker.model_process import RUNNER, ChildFactory, ChildRunner, child_environment, ending
 from idunno.worker.protocol import Count, Counted, Load, Loaded, Ran, Refused, Run, Stop
-from tests.unit.worker.helpers import EXAMPLES, add_one, endless, labels, npy, png, until, zipped
+from idunno.worker.sandbox.limits import Limits
+from idunno.worker.sandboxes import Pipes, Sandbox, Sandboxes
+from tests.unit.worker.helpers import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 
 LIMIT_S = 20.0
 
 
 @asynccontextmanager
 async def child(folder: Path, model: Path | None = None) -> AsyncIterator[ChildRunner]:
-    runner = await ChildFactory(str(folder))()
+    runner = await ChildFactory(Sandboxes(str(folder)))()
     assert isinstance(runner, ChildRunner)
     try:
         if model is not None:
@@ -220,7 +222,7 @@ def test_a_child_killed_in_the_middle_of_a_task_says_how_it_died(tmp_path: Path)
         task: asyncio.Task[Ran] = asyncio.create_task(
             runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=LIMIT_S)
         )
-        await until(lambda: (tmp_path / "out").exists())
+        await until(lambda: output_under_way(tmp_path))
         os.kill(runner.pid, signal.SIGSEGV)
         with pytest.raises(ModelFailed, match=r"model digits died: signal 11 \(segmentation fault\)"):
             await task
@@ -254,9 +256,8 @@ def test_a_task_that_is_not_wanted_any_more_ends_and_the_child_lives_on(tmp_path
         with pytest.raises(ModelFailed, match=r"did not finish a task within 0\.1 s and was stopped"):
             await run(rows, 0.1)
         assert (await run(3)).done == 3
-        out.unlink()
         task = asyncio.create_task(run(rows))
-        await until(out.exists)
+        await until(lambda: output_under_way(tmp_path))
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
@@ -320,29 +321,32 @@ def test_the_child_is_nice_alone_in_its_group_and_knows_no_secrets(
 
 @pytest.mark.slow
 async def test_the_child_ends_when_its_stdin_does(tmp_path: Path) -> None:
-    runner = await ChildFactory(str(tmp_path))()
+    runner = await ChildFactory(Sandboxes(str(tmp_path)))()
     assert isinstance(runner, ChildRunner)
     await runner.close()
     assert runner.returncode == 0
 
 
-async def scripted(code: str) -> ChildRunner:
+async def scripted(code: str, folder: Path) -> ChildRunner:
     """A process that is not ours at all: it runs `code`, with struct, sys, os and time imported."""
     loop = asyncio.get_running_loop()
     transport, pipes = await loop.subprocess_exec(
         lambda: Pipes(loop), sys.executable, "-c", f"import os, struct, sys, time\n{code}", start_new_session=True
     )
-    return ChildRunner(transport, pipes)
+    (folder / "box" / "own").mkdir(parents=True)
+    return ChildRunner(Sandbox(str(folder / "box"), transport, pipes, Limits()))
 
 
-async def test_a_child_does_not_choose_what_its_refusal_means() -> None:
+async def test_a_child_does_not_choose_what_its_refusal_means(tmp_path: Path) -> None:
     """A task that is "not ready" is given back and not counted: a hostile model could have it lent for ever."""
 
     ready, refused = protocol.encode(protocol.Ready()), protocol.encode(protocol.Refused("not-ready", "no" * 5000))
-    runner = await scripted(f"os.write(1, {ready!r}); os.read(0, 100); os.write(1, {refused!r}); time.sleep(60)")
+    runner = await scripted(
+        f"os.write(1, {ready!r}); os.read(0, 100); os.write(1, {refused!r}); time.sleep(60)", tmp_path
+    )
     await runner.started()
     with pytest.raises(ModelFailed) as caught:
-        await runner.count("x", "zip", timeout_s=LIMIT_S)
+        await runner.count(__file__, "zip", timeout_s=LIMIT_S)
     assert len(str(caught.value)) <= 1000
     await runner.close()
 
@@ -371,8 +375,10 @@ def group(leader: int) -> list[str]:
         ("os.fork() or time.sleep(60); os._exit(4)", "exit status 4"),
     ],
 )
-async def test_a_process_that_does_not_keep_the_protocol_ends_in_one_bounded_line(code: str, told: str) -> None:
-    runner = await scripted(code)
+async def test_a_process_that_does_not_keep_the_protocol_ends_in_one_bounded_line(
+    code: str, told: str, tmp_path: Path
+) -> None:
+    runner = await scripted(code, tmp_path)
     with pytest.raises(ModelFailed, match=told) as caught:
         await runner.started()
     assert len(str(caught.value)) < 1_000

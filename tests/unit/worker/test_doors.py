@@ -22,7 +22,8 @@ from idunno.worker.doors import Door, Doors
 from idunno.worker.inputs.rows import Array
 from idunno.worker.model_process import ChildFactory, ChildRunner
 from idunno.worker.packets import INLINE_BYTES, Ended, Packets
-from tests.unit.worker.helpers import EXAMPLES, add_one, endless, npy, png, save_model, until
+from idunno.worker.sandboxes import Sandboxes
+from tests.unit.worker.helpers import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until
 
 pytestmark = pytest.mark.slow
 
@@ -72,7 +73,7 @@ class Asker:
 @asynccontextmanager
 async def opened(folder: Path, model: Path) -> AsyncIterator[tuple[ChildRunner, Asker]]:
     doors = Doors()
-    runner = await ChildFactory(str(folder), doors=doors)()
+    runner = await ChildFactory(Sandboxes(str(folder)), doors=doors)()
     assert isinstance(runner, ChildRunner)
     try:
         await runner.load("m", str(model), "onnx", threads=1, timeout_s=LIMIT_S, version=3)
@@ -178,7 +179,7 @@ async def test_requests_go_before_the_chunks_of_a_task(tmp_path: Path) -> None:
         (tmp_path / "in.npy").write_bytes(npy(np.ones((2_000_000, 2), np.float32)))
         path, out = str(tmp_path / "in.npy"), tmp_path / "out"
         task = asyncio.create_task(runner.run(path, "npy", 0, 2_000_000, str(out), timeout_s=LIMIT_S))
-        await until(lambda: out.exists() and out.stat().st_size > 0)
+        await until(lambda: any(one.stat().st_size for one in output_under_way(tmp_path)))
         for _ in range(20):
             _, content = await asker.rows([np.ones((1, 2), np.float32)], [1])
             assert values(content) == [[2, 2]]
@@ -203,7 +204,7 @@ async def test_only_tasks_settle_whether_queries_run_together(tmp_path: Path) ->
     """Their agent has it stored for all workers."""
     model, rows = add_one(tmp_path / "m"), np.array([[1, 2], [3, 4]], np.float32)
     doors = Doors()
-    runner = await ChildFactory(str(tmp_path), doors=doors)()
+    runner = await ChildFactory(Sandboxes(str(tmp_path)), doors=doors)()
     await runner.load("m", str(model), "onnx", threads=1, timeout_s=LIMIT_S, prove=False)
     (door,) = doors
     for _ in range(2):
@@ -235,6 +236,7 @@ async def test_the_time_of_requests_does_not_count_against_a_task(
     monkeypatch.setattr(model_process, "STOP_S", 0.1)
     (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
+        await runner.count(str(tmp_path / "in.jsonl"), "jsonl", timeout_s=LIMIT_S)  # now it has the input
         loop, activity = asyncio.get_running_loop(), asker.door.activity
         began = loop.time()
         loop.call_soon(activity.end, 0.5)  # as if requests had taken so long meanwhile
@@ -246,9 +248,10 @@ async def test_the_time_of_requests_does_not_count_against_a_task(
 async def test_a_task_is_given_back_when_a_request_kills_its_process(tmp_path: Path) -> None:
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
         door = asker.door
+        (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
+        await runner.count(str(tmp_path / "in.jsonl"), "jsonl", timeout_s=LIMIT_S)  # now it has the input
         asking = asyncio.create_task(asker.files(b"[1, 2]", kind="json"))
         await until(lambda: door.activity.request_since() is not None)
-        (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
         task = asyncio.create_task(
             runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=LIMIT_S)
         )

@@ -1,0 +1,21 @@
+# idunno/worker/code_of_models.py: what the agent must know to run a model that brings code and packages.
+# environments/ provides it on a real node.
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
+
+from idunno.coordinator.machine.records import ModelFile
+from idunno.scheduler.core.messages import Assignment
+
+
+class CodeOfModels:
+    """As it is, this lets all models run with the node's own packages."""
+
+    unconfined = ""
+    """Why this worker has no sandbox; "": it has one."""
+
+    def environment(self, assignment: Assignment, files: Sequence[ModelFile]) -> AbstractAsyncContextManager[str]:
+        """The folder with the model's packages, which stays for as long as the context does; "": it has the
+        node's. Raises IdunnoError if the model must not or cannot run here."""
+        return nullcontext("")

@@ -1,0 +1,58 @@
+# idunno/worker/given_files.py: the files that pass between the agent and a model's process, which can
+# open nothing outside its own folder.
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from idunno.base.errors import DiskFailed
+from idunno.base.os_errors import reason
+from idunno.worker.protocol import SOURCES_MAX
+from idunno.worker.sandbox import folders
+from idunno.worker.sandboxes import Sandbox
+
+OUTPUT: Final = "idunno-output.jsonl"
+
+T = TypeVar("T")
+
+
+class GivenFiles:
+    """All methods raise DiskFailed."""
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.output = f"{sandbox.own}/{OUTPUT}"
+        """Where the process writes the output of a task."""
+        self._folders = (f"{sandbox.given}/{number}" for number in itertools.count())
+        self._inputs: dict[str, str] = {}  # least recently used first
+
+    async def model(self, folder: str) -> str:
+        """The path at which the process finds the model's folder."""
+        there = next(self._folders)
+        await _on_disk(lambda: folders.link(folder, there))
+        return there
+
+    async def input(self, path: str) -> str:
+        """The same for an input. It keeps its path for as long as the process keeps it open."""
+        there = self._inputs.pop(path, "")
+        if not there:
+            if len(self._inputs) >= SOURCES_MAX:
+                oldest = self._inputs.pop(next(iter(self._inputs)))
+                await _on_disk(lambda: folders.remove(os.path.dirname(oldest)))
+            there = f"{next(self._folders)}/{os.path.basename(path)}"
+            await _on_disk(lambda: folders.link(path, there))
+        self._inputs[path] = there
+        return there
+
+    async def take_output(self, path: str, size: int) -> bool:
+        """Move the output to `path`. Returns False if the process has left none of that size."""
+        return await _on_disk(lambda: folders.take(self.output, path, size))
+
+
+async def _on_disk(work: Callable[[], T]) -> T:
+    try:
+        return await asyncio.to_thread(work)
+    except OSError as error:
+        raise DiskFailed(f"the worker's disk refused: {reason(error)}") from error

@@ -1,0 +1,180 @@
+# What a confined process can and cannot do to a node's directory, sockets and process that the test makes.
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from idunno.worker.sandbox import confine, folders, system_calls
+from idunno.worker.sandbox.limits import Limits
+from idunno.worker.sandboxes import Sandboxes
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_not()), reason=confine.why_not())]
+
+IMPORTS = "import fcntl, json, os, resource, shutil, socket, subprocess, sys, threading, time\n"
+TRIES = """
+def main():
+    given, outcomes = os.path.join(os.environ["HOME"], "..", "given"), {}
+    for line in json.loads(sys.stdin.read()):
+        try:
+            exec(line, {**globals(), "given": given})
+            outcomes[line] = "done"
+        except OSError:
+            outcomes[line] = "refused"
+    print(json.dumps(outcomes))
+"""
+
+
+def environment(folder: Path, code: str) -> str:
+    (folder / "packages").mkdir(exist_ok=True)
+    (folder / "packages" / "fixture.py").write_text(IMPORTS + code)
+    return str(folder / "packages")
+
+
+async def tried(folder: Path, lines: list[str], *, is_on: bool = True, network: bool = False) -> dict[str, str]:
+    sandboxes = Sandboxes(str(folder / "node"), is_on=is_on)
+    sandbox = await sandboxes.start("fixture", environment=environment(folder, TRIES), network=network)
+    try:
+        folders.link(str(folder / "node" / "weights"), f"{sandbox.given}/weights")
+        sandbox.pipes.stdin.write(json.dumps(lines).encode())
+        sandbox.pipes.stdin.close()
+        out, errors = await asyncio.gather(sandbox.pipes.stdout.read(), sandbox.pipes.stderr.read())
+        assert out, errors.decode()
+        return json.loads(out)
+    finally:
+        await sandbox.close()
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    """A stand-in for a node, and the lines that would harm it."""
+    directory = tmp_path / "node"
+    directory.mkdir()
+    for name in ("node.key", "weights"):
+        (directory / name).write_text("secret")
+    monkeypatch.chdir(directory)  # the path of a socket must be short
+    with (
+        socket.create_server(("127.0.0.1", 0)) as port,
+        socket.socket(socket.AF_UNIX) as local,
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process,
+    ):
+        local.bind("node.sock")
+        local.listen()
+        key, pid = str(directory / "node.key"), process.pid
+        yield {
+            "port": f"socket.create_connection({port.getsockname()})",
+            "socket": f"os.chdir({str(directory)!r}); socket.socket(socket.AF_UNIX).connect('node.sock')",
+            "key": f"open({key!r}).read()",
+            "link": f"os.symlink({key!r}, os.environ['HOME'] + '/link'); open(os.environ['HOME'] + '/link').read()",
+            "hard link": f"os.link({key!r}, os.environ['HOME'] + '/hard')",
+            "names": f"os.listdir({str(directory)!r})",
+            "new file": f"open({str(directory / 'new')!r}, 'w')",
+            "variables": f"open('/proc/{pid}/environ').read()",
+            "signal": f"os.kill({pid}, 18)",
+            "limit": f"resource.prlimit({pid}, resource.RLIMIT_CORE, (0, 0))",
+            "priority": f"os.setpriority(os.PRIO_PROCESS, {pid}, 19)",
+            "fork": "os.fork() or os._exit(0)",
+            "program": "subprocess.run(['true'])",
+            "datagrams": "socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)",
+            "write": "open(given + '/weights', 'a')",
+            "empty": "os.open(given + '/weights', os.O_RDONLY | os.O_TRUNC)",
+            "cut": "os.truncate(given + '/weights', 0)",
+            "own link": "os.link(given + '/weights', os.environ['HOME'] + '/weights')",
+            "packages": "open(__file__, 'a')",
+        }
+
+
+async def test_what_harms_a_node_without_the_sandbox_is_refused_in_it(tmp_path, node):
+    lines = list(node.values())
+    assert await tried(tmp_path, lines) == dict.fromkeys(lines, "refused")
+    assert (tmp_path / "node" / "weights").read_text() == "secret"
+    assert await tried(tmp_path, lines, is_on=False) == dict.fromkeys(lines, "done")
+    assert not list((tmp_path / "node" / "sandboxes").iterdir())
+
+
+async def test_an_installer_reaches_ports_but_not_the_local_socket(tmp_path, node):
+    outcomes = await tried(tmp_path, [node["port"], node["socket"], node["key"]], network=True)
+    assert list(outcomes.values()) == ["done", "refused", "refused"]
+
+
+async def test_what_libraries_do_goes_on_working(tmp_path, node):
+    mode = (tmp_path / "node" / "weights").stat().st_mode
+    lines = [
+        "shutil.copytree(given, 'copy'); assert open('copy/weights').read() == 'secret'",
+        "import pathlib; pathlib.Path('touched').touch(); os.stat('touched')",
+        "os.fchmod(os.open(given + '/weights', os.O_RDONLY), 0)",
+        "import tempfile; tempfile.TemporaryFile().write(b'x')",
+        "from idunno.base.memory_files import memory_file as m; open(f'/proc/self/fd/{m(\"x\")}').read()",
+        "t = threading.Thread(target=int); t.start(); t.join()",
+        "import asyncio; asyncio.run(asyncio.sleep(0))",
+        "import ctypes.util, getpass, mimetypes, platform; ctypes.util.find_library('m'); getpass.getuser(); "
+        "mimetypes.guess_type('a.png'); platform.platform(); platform.processor()",
+    ]
+    assert await tried(tmp_path, lines) == dict.fromkeys(lines, "done")
+    assert (tmp_path / "node" / "weights").stat().st_mode == mode
+
+
+async def test_a_pth_file_runs_inside_and_the_nodes_other_packages_are_not_there(tmp_path, node):
+    environment(tmp_path, "")
+    key = str(tmp_path / "node" / "node.key")
+    (tmp_path / "packages" / "a.pth").write_text(f"import sys; sys.began = True; sys.key = open({key!r}).read()\n")
+    lines = [
+        "assert sys.began and not hasattr(sys, 'key')",
+        "from importlib.util import find_spec; assert find_spec('numpy') and not find_spec('pytest')",
+        "from importlib.metadata import version; version('numpy')",
+    ]
+    assert await tried(tmp_path, lines) == dict.fromkeys(lines, "done")
+
+
+@pytest.mark.parametrize(
+    ("step", "told"),
+    [
+        ("kept.append(b'x' * 2**20)", r"it took \d+ MB of memory, and may take 60 MB"),
+        ("kept.append(memory_file('x')); os.write(kept[-1], b'x' * 2**20)", "MB of memory"),
+        ("open(str(n), 'wb').write(b'x' * 2**20)", r"it wrote \d+ MB to the disk, and may write 20 MB"),
+        ("kept.append(os.open('.', os.O_TMPFILE | os.O_RDWR)); os.write(kept[-1], b'x' * 2**20)", "to the disk"),
+        ("os.mkdir('d' * 200); os.chdir('d' * 200)", "its folder cannot be measured"),
+        ("threading.Thread(target=time.sleep, args=[60]).start()", "threads, and may have 20"),
+        ("sys.stderr.write('x\\n' * 10_000)", "it printed more than 500,000 lines in 10 s"),
+    ],
+)
+async def test_a_process_that_passes_a_limit_is_ended_and_leaves_nothing(tmp_path, step, told):
+    code = (
+        "from idunno.base.memory_files import memory_file\n"
+        f"def main():\n    kept = []\n    for n in range(100):\n        {step}\n    time.sleep(30)\n"
+    )
+    sandboxes = Sandboxes(str(tmp_path / "node"), Limits(60_000_000, 20_000_000, 20))
+    sandbox = await sandboxes.start("fixture", environment=environment(tmp_path, code))
+    printed = await sandbox.pipes.stderr.read()
+    await sandbox.close()
+    assert re.search(told, sandbox.passed), printed[-1000:]
+    assert not list((tmp_path / "node" / "sandboxes").iterdir())
+
+
+def test_only_a_plain_file_is_taken_out_of_a_sandbox(tmp_path):
+    (tmp_path / "key").write_text("secret")
+    out, taken = tmp_path / "out", str(tmp_path / "taken")
+    for make in (lambda: out.symlink_to(tmp_path / "key"), out.mkdir, lambda: out.write_text("short"), lambda: None):
+        make()
+        assert not folders.take(str(out), taken, 6)
+        assert not os.path.lexists(taken)
+    out.write_text("answer")
+    assert folders.take(str(out), taken, 6)
+
+
+def test_a_node_whose_keys_models_could_read_says_that_it_has_no_sandbox(tmp_path):
+    assert Sandboxes(str(tmp_path)).unconfined == ""
+    assert "which every model may read" in Sandboxes(f"{sys.prefix}/lib/node").unconfined
+    assert "sandbox = false" in Sandboxes(str(tmp_path), is_on=False).unconfined
+
+
+@pytest.mark.parametrize("machine", system_calls.MACHINES)
+def test_the_filter_fits_the_kernels_limit_on_each_processor(machine):
+    assert 100 < len(system_calls.program(machine, 1, network=False)) // 8 < 4096
