@@ -15,6 +15,7 @@ from idunno.gateway.core.access import Key
 from idunno.gateway.core.figures import Counts
 from idunno.gateway.core.history import KEPT, PastRequest
 from idunno.gateway.core.prediction import Route
+from idunno.scheduler.core.messages import Demand
 
 # -- from the node ---------------------------------------------------------------------------------
 
@@ -31,6 +32,8 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
     """The path of a PEM file, for TLS."""
     key: str = ""
     """The path of its private key."""
+    place: tuple[str, int] = ("127.0.0.1", 0)
+    """Host and port for the gateways of other nodes; 0: any free one."""
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -64,6 +67,8 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
     gone: list[str]
     are_all: bool
     """Whether the node has heard of all models there are, now that this is told."""
+    nodes: list[str] = []
+    """The names of all members."""
 
 
 class DoorOpened(msgspec.Struct, frozen=True, tag="door"):
@@ -96,6 +101,30 @@ class Look(msgspec.Struct, frozen=True, tag="look"):
     counts: bool = False
 
 
+class Invite(msgspec.Struct, frozen=True, tag="invite"):
+    """The gateway of this node wants a link (guests.py). The answer is a Seen."""
+
+    id: int
+    node: str
+
+
+class Invitation(msgspec.Struct, frozen=True, kw_only=True):
+    """How a gateway reaches another one."""
+
+    host: str = ""
+    port: int = 0
+    """0: it is not invited."""
+    fingerprint: bytes = b""
+    ticket: bytes = b""
+
+
+class Met(msgspec.Struct, frozen=True, tag="met"):
+    """The answer to a Meet, if there is one."""
+
+    node: str
+    invitation: Invitation
+
+
 # -- from the gateway ------------------------------------------------------------------------------
 
 
@@ -116,11 +145,24 @@ class Call(msgspec.Struct, frozen=True, tag="call"):
 
 
 class Seen(msgspec.Struct, frozen=True, tag="seen"):
-    """The answer to a Look."""
+    """The answer to a Look or an Invite."""
 
     id: int
     requests: list[PastRequest] = []
     counts: list[Counts] = []
+    invitation: Invitation = Invitation()
+
+
+class Meet(msgspec.Struct, frozen=True, tag="meet"):
+    """The gateway wants an invitation of this node (neighbours.py)."""
+
+    node: str
+
+
+class Demands(msgspec.Struct, frozen=True, tag="demands"):
+    """For the scheduler, each second in which models were asked."""
+
+    demands: list[Demand]
 
 
 class Said(msgspec.Struct, frozen=True, tag="said"):
@@ -163,9 +205,9 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
 
 
 FromNode: TypeAlias = (
-    Listen | ValidKeys | Called | Routes | DoorOpened | DoorCloses | Drain | Look | Predict | Predicted
+    Listen | ValidKeys | Called | Routes | DoorOpened | DoorCloses | Drain | Look | Invite | Met | Predict | Predicted
 )
-FromGateway: TypeAlias = DoorFree | Call | Said | Seen | Predict | Predicted
+FromGateway: TypeAlias = DoorFree | Call | Said | Seen | Meet | Demands | Predict | Predicted
 
 encode = msgspec.msgpack.Encoder().encode
 _FROM_NODE: Final[msgspec.msgpack.Decoder[FromNode]] = msgspec.msgpack.Decoder(FromNode)

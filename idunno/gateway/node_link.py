@@ -8,8 +8,8 @@ from __future__ import annotations
 import itertools
 import random
 import socket
-from collections.abc import Callable, Sequence
-from typing import Final, Protocol
+from collections.abc import Callable, Hashable, Sequence
+from typing import Final, Protocol, TypeAlias
 
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, from_code
 from idunno.gateway.answers import Answers
@@ -17,13 +17,18 @@ from idunno.gateway.core.access import Key
 from idunno.gateway.core.prediction import DEADLINE_S, Prediction, Relayed
 from idunno.gateway.messages import (
     Called,
+    Demands,
     DoorCloses,
     DoorFree,
     DoorOpened,
     Drain,
     FromGateway,
+    Invitation,
+    Invite,
     Listen,
     Look,
+    Meet,
+    Met,
     Predict,
     Predicted,
     Routes,
@@ -35,6 +40,7 @@ from idunno.gateway.messages import (
 )
 from idunno.gateway.node_calls import NodeCalls
 from idunno.gateway.ways import Owner, RelayedPrediction, Way
+from idunno.scheduler.core.messages import Demand
 from idunno.worker.door_protocol import Question, decode_answer, decode_question
 from idunno.worker.door_protocol import encode as encode_question
 from idunno.worker.packets import Bytes, Ended, Packet, Packets, close_all
@@ -54,6 +60,8 @@ class Gateway(Protocol):
     def submit(self, prediction: Prediction) -> None: ...
     def drain(self, grace_s: float) -> None: ...
     def look(self, look: Look) -> Seen: ...
+    def invite(self, invite: Invite) -> None: ...
+    def invited(self, node: str, invitation: Invitation) -> None: ...
     def has_no_node(self) -> None: ...
 
 
@@ -90,6 +98,15 @@ class NodeLink:
 
     def door_is_free(self, number: int) -> None:
         self._tell(DoorFree(number))
+
+    def meet(self, node: str) -> None:
+        self._tell(Meet(node))
+
+    def answer(self, seen: Seen) -> None:
+        self._answers.put(seen)
+
+    def tell_demands(self, demands: list[Demand]) -> None:
+        self._tell(Demands(demands))
 
     def pass_on(self, passage: Passage, question: Question, data: Sequence[Bytes]) -> None:
         """Have another node answer. Raises Exhausted."""
@@ -130,9 +147,13 @@ class NodeLink:
                 case Drain() as drain:
                     gateway.drain(drain.grace_s)
                 case Look() as look:
-                    self._answers.put(gateway.look(look))
+                    self.answer(gateway.look(look))
+                case Invite() as invite:
+                    gateway.invite(invite)
+                case Met() as met:
+                    gateway.invited(met.node, met.invitation)
                 case Predict() as asked:
-                    self._asked(gateway, asked, bytes(packet.data))
+                    take_question(asked, bytes(packet.data), self._now(), self, self._answers.put, gateway.submit)
                 case Predicted() as answer:
                     passage = self._passed.pop(answer.id, None)
                     if passage is not None:
@@ -140,64 +161,50 @@ class NodeLink:
         finally:
             close_all(descriptors)
 
-    def _asked(self, gateway: Gateway, asked: Predict, data: bytes) -> None:
-        try:
-            question = decode_question(asked.question)
-        except DecodeError as error:
-            self._answers.put(Predicted(asked.id, code=error.code, text=str(error)))
-            return
-        left_s = min(question.left_s, 10 * DEADLINE_S)
-        gateway.submit(FromElsewhere(asked, Relayed(question, data), self._now() + left_s, self._answers))
+
+Reply: TypeAlias = Callable[[Predicted, Sequence[Bytes]], None]
+
+
+def take_question(
+    asked: Predict, data: bytes, now: float, client: Hashable, reply: Reply, submit: Callable[[Prediction], None]
+) -> None:
+    """Have a process here answer what another node, or a client of this one, asks."""
+    try:
+        question = decode_question(asked.question)
+    except DecodeError as error:
+        reply(Predicted(asked.id, code=error.code, text=str(error)), ())
+        return
+    submit(FromElsewhere(asked, Relayed(question, data), client, now + min(question.left_s, 10 * DEADLINE_S), reply))
 
 
 class FromElsewhere(RelayedPrediction):
-    """A question that another node, or a client of this one, has asked the node."""
+    __slots__ = ("_number", "_reply")
 
-    __slots__ = ("_answers", "_number")
-
-    def __init__(self, asked: Predict, content: Relayed, deadline: float, answers: Answers[FromGateway]) -> None:
-        super().__init__(
-            asked.model,
-            content,
-            client="other nodes",
-            deadline=deadline,
-            version=asked.version,
-            values=not content.question.tensors,
-        )
-        self._number, self._answers = asked.id, answers
+    def __init__(self, asked: Predict, content: Relayed, client: Hashable, deadline: float, reply: Reply) -> None:
+        values = not content.question.tensors
+        super().__init__(asked.model, content, client=client, deadline=deadline, version=asked.version, values=values)
+        self._number, self._reply = asked.id, reply
 
     def answered(self, answer: bytes, data: bytes) -> None:
-        self._answers.put(Predicted(self._number, answer), [data])
+        self._reply(Predicted(self._number, answer), [data])
 
     def failed(self, error: IdunnoError) -> None:
-        self._answers.put(Predicted(self._number, code=error.code, text=str(error)))
+        self._reply(Predicted(self._number, code=error.code, text=str(error)), ())
 
     def died(self) -> None:
-        self._answers.put(Predicted(self._number, died=True))
+        self._reply(Predicted(self._number, died=True), ())
 
 
-class Passage(Way):
-    """Through the node to another one that holds the model."""
+class FarWay(Way):
+    """To a process of another node."""
 
-    def __init__(self, key: tuple[str, int], owner: Owner, link: NodeLink) -> None:
-        super().__init__(key, owner)
-        self._link = link
-
-    def _send(self, question: Question, data: Sequence[Bytes]) -> None:
-        try:
-            self._link.pass_on(self, question, data)
-        except Exhausted as error:
-            self._fail(error)
-
-    def came(self, answer: Predicted, data: memoryview) -> None:
-        """What the node says to the question."""
-        self._trip.worker = answer.worker
+    def came(self, answer: Predicted, data: bytes | memoryview) -> None:
+        """What the other side says to the question."""
+        self._trip.worker = answer.worker or self._trip.worker
         if answer.died:
-            asked, self.asked = self.asked, []
-            self._owner.has_died(self, asked)
+            self._owner.has_died(self, self._unanswered())
         elif answer.again:
-            asked, self.asked = self.asked, []
-            self._owner.is_to_ask(self, asked)
+            self._owner.is_to_ask(self, self._unanswered())
         elif answer.code:
             self._fail(from_code(answer.code, answer.text))
         else:
@@ -205,3 +212,18 @@ class Passage(Way):
                 self._answered(decode_answer(answer.answer), answer.answer, data)
             except DecodeError as error:
                 self._fail(error)
+
+
+class Passage(FarWay):
+    """Through this node to another one that holds the model."""
+
+    def __init__(self, key: tuple[str, int], owner: Owner, link: NodeLink) -> None:
+        super().__init__(key, owner)
+        self._link = link
+
+    def _send(self, question: Question, data: Sequence[Bytes]) -> None:
+        self._trip.worker = ""  # until one has answered
+        try:
+            self._link.pass_on(self, question, data)
+        except Exhausted as error:
+            self._fail(error)

@@ -1,8 +1,7 @@
 # idunno/gateway/predictions.py: one way for all requests: from a prediction through the queue of
 # its model and the door of a process to the answer.
 #
-# Rule 1: a model without a process here is asked through the node, which finds another one that has
-#         it. What waits for it stays in the same queue.
+# Rule 1: each version of a model has one queue, whichever node's process answers (served.py).
 # Rule 2: what was in a process that died is asked again, once and alone. What kills a process twice
 #         is refused for DEADLY_S, whoever sends it.
 # Rule 3: a prediction that is not answered in time fails then, wherever it is.
@@ -10,42 +9,30 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady
+from idunno.gateway.core.demand import Meter
 from idunno.gateway.core.parts import Part
 from idunno.gateway.core.prediction import Load, Prediction, Relayed, Route, digest
-from idunno.gateway.core.queueing import Queue
-from idunno.gateway.node_link import NodeLink, Passage
+from idunno.gateway.guests import Guests
+from idunno.gateway.links import Holds
+from idunno.gateway.neighbours import Neighbours
+from idunno.gateway.node_link import NodeLink
+from idunno.gateway.served import Served
 from idunno.gateway.ways import Door, RelayedPrediction, Way, end
 from idunno.worker.packets import Packets
 
 log = logging.getLogger("idunno.gateway")
 
-PASSAGES: Final = 2
-"""Questions about one model that are with other nodes at once. Each holds a whole batch."""
 DEADLY_S: Final = 600.0
 DEADLY_MAX: Final = 1_000
 LOOK_S: Final = 0.5
 """How late a prediction may fail after its deadline."""
-
-
-class _Served:
-    """The ways to one version of a model, and what waits for them. Others are asked only while
-    there is no process here."""
-
-    __slots__ = ("all_passages", "batches", "doors", "flushing", "idle", "passages", "planned", "queue")
-
-    def __init__(self, passages: list[Passage]) -> None:
-        self.doors: dict[int, Door] = {}
-        self.idle: list[Door] = []
-        self.all_passages = tuple(passages)
-        self.passages = passages  # those that are idle
-        self.queue = Queue()
-        self.planned = False
-        self.flushing = False
-        self.batches = 0
+DEMAND_S: Final = 1.0
+"""How often the node hears what the models computed."""
 
 
 class Dispatcher:
@@ -56,11 +43,14 @@ class Dispatcher:
         self.knows_all = False
         self._loop, self._link = loop, link
         self._routes: dict[str, Route] = {}
-        self._served: dict[tuple[str, int], _Served] = {}
+        self._served: dict[tuple[str, int], Served] = {}
         self._leaving: dict[int, Door] = {}  # doors that close when their question is answered
         self._batches: dict[str, int] = {}  # by model, of versions that nobody asks for any more
         self._deadly: dict[bytes, float] = {}  # contents that killed two processes, until when they are refused
         self._timer: asyncio.TimerHandle | None = None  # set while anything waits for an answer
+        self._meter, self._demand_due = Meter(), 0.0
+        self.guests = Guests(self.submit)
+        self.neighbours = Neighbours(link.meet, self._replicas_changed)
 
     # -- what the routes use -----------------------------------------------------------------------
 
@@ -81,7 +71,7 @@ class Dispatcher:
             self._timer = self._loop.call_later(LOOK_S, self._look)
         if not served.planned:
             served.planned = True
-            self._loop.call_soon(self._flush, served)  # after all that can be read in this turn of the loop
+            self._loop.call_soon(self._flush_planned, served)  # after all that is read in this turn of the loop
 
     def cancel(self, prediction: Prediction) -> None:
         prediction.over = True
@@ -100,6 +90,8 @@ class Dispatcher:
         for model in gone:
             self._routes.pop(model, None)
             self._batches.pop(model, None)
+        for served in self._served.values():
+            served.holders = self._holders(served.key)
 
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         served = self._ways(key)
@@ -111,6 +103,7 @@ class Dispatcher:
         door = Door(number, key, packets, self)
         served.doors[number] = door
         self._loop.add_reader(door.fileno(), door.readable)
+        self._tell_guests()
         self.is_idle(door)
 
     def withdraw(self, number: int) -> None:
@@ -132,22 +125,27 @@ class Dispatcher:
             self._close(door)
         self._served.clear()
         self._leaving.clear()
+        self.guests.close()
+        self.neighbours.close()
 
     # -- what the ways tell ------------------------------------------------------------------------
 
     def is_idle(self, way: Way) -> None:
         served = self._ways(way.key)
-        if isinstance(way, Passage):
-            served.passages.append(way)
-        elif isinstance(way, Door):
-            if way.number in self._leaving:
-                del self._leaving[way.number]
-                self._close(way)
-                self._link.door_is_free(way.number)
-                return
+        if not isinstance(way, Door):
+            served.is_back(way)
+        elif way.number in self._leaving:
+            del self._leaving[way.number]
+            self._close(way)
+            self._link.door_is_free(way.number)
+            return
+        else:
             served.idle.append(way)
-        if not served.flushing:
-            self._flush(served)
+        if served.queue:
+            self._flush(served, has_waited=True)
+
+    def has_computed(self, door: Door, rows: int, took_s: float) -> None:
+        self._meter.computed(door.key, rows, took_s)
 
     def has_died(self, way: Way, asked: list[Prediction]) -> None:
         self._drop(way)
@@ -175,7 +173,7 @@ class Dispatcher:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _find(self, prediction: Prediction) -> _Served:
+    def _find(self, prediction: Prediction) -> Served:
         """Where the prediction waits. Raises NotFound, NotReady."""
         model, version = prediction.model, prediction.version
         route = self._routes.get(model)
@@ -186,38 +184,53 @@ class Dispatcher:
             raise NotFound(f"there is no model {model[:80]!r}; see `idunno models`")
         if isinstance(prediction.content, Relayed):  # it was passed on already
             raise NotReady(f"node {self.node} has no process of model {model} now: try again")
-        if route.state == "failed" or route.is_unloaded:  # else a worker is looked for, or sets it up
-            raise NotReady(f"model {model} is {route.state}: {route.reason}; see `idunno models`")
-        if version not in (0, route.version):
+        asked = route.of(version)
+        if asked is None:
             raise NotFound(f"version {version} of model {model} does not serve: version {route.version} does")
-        return served or self._ways((model, route.version))
+        for one in (route, asked) if route.is_unloaded else (asked,):
+            if one.state == "failed" or one.is_unloaded:  # else a worker is looked for, or sets it up
+                raise NotReady(f"model {model} is {one.state}: {one.reason}; see `idunno models`")
+        return served or self._ways((model, asked.version))
 
-    def _ways(self, key: tuple[str, int]) -> _Served:
+    def _ways(self, key: tuple[str, int]) -> Served:
         served = self._served.get(key)
         if served is None:
-            served = self._served[key] = _Served([Passage(key, self, self._link) for _ in range(PASSAGES)])
+            served = self._served[key] = Served(key, self, self._link, self.neighbours)
+            served.holders = self._holders(key)
         return served
 
-    def _flush(self, served: _Served) -> None:
+    def _holders(self, key: tuple[str, int]) -> tuple[str, ...]:
+        route = self._routes.get(key[0])
+        asked = None if route is None else route.of(key[1])
+        return () if asked is None else asked.holders
+
+    def _flush_planned(self, served: Served) -> None:
         served.planned = False
-        served.flushing = True  # a way that refuses its question is idle again at once
-        while served.queue and (served.idle or (served.passages and not served.doors)):
-            batch, line = served.queue.take()
-            if batch:
-                way = served.idle.pop() if served.idle else served.passages.pop()
-                served.batches += 1
-                way.ask(batch, line, self._loop.time())
-        served.flushing = False
+        self._flush(served)
+
+    def _flush(self, served: Served, *, has_waited: bool = False) -> None:
+        if passed := served.flush(self._loop.time(), has_waited=has_waited):
+            self._meter.passed(served.key, passed)
+        self._meter.waiting(served.key, served.queue.rows, time.monotonic())
+
+    def _replicas_changed(self, key: tuple[str, int]) -> None:
+        if key in self._served and self._served[key].queue:
+            self._flush(self._served[key])
+
+    def _tell_guests(self) -> None:
+        self.guests.tell(Holds([(*key, len(served.doors)) for key, served in self._served.items() if served.doors]))
 
     def _drop(self, way: Way) -> None:
         """This way is over: its process has ended, or there is a shorter one."""
-        if isinstance(way, Passage):
-            self._ways(way.key).passages.append(way)
-        elif isinstance(way, Door):
+        if isinstance(way, Door):
             self._remove(way)
             if self._leaving.pop(way.number, None) is not None:
                 self._link.door_is_free(way.number)
             self._close(way)
+        else:
+            served = self._ways(way.key)
+            served.is_back(way)
+            self._loop.call_soon(self._flush, served)
 
     def _remove(self, door: Door) -> None:
         """The door takes no more questions. If it was the last one, others are asked from now
@@ -225,6 +238,7 @@ class Dispatcher:
         served = self._ways(door.key)
         if served.doors.pop(door.number, None) is not None and door in served.idle:
             served.idle.remove(door)
+        self._tell_guests()
         if not served.doors:
             for prediction in served.queue.clear():
                 self.submit(prediction)
@@ -234,20 +248,26 @@ class Dispatcher:
         door.close()
 
     def _look(self) -> None:
-        """Fail what is late, and forget versions that nobody asks for any more."""
+        """Fail what is late, forget versions that nobody asks for any more, and tell the demand."""
         now, waits = self._loop.time(), False
         for key, served in list(self._served.items()):
             for prediction in served.queue.late(now):
                 end(prediction, DeadlineExceeded(f"model {key[0]} was busy with others until the time was over"))
-            for way in (*served.doors.values(), *served.all_passages):
-                for prediction in way.asked:
-                    if prediction.deadline <= now:
-                        end(prediction, DeadlineExceeded(f"model {key[0]} had not answered when the time was over"))
-            if served.queue or len(served.passages) < PASSAGES or any(door.asked for door in served.doors.values()):
+            if served.queue:
+                self._flush(served)  # a process here may hang, and another node have one
+            busy = list(served.busy_ways())
+            for prediction in (one for way in busy for one in way.asked if one.deadline <= now):
+                end(prediction, DeadlineExceeded(f"model {key[0]} had not answered when the time was over"))
+            if served.queue or busy:
                 waits = True
             elif not served.doors:
                 del self._served[key]
                 self._batches[key[0]] = self._batches.get(key[0], 0) + served.batches
+        if now < self._demand_due:
+            waits = True
+        elif demands := self._meter.take(time.monotonic()):
+            self._link.tell_demands(demands)
+            self._demand_due = now + DEMAND_S - LOOK_S / 2
         self._timer = self._loop.call_later(LOOK_S, self._look) if waits else None
 
     def _remember(self, prediction: Prediction, version: int) -> None:

@@ -20,7 +20,7 @@ from idunno.base.tasks import Tasks
 from idunno.gateway.api.models import Models
 from idunno.gateway.core.access import Key, Keys
 from idunno.gateway.core.prediction import Prediction
-from idunno.gateway.messages import Listen, Look, Routes, Seen
+from idunno.gateway.messages import Invitation, Invite, Listen, Look, Routes, Seen
 from idunno.gateway.node_link import NodeLink
 from idunno.gateway.predictions import Dispatcher
 from idunno.gateway.server import HttpServer
@@ -58,7 +58,7 @@ class Process:
         self._tasks = Tasks(self._failed)
 
     def listen(self, told: Listen, sockets: Sequence[socket.socket]) -> None:
-        self.dispatcher.node = told.node
+        self.dispatcher.node, self.dispatcher.guests.place = told.node, told.place
         tls = None
         if any(address.is_open for address in told.addresses):
             tls = http_context(told.certificate, told.key)
@@ -81,6 +81,8 @@ class Process:
 
     def change_routes(self, routes: Routes) -> None:
         self.dispatcher.change_routes(routes.changed, routes.gone, are_all=routes.are_all)
+        self.dispatcher.guests.keep(routes.nodes)
+        self.dispatcher.neighbours.keep(routes.nodes)
 
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         self.dispatcher.open(number, key, packets)
@@ -97,11 +99,21 @@ class Process:
         history, node = self.models.history, self.dispatcher.node
         return Seen(look.id, history.last(node, after=look.after, limit=look.limit, only_traced=look.only_traced))
 
+    def invite(self, invite: Invite) -> None:
+        self._tasks.begin(self._invite(invite), "invitation")
+
+    def invited(self, node: str, invitation: Invitation) -> None:
+        self.dispatcher.neighbours.invited(node, invitation)
+
     def drain(self, grace_s: float) -> None:
+        self.dispatcher.guests.leave()
         self._tasks.begin(self._drain(grace_s), "end")
 
     def has_no_node(self) -> None:
         os._exit(0)
+
+    async def _invite(self, invite: Invite) -> None:
+        self._link.answer(Seen(invite.id, invitation=await self.dispatcher.guests.invite(invite.node)))
 
     async def _drain(self, grace_s: float) -> None:
         await asyncio.gather(*(server.close(grace_s) for server in self._servers))

@@ -10,6 +10,10 @@ import os
 import ssl
 from typing import Final
 
+from idunno.base.descriptors import write
+from idunno.base.memory_files import memory_file
+from idunno.wire.certificates import fingerprint, make_ca
+
 log = logging.getLogger("idunno.gateway")
 
 LOOK_S: Final = 30.0
@@ -22,6 +26,21 @@ def http_context(certificate: str, key: str) -> ssl.SSLContext:
     context.set_alpn_protocols(["http/1.1"])
     context.load_cert_chain(certificate, key)
     return context
+
+
+def own_context() -> tuple[ssl.SSLContext, bytes]:
+    """For the gateways of other nodes: a new certificate that signs itself, and its fingerprint.
+    Its key is never on a disk. Raises OSError."""
+    certificate, key = make_ca()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
+    file = memory_file("idunno-gateway")
+    try:
+        write(file, 0, [certificate, key])
+        context.load_cert_chain(f"/proc/self/fd/{file}")
+    finally:
+        os.close(file)
+    return context, fingerprint(certificate)
 
 
 async def follow(context: ssl.SSLContext, certificate: str, key: str) -> None:

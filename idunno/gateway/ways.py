@@ -29,6 +29,7 @@ from idunno.base.errors import (
 )
 from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Relayed, Tensor, Trip
 from idunno.gateway.core.queueing import Line
+from idunno.gateway.core.routing import Pace
 from idunno.worker.door_protocol import Answered, Ask, AskBody, Output, Question, decode_answer, encode
 from idunno.worker.packets import Bytes, Ended, Packets, close_all
 
@@ -64,6 +65,7 @@ class Owner(Protocol):
     """What a way tells of."""
 
     def is_idle(self, way: Way) -> None: ...
+    def has_computed(self, door: Door, rows: int, took_s: float) -> None: ...
 
     def has_died(self, way: Way, asked: list[Prediction]) -> None:
         """A process died while it had these."""
@@ -77,9 +79,10 @@ class Owner(Protocol):
 class Way:
     """To a process with the model `key[0]` of version `key[1]`."""
 
-    def __init__(self, key: tuple[str, int], owner: Owner) -> None:
-        self.key = key
+    def __init__(self, key: tuple[str, int], owner: Owner, pace: Pace | None = None) -> None:
+        self.key, self.pace = key, pace or Pace()
         self.asked: list[Prediction] = []
+        self.rows = 0  # of the last question; a file counts as one
         self._owner = owner
         self._id = random.getrandbits(48)  # no answer to an earlier gateway has one of ours
         self._line: Line | None = None
@@ -93,21 +96,31 @@ class Way:
         for prediction in batch:
             prediction.trip = trip
         question, data = _question(self._id, batch, now)
+        self.rows = sum(question.rows) if isinstance(question, Ask) else len(question.sizes)
+        self.pace.left(trip.left)
         self._send(question, data)
 
     def _send(self, question: Question, data: Sequence[Bytes]) -> None:
         raise NotImplementedError
 
-    def _fail(self, error: IdunnoError) -> None:
+    def _unanswered(self) -> list[Prediction]:
+        """Take back what is on the way."""
         asked, self.asked = self.asked, []
+        if asked:
+            self.pace.came(self._trip, 0)
+        return asked
+
+    def _fail(self, error: IdunnoError) -> None:
+        asked = self._unanswered()
         self._owner.is_idle(self)
         for prediction in asked:
             end(prediction, error)
 
-    def _answered(self, answered: Answered, head: bytes, data: memoryview) -> None:
+    def _answered(self, answered: Answered, head: bytes, data: bytes | memoryview) -> None:
         """The answer to the question on the way. `head`: as it came."""
         asked, self.asked, content = self.asked, [], bytes(data)
         self._trip.back, self._trip.compute_s = time.monotonic(), max(answered.took_s, 0.0)
+        self.pace.came(self._trip, self.rows)
         if self._line is not None:
             self._line.speed.took(max(1, sum(answered.rows)), max(answered.took_s, 0.0))
         self._owner.is_idle(self)
@@ -150,13 +163,14 @@ class Door(Way):
                 close_all(packet.descriptors)
                 answered = decode_answer(packet.head)
                 if answered.id == self._id and self.asked:  # else it is for a gateway that has ended
+                    self._owner.has_computed(self, sum(answered.rows), answered.took_s)
                     self._answered(answered, packet.head, packet.data)
         except Ended:
-            asked, self.asked = self.asked, []
-            self._owner.has_died(self, asked)
+            self._owner.has_died(self, self._unanswered())
         except DecodeError as error:
             log.error("answer of a model cannot be read", extra={"model": self.key[0], "error": str(error)})
-            self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
+            if self.asked:
+                self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
 
     def _send(self, question: Question, data: Sequence[Bytes]) -> None:
         try:

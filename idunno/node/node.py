@@ -286,6 +286,7 @@ class Node:
                 wake=self.agent.wake,
                 rng=rng,
                 certificate=platform.certificate_paths,
+                store=FileClient(lambda: self.local, offload=platform.offload, rng=rng),
             )
         GrepService(
             self.server,

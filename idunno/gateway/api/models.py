@@ -1,6 +1,7 @@
 # idunno/gateway/api/models.py: what all routes do with models, whatever their form.
 from __future__ import annotations
 
+import asyncio
 import logging
 import random
 import time
@@ -18,8 +19,10 @@ from idunno.gateway.core.history import ERROR_CHARACTERS_MAX, History
 from idunno.gateway.core.oip_answers import Writer
 from idunno.gateway.core.packing import packer
 from idunno.gateway.core.prediction import DEADLINE_S, Body, Outputs, Packed, Prediction, Predictions, Route
-from idunno.gateway.http.request import Request
+from idunno.gateway.http.request import Handler, Request
 
+CONTRACT_S: Final = 0.01
+"""How often a request looks whether the contract that it needs has come."""
 _CACHE: Final = b"cache-control"
 
 log = logging.getLogger("idunno.gateway")
@@ -28,13 +31,14 @@ log = logging.getLogger("idunno.gateway")
 class Known:
     """What the routes make of a model's contract, once."""
 
-    __slots__ = ("breaker", "figures", "name", "packer", "reader", "route", "writer")
+    __slots__ = ("breaker", "figures", "name", "others", "packer", "reader", "route", "writer")
 
     def __init__(self, route: Route, figures: Figures, breaker: Breaker) -> None:
         self.route, self.figures, self.breaker = route, figures, breaker
         self.name = msgspec.json.encode(route.model)
         self.packer = packer(route)
         self.reader, self.writer = oip.Reader(route), Writer(route)
+        self.others = {other.version: Known(other, figures, Breaker()) for other in route.others}
 
 
 class Models:
@@ -50,8 +54,14 @@ class Models:
         """Raises NotFound."""
         return self.known(model).route
 
-    def known(self, model: str) -> Known:
-        """Raises NotFound."""
+    def known(self, model: str, version: int = 0) -> Known:
+        """`version`: 0 for the one that serves. Raises NotFound."""
+        if version:
+            serving = self.known(model)
+            found = serving if version == serving.route.version else serving.others.get(version)
+            if found is None:
+                raise NotFound(f"model {model} serves version {serving.route.version}, not {version}")
+            return found
         route = self.predictions.routes.get(model)
         known = self._known.get(model)
         if known is not None and known.route is route:
@@ -163,6 +173,16 @@ class HttpPrediction(Prediction):
 
     def answer(self, answer: Outputs) -> None:
         raise NotImplementedError
+
+
+def when_contract_is_here(request: Request, again: Handler) -> None:
+    """For a request whose model's `contract_comes`."""
+
+    def look() -> None:
+        if not request.is_over:
+            request.handle(again)
+
+    asyncio.get_running_loop().call_later(CONTRACT_S, look)
 
 
 def check_serves(route: Route) -> None:

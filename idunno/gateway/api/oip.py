@@ -13,7 +13,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, TooLarge
 from idunno.base.version import VERSION
-from idunno.gateway.api.models import HttpPrediction, Known, Models, check_serves
+from idunno.gateway.api.models import HttpPrediction, Known, Models, check_serves, when_contract_is_here
 from idunno.gateway.api.router import Route
 from idunno.gateway.core import oip, prediction
 from idunno.gateway.core.prediction import DEADLINE_S, Body, Outputs, Packed
@@ -65,7 +65,10 @@ class Oip:
     # -- a model -----------------------------------------------------------------------------------
 
     def model(self, request: Request, model: str, version: str = "") -> None:
-        _answer(request, oip.metadata(self._serving(model, version)))
+        route = self._serving(model, version)
+        if route.contract_comes:
+            return when_contract_is_here(request, lambda request: self.model(request, model, version))
+        return _answer(request, oip.metadata(route))
 
     def model_ready(self, request: Request, model: str, version: str = "") -> None:
         check_serves(self._serving(model, version))
@@ -75,21 +78,21 @@ class Oip:
         raise NotImplementedYet("there is no configuration of Triton's form: see the model's metadata, without /config")
 
     def infer(self, request: Request, model: str, version: str = "") -> None:
-        known, body = self._models.known(model), request.body
+        number = _version(model, version) if version else 0
+        known, body = self._models.known(model, number), request.body
+        if known.route.contract_comes:
+            return when_contract_is_here(request, lambda request: self.infer(request, model, version))
         json_size = _size(request.headers[_JSON_SIZE]) if _JSON_SIZE in request.headers else None
         if (len(body) if json_size is None else json_size) > JSON_BYTES_MAX:
             raise TooLarge(
                 f"more than {JSON_BYTES_MAX >> 20} MiB of JSON are not read at once: send tensors as binary data"
             )
         asked, content = known.reader.read(body, json_size)
-        _Tensors(self._models, request, known, asked, content, _version(model, version) if version else 0).submit()
+        return _Tensors(self._models, request, known, asked, content, number).submit()
 
     def _serving(self, model: str, version: str) -> prediction.Route:
         """Raises NotFound for a version that does not serve."""
-        route = self._models.route(model)
-        if version and _version(model, version) != route.version:
-            raise NotFound(f"model {model} serves version {route.version}, not {version[:20]}")
-        return route
+        return self._models.known(model, _version(model, version) if version else 0).route
 
     # -- statistics and repository -----------------------------------------------------------------
 
@@ -163,7 +166,7 @@ class _Tensors(HttpPrediction):
 
 def _version(model: str, version: str) -> int:
     """Raises NotFound."""
-    if not (version.isascii() and version.isdecimal() and len(version) < 10):
+    if not (version.isascii() and version.isdecimal() and len(version) < 10 and int(version)):
         raise NotFound(f"model {model} has no version {version[:20]!r}: versions are numbers")
     return int(version)
 

@@ -9,7 +9,7 @@ import msgspec
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.version import VERSION
 from idunno.gateway.api.bodies import body_of, lost_lines
-from idunno.gateway.api.models import HttpPrediction, Models
+from idunno.gateway.api.models import HttpPrediction, Models, when_contract_is_here
 from idunno.gateway.api.router import Route
 from idunno.gateway.core import metrics, prediction
 from idunno.gateway.core.prediction import Outputs
@@ -51,6 +51,8 @@ class Plain:
 
     def model(self, request: Request, model: str) -> None:
         route = self._models.route(model)
+        if route.contract_comes:
+            return when_contract_is_here(request, lambda request: self.model(request, model))
         contract = route.contract
         said: dict[str, Any] = {}
         if contract is not None:
@@ -61,7 +63,7 @@ class Plain:
                 "batched": contract.batched,
                 "why": contract.why,
             }
-        _answer(request, _summary(route) | said)
+        return _answer(request, _summary(route) | said)
 
     def predict(self, request: Request, model: str) -> None:
         body = request.body

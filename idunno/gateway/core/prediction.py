@@ -136,6 +136,18 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     """Without its labels. None: not known here; each request goes as a Body."""
     digest: str = ""
     """Of the contract's inputs, for Packed."""
+    contract_comes: bool = False
+    """The node is reading it. This route is replaced within seconds, with it or without."""
+    holders: tuple[str, ...] = ()
+    """The other nodes that have a process for it, or start one when they are asked."""
+    others: tuple[Route, ...] = ()
+    """The other versions that answer, because applications name them."""
+
+    def of(self, version: int) -> Route | None:
+        """None: that version does not answer. 0 is the one that serves."""
+        if version in (0, self.version):
+            return self
+        return next((other for other in self.others if other.version == version), None)
 
 
 def digest(prediction: Prediction, version: int) -> bytes:

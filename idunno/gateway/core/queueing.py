@@ -6,7 +6,7 @@
 #         others. A request of many rows is asked in parts, and others come in between.
 # Rule 3: what can be asked together stands in one line: rows by the same contract, or files of one
 #         kind, with answers of one form.
-# Rule 4: what comes from another node is a batch already, and is asked as it is.
+# Rule 4: what comes from another node is a batch already, and is asked here as it is.
 # Rule 5: what was in a process that died goes first, and alone.
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ BATCH_S: Final = 0.02
 """Longer batches make no model much faster, and the next requests would wait for them."""
 BATCH_ROWS: Final = 256
 BATCH_BYTES: Final = 8 * 1024 * 1024
+SHARED_S: Final = 0.001
+"""What takes longer than this is divided among the processes that are idle."""
 LINES_KEPT: Final = 16
+RELAYED: Final = "relayed"
 
 Key: TypeAlias = tuple[bool, str]
 
@@ -53,13 +56,18 @@ class Queue:
     def __bool__(self) -> bool:
         return self._rows > 0
 
+    @property
+    def rows(self) -> int:
+        """That wait. A file counts as one."""
+        return self._rows
+
     def put(self, prediction: Prediction) -> None:
         """Raises Exhausted."""
         content, rows = prediction.content, _rows(prediction)
         if isinstance(content, Packed):
             key = prediction.values, content.digest
         else:
-            key = prediction.values, f"file {content.kind}" if isinstance(content, Body) else "relayed"
+            key = prediction.values, f"file {content.kind}" if isinstance(content, Body) else RELAYED
         if self._rows + rows > WAITING_MAX:
             raise Exhausted(f"{self._rows} rows wait for model {prediction.model} already: try again later")
         self._rows += rows
@@ -79,15 +87,16 @@ class Queue:
         else:
             waiting.extend(parts)
 
-    def take(self) -> tuple[list[Prediction], Line | None]:
-        """The next predictions to be asked together. Give the line the time that they took."""
+    def take(self, idle: int = 1, *, is_for_others: bool = False) -> tuple[list[Prediction], Line | None]:
+        """The next predictions to be asked together, for one of so many idle processes or for
+        another node. Give the line the time that they took."""
         while self._alone:
             prediction = self._alone.popleft()
             self._rows -= _rows(prediction)
             if not prediction.over:
                 return [prediction], None
         for key, line in self._lines.items():
-            if line.clients and (batch := self._batch(line)):
+            if line.clients and not (is_for_others and key[1] == RELAYED) and (batch := self._batch(line, idle)):
                 self._lines.move_to_end(key)
                 return batch, line
         return [], None
@@ -118,9 +127,11 @@ class Queue:
         line = self._lines[key] = Line(key)
         return line
 
-    def _batch(self, line: Line) -> list[Prediction]:
+    def _batch(self, line: Line, idle: int) -> list[Prediction]:
         clients, batch = line.clients, list[Prediction]()
         most = line.most_rows()
+        if idle > 1:
+            most = min(most, max(line.speed.rows(SHARED_S), -(-self._rows // idle)))
         rows = size = 0
         while clients and rows < most and size < BATCH_BYTES:
             client, waiting = clients.popitem(last=False)

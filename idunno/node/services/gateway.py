@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -26,15 +26,18 @@ from idunno.base.tasks import Tasks
 from idunno.coordinator.machine.effects import Effect, ModelChanged, RosterChanged
 from idunno.coordinator.machine.machine import Machine
 from idunno.gateway.answers import Answers
-from idunno.gateway.core.prediction import Route
 from idunno.gateway.messages import (
     Call,
+    Demands,
     DoorCloses,
     DoorFree,
     DoorOpened,
     Drain,
     FromNode,
+    Invitation,
     Listen,
+    Meet,
+    Met,
     Predict,
     Predicted,
     Routes,
@@ -44,9 +47,11 @@ from idunno.gateway.messages import (
     from_gateway,
 )
 from idunno.gateway.spawn import Spawn
-from idunno.models.contract import Contract, rules_of
 from idunno.node.services.gateway_looks import GatewayLooks
+from idunno.node.services.gateway_routes import GatewayRoutes
 from idunno.node.services.people_calls import PeopleCalls
+from idunno.scheduler.core.messages import Demand
+from idunno.worker.contracts import Store
 from idunno.worker.doors import Door, Doors
 from idunno.worker.packets import Bytes, Ended, Packet, Packets, close_all, pair
 
@@ -71,7 +76,8 @@ AT_ONCE: Final = 16
 class GatewayProcess:
     """The gateway of this node. Implements doors.Listener.
 
-    `asked` gets the questions that are for other nodes.
+    `asked` gets the questions that are for other nodes. `meet` gets the invitation of another
+    node's gateway. `heard` gets what the models computed. `store` has the contracts.
     """
 
     def __init__(
@@ -82,11 +88,16 @@ class GatewayProcess:
         spawn: Spawn,
         asked: Callable[[Predict, bytes], None],
         people: PeopleCalls | None = None,
+        *,
+        meet: Callable[[str], Awaitable[Invitation]] | None = None,
+        heard: Callable[[list[Demand]], None] | None = None,
+        store: Store | None = None,
     ) -> None:
         self._name, self._machine, self._doors, self._spawn = name, machine, doors, spawn
         self._sockets: Sequence[socket.socket] = ()
         self._listen = Listen(name, [])
-        self._asked, self._people = asked, people
+        self._asked, self._people, self._meet, self._heard = asked, people, meet, heard
+        self._models = GatewayRoutes(name, machine, doors, store, self._route_changed)
         self._keys_due = people is not None  # the gateway does not know the present ones
         self._packets: Packets | None = None
         self._answers: Answers[FromNode] = Answers(self._tell)
@@ -133,15 +144,15 @@ class GatewayProcess:
     async def stop(self) -> None:
         self._doors.listener = None
         await self._tasks.end()
+        await self._models.stop()
         self._close_sockets()
 
     def follow(self, index: Index, effect: Effect) -> None:
         if isinstance(effect, ModelChanged):
             self._wanted.set()
-            self._untold[effect.model] = None
-            self._tell_soon()
+            self._route_changed(effect.model)
         elif isinstance(effect, RosterChanged):
-            self._keys_due = self._people is not None
+            self._keys_due, self._routes_due = self._people is not None, True
             self._tell_soon()
 
     def has(self, model: str, version: int) -> bool:
@@ -187,8 +198,7 @@ class GatewayProcess:
     def door_opened(self, door: Door) -> None:
         self._wanted.set()
         self._unopened[door.number] = door
-        self._untold[door.model] = None
-        self._tell_soon()
+        self._route_changed(door.model)
 
     async def door_closes(self, door: Door) -> None:
         self._unopened.pop(door.number, None)
@@ -300,26 +310,15 @@ class GatewayProcess:
             self._telling = asyncio.get_running_loop().call_later(FULL_S, self._tell_now)
 
     def _routes(self) -> Routes:
-        contracts = {(door.model, door.version): door.contract for door in self._doors}
-        changed, gone = [], []
-        for model in self._untold:
-            record = self._machine.registry.find(model)
-            if record is None:
-                gone.append(model)
-                continue
-            contract = contracts.get((model, record.version))
-            changed.append(
-                Route(
-                    model=model,
-                    version=record.version,
-                    state=record.state,
-                    reason=record.reason,
-                    is_unloaded=bool(record.unloaded_by),
-                    contract=_without_labels(contract),
-                    digest=rules_of(contract) if contract is not None else "",
-                )
-            )
-        return Routes(changed, gone, self._knows_models.is_set())
+        routes = {model: self._models.of(model) for model in self._untold}
+        changed = [route for route in routes.values() if route is not None]
+        gone = [model for model, route in routes.items() if route is None]
+        nodes = [node.name for node in self._machine.roster.nodes()]
+        return Routes(changed, gone, self._knows_models.is_set(), nodes)
+
+    def _route_changed(self, model: str) -> None:
+        self._untold[model] = None
+        self._tell_soon()
 
     # -- hearing -----------------------------------------------------------------------------------
 
@@ -345,6 +344,10 @@ class GatewayProcess:
                 )
             case Seen() as seen:
                 self.looks.answered(seen)
+            case Meet(node=node) if self._meet is not None:
+                self._tasks.begin(self._introduce(self._meet, node), "invitation")
+            case Demands(demands=demands) if self._heard is not None:
+                self._heard(demands)
             case Predict() as asked:
                 self._asked(asked, bytes(packet.data))
             case Call() as call if self._people is not None:
@@ -353,6 +356,11 @@ class GatewayProcess:
                 waiting = self._waiting.pop(answer.id, None)
                 if waiting is not None and not waiting.done():
                     waiting.set_result((msgspec.structs.replace(answer, worker=self._name), bytes(packet.data)))
+
+    async def _introduce(self, meet: Callable[[str], Awaitable[Invitation]], node: str) -> None:
+        invitation = await meet(node)
+        if invitation.port:
+            self._tell(Met(node, invitation))
 
     async def _carry_out(self, people: PeopleCalls, call: Call) -> None:
         called = await people.carry_out(call)
@@ -367,8 +375,3 @@ def _next(packets: Packets, most: int) -> Iterator[Packet]:
         if packet is None:
             return
         yield packet
-
-
-def _without_labels(contract: Contract | None) -> Contract | None:
-    """The gateway needs none, and there may be 20,000."""
-    return None if contract is None else msgspec.structs.replace(contract, labels=())

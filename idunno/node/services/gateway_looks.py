@@ -1,4 +1,5 @@
-# idunno/node/services/gateway_looks.py: asks this node's gateway for its last requests and figures.
+# idunno/node/services/gateway_looks.py: asks this node's gateway for its last requests and figures,
+# and for invitations.
 from __future__ import annotations
 
 import asyncio
@@ -8,7 +9,7 @@ from typing import Final
 
 from idunno.gateway.core.figures import Counts
 from idunno.gateway.core.history import KEPT, PastRequest
-from idunno.gateway.messages import Look, Seen
+from idunno.gateway.messages import Invitation, Invite, Look, Seen
 
 LOOK_S: Final = 2.0
 """A gateway that is silent for so long has ended or hangs."""
@@ -18,7 +19,7 @@ class GatewayLooks:
     """`tell` sends to the gateway, and returns False if none runs or it has no room. Then, and if
     it does not answer, there is nothing to see."""
 
-    def __init__(self, tell: Callable[[Look], bool]) -> None:
+    def __init__(self, tell: Callable[[Look | Invite], bool]) -> None:
         self._tell, self._numbers = tell, itertools.count()
         self._waiting: dict[int, asyncio.Future[Seen]] = {}
 
@@ -30,12 +31,16 @@ class GatewayLooks:
         """Of all models, since the gateway began: the next one begins at 0."""
         return (await self._look(Look(next(self._numbers), counts=True))).counts
 
+    async def invitation(self, node: str) -> Invitation:
+        """For the gateway of that node."""
+        return (await self._look(Invite(next(self._numbers), node))).invitation
+
     def answered(self, seen: Seen) -> None:
         waiting = self._waiting.get(seen.id)
         if waiting is not None and not waiting.done():
             waiting.set_result(seen)
 
-    async def _look(self, look: Look) -> Seen:
+    async def _look(self, look: Look | Invite) -> Seen:
         if not self._tell(look):
             return Seen(look.id)
         answer: asyncio.Future[Seen] = asyncio.get_running_loop().create_future()

@@ -146,7 +146,7 @@ class ModelQuestions:
 
         for last_try in (False, True):
             question = AskBody(0, request.kind, [len(content)], False, ends_s - asyncio.get_running_loop().time())
-            asked = Predict(0, request.model, version, encode(question))
+            asked = Predict(0, request.model, request.version, encode(question))
             answer, data = await self._anywhere(asked, content, ends_s, serves)
             if not answer.died or last_try:
                 break
@@ -180,7 +180,9 @@ class ModelQuestions:
         wake = False  # at first only who has the model loaded is asked
         while True:
             record = self._machine.registry.get(asked.model)
-            if record.state == "failed" or record.unloaded_by:
+            if not record.unloaded_by and asked.version in self._machine.asked_versions(asked.model):
+                record = self._machine.registry.version(asked.model, asked.version) or record
+            elif record.state == "failed" or record.unloaded_by:
                 record = self._machine.registry.serving(asked.model)  # raises the reason
             if changed(record):
                 return Predicted(asked.id, again=True), b""

@@ -17,10 +17,13 @@ from idunno.gateway.spawn import Spawn
 from idunno.gateway.tls import http_context
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
 from idunno.node.services.gateway import GatewayProcess
+from idunno.node.services.gateway_invitations import GatewayInvitations
 from idunno.node.services.http_addresses import HttpAddresses
 from idunno.node.services.http_sockets import addresses, is_open, listen
 from idunno.node.services.model_questions import ModelQuestions
 from idunno.node.services.people_calls import PeopleCalls
+from idunno.scheduler.core.messages import Demand
+from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Peers, Registrar
 from idunno.worker.doors import Doors
 
@@ -45,6 +48,8 @@ class Serving:
         wake: Callable[[str, int], Awaitable[None]],
         rng: random.Random,
         certificate: tuple[str, str],
+        store: FileClient | None = None,
+        heard: Callable[[list[Demand]], None] | None = None,
     ) -> None:
         self._config, self._certificate, self._addresses = config, certificate, list[str]()
         self.http = HttpAddresses(me, lambda: self._addresses, peers, server)
@@ -55,8 +60,12 @@ class Serving:
             spawn,
             asked=lambda asked, data: self._questions.pass_on(asked, data),
             people=PeopleCalls(peers.to(me), lambda: machine.roster),
+            meet=lambda node: invitations.of(node),
+            heard=heard,
+            store=store,
         )
         self.looks = self._gateway.looks
+        invitations = GatewayInvitations(lambda: machine.roster, self.looks.invitation, peers, server)
         self._questions = ModelQuestions(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
         applier.subscribe(self._gateway.follow, ModelChanged, RosterChanged)
 
@@ -74,7 +83,8 @@ class Serving:
         if any(place.is_open for place in places):
             _check_certificate(certificate, key)
         names = [name.strip() for name in config.http_names.split(",") if name.strip()]
-        self._gateway.start(sockets, Listen(config.name, names, places, certificate, key))
+        place = parse_address(config.listen)[0], 0
+        self._gateway.start(sockets, Listen(config.name, names, places, certificate, key, place))
 
     def caught_up(self) -> None:
         """This node knows all models from now on."""

@@ -67,6 +67,14 @@ class Registry:
     def models(self) -> list[ModelRecord]:
         return [self.record]
 
+    def version(self, model: str, version: int) -> ModelRecord | None:
+        return self.record if version == self.record.version else None
+
+
+def machine_with(registry: Registry) -> Machine:
+    roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get)
+    return cast(Machine, SimpleNamespace(registry=registry, roster=roster, asked_versions=lambda model: ()))
+
 
 class Gateways:
     """Starts gateways that are ends of a socket in this process."""
@@ -112,7 +120,7 @@ class Gateways:
 class World:
     def __init__(self, people: PeopleCalls | None = None) -> None:
         self.registry, self.doors, self.gateways = Registry(), Doors(), Gateways()
-        self.machine = cast(Machine, SimpleNamespace(registry=self.registry))
+        self.machine = machine_with(self.registry)
         self.asked: list[Predict] = []
         self.process = GatewayProcess(
             "n1", self.machine, self.doors, self.gateways, lambda asked, data: self.asked.append(asked), people
@@ -323,7 +331,7 @@ class _Stream:
 
 
 async def passed(nodes: Nodes, registry: Registry, *, left_s: float = 5.0) -> Predicted:
-    machine = cast(Machine, SimpleNamespace(registry=registry))
+    machine = machine_with(registry)
     questions = ModelQuestions(
         ME,
         machine,
