@@ -46,13 +46,16 @@ class Columnar:
                 sizes = [self._parquet.metadata.row_group(group).num_rows for group in groups]
             else:
                 self._parquet = None
+                content = pyarrow.py_buffer(_mapped(file))
                 if magic.startswith(ARROW_STREAM):
-                    schema, batches = _stream(pyarrow.ipc.open_stream(pyarrow.py_buffer(_mapped(file))))
-                    self._batch, count = batches.__getitem__, len(batches)
+                    schema, batches = _stream(pyarrow.ipc.open_stream(content))
+                    self._batch, sizes = batches.__getitem__, [batch.num_rows for batch in batches]
                 else:
-                    reader = pyarrow.ipc.open_file(file)
-                    self._batch, schema, count = reader.get_batch, reader.schema, reader.num_record_batches
-                sizes = [self._batch(at).num_rows for at in range(count)]
+                    reader = pyarrow.ipc.open_file(content)
+                    self._batch, schema = reader.get_batch, reader.schema
+                    # The index has no numbers of rows, so one column is unpacked to count them.
+                    first = pyarrow.ipc.open_file(content, options=pyarrow.ipc.IpcReadOptions(included_fields=[0]))
+                    sizes = [first.get_batch(at).num_rows for at in range(first.num_record_batches)]
         self._starts = [0, *accumulate(sizes)]
         if not self.count():
             raise InvalidArgument("the input has no rows")
