@@ -158,8 +158,11 @@ class Work:
             raise
         except IdunnoError as error:
             self._step("failed")
-            log.warning("attempt failed", extra=self._fields(error))
-            if isinstance(error, (DiskFailed, Exhausted)):
+            of_machine = isinstance(error, (DiskFailed, Exhausted))
+            # Every user may search the logs, and other errors may quote the job's data.
+            said = str(error) if of_machine else f"{error.code}: the job's results say more"
+            log.warning("attempt failed", extra=self._fields(error) | {"error": said})
+            if of_machine:
                 self._place.ailing()
             await self._fail(error)
             return
