@@ -23,6 +23,8 @@ BYTES_MAX: Final = 2 * 1024 * 1024
 """The limit for a contract: 21,000 labels of 30 characters take 0.7 MB."""
 TEXT: Final = "text"
 """The type of inputs and outputs that hold text. All other types have numpy's names."""
+BY_CLASS: Final = "seq(map("
+"""So the type of an output begins that has a number for each class, as scikit-learn's probabilities."""
 TOKENS: Final = "input_ids"
 """The input of language models that takes what a tokenizer makes of a text."""
 
@@ -46,7 +48,8 @@ class Port(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     columns: tuple[str, ...] = ()  # the names of a row's values, in their order
     missing: str | None = None  # the model's word for a missing text; None: it has none, and gets ""
     numbers: str = ""  # "1" | "1.0": how whole numbers are written that are categories; "": there are none
-    bare: bool = False  # no category begins or ends with a blank, so those around a cell are its table's
+    truths: tuple[str, ...] = ()  # its categories for false and true, such as "False" and "True"
+    bare: bool = False  # no category has blanks around it or accents apart, so a cell's are its table's
 
     @property
     def row_shape(self) -> tuple[int | None, ...]:
@@ -55,7 +58,7 @@ class Port(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
         return self.shape if axis is None else self.shape[:axis] + self.shape[axis + 1 :]
 
     def __str__(self) -> str:
-        if self.type.startswith("seq(map("):  # the probabilities of scikit-learn
+        if self.type.startswith(BY_CLASS):
             return f"{self.name} object with a number for each class"
         if self.type.startswith("seq("):
             return f"{self.name} list of arrays"
@@ -72,7 +75,7 @@ class PictureRule(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     size: tuple[int, int] | None = None  # stretch to (height, width); 0: in proportion to the other
     letterbox: tuple[int, int] | None = None  # resize to fit into (height, width), and fill up the rest
     fill: int = 114  # the grey, 0 to 255, around a picture in a letterbox
-    resample: str = "bilinear"  # nearest | bilinear | bicubic | lanczos | box | hamming
+    resample: str = "bilinear"  # one of RESAMPLES
     crop: tuple[int, int] | None = None  # cut (height, width) out of the middle; black where it is smaller
     crop_down: bool = False  # an odd rest is cut as Hugging Face does it, not as torchvision does
     scale: float = 1.0  # multiply the values 0 to 255
@@ -127,6 +130,8 @@ def row_size(port: Port) -> int | None:
 def fits_labels(port: Port, count: int) -> bool | None:
     """Whether an output has a value for each of `count` labels: in all, or for each token. None: its
     width is not known."""
+    if port.type.startswith(BY_CLASS):
+        return None
     last = port.row_shape[-1:]
     if count in last or row_size(port) == count:
         return True

@@ -11,6 +11,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, Protocol
+from unicodedata import normalize
 
 import msgspec
 
@@ -198,8 +199,8 @@ def _input(one: Argument, axis: int | None, said: PortParts | None) -> Port:
 def _with_words(
     contract: Contract, said: Parts, by_input: Mapping[int, PortParts], categories: Mapping[str, frozenset[str]]
 ) -> Contract:
-    """The contract with the model's words for missing texts and whole numbers. Raises
-    InvalidArgument."""
+    """The contract with the model's words for missing texts, whole numbers and truth values.
+    Raises InvalidArgument."""
     ports, sources = list(contract.inputs), dict(contract.sources)
     if said.missing is not None and not any(port.type == TEXT for port in ports):
         raise InvalidArgument(f"{model_toml.NAME}: missing is for inputs of text, and the model has none")
@@ -215,7 +216,9 @@ def _with_words(
         elif word is None and len(known) > 1:
             sources["missing"] = f"{port.name} knows the categories {', '.join(map(repr, sorted(known)))}"
         if port.type == TEXT:
-            ports[at] = msgspec.structs.replace(port, missing=word, numbers=_written(words), bare=_are_bare(words))
+            ports[at] = msgspec.structs.replace(
+                port, missing=word, numbers=_written(words), truths=_truths(words), bare=_are_bare(words)
+            )
     return msgspec.structs.replace(contract, inputs=tuple(ports), sources=sources)
 
 
@@ -226,8 +229,14 @@ def _written(categories: Iterable[str]) -> str:
     return "1" if kinds == {""} else "1.0" if kinds == {"0"} else ""
 
 
+def _truths(categories: Iterable[str]) -> tuple[str, ...]:
+    """The categories for false and true, if each has one spelling."""
+    found = sorted((word for word in categories if word.lower() in ("false", "true")), key=str.lower)
+    return tuple(found) if [word.lower() for word in found] == ["false", "true"] else ()
+
+
 def _are_bare(categories: Collection[str]) -> bool:
-    return bool(categories) and all(word == word.strip() for word in categories)
+    return bool(categories) and all(word == normalize("NFC", word.strip()) for word in categories)
 
 
 def _with_parts(contract: Contract, said: Parts, files: Mapping[str, bytes]) -> Contract:

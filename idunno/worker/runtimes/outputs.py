@@ -64,6 +64,10 @@ def best(parts: Sequence[Any], port: Port, contract: Contract) -> list[Any]:
 
     answers = []
     for part in parts:
+        if isinstance(part, dict) and len(part) == len(labels):
+            # Classes that have the labels for names are taken by these. Others are in sorted order,
+            # as in scikit-learn's classes_.
+            part = np.array([part[name] for name in (labels if part.keys() == set(labels) else sorted(part))])
         if isinstance(part, np.ndarray) and row_size(port) == part.size == len(labels):
             part = part.reshape(-1)
         fits = isinstance(part, np.ndarray) and part.shape[-1:] == (len(labels),)

@@ -87,6 +87,7 @@ def test_json_has_every_field_also_those_with_usual_values(idunno: Terminal) -> 
         "columns": [],
         "missing": None,
         "numbers": "",
+        "truths": [],
         "bare": False,
     }
 
