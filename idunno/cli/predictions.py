@@ -39,7 +39,8 @@ def predict(model: str, data: tuple[str, ...]) -> None:
 
 def _given(data: tuple[str, ...]) -> Any:
     """What the client gets: a file, a list of pictures, or a value."""
-    from idunno.client.job_input import kind_of_file, kind_of_name
+    from idunno.base.input_kinds import kind_of_name
+    from idunno.client.job_input import kind_of_file
 
     files = [one for one in data if os.path.exists(one)]
     if files and len(files) < len(data):

@@ -18,69 +18,14 @@ from typing import IO, Any, Final
 
 from idunno.base.archives import PATHS_IN_COMMENTS, wanted
 from idunno.base.errors import InvalidArgument
+from idunno.base.input_kinds import HEAD_BYTES, PACKED, SUFFIXES, kind_of_name
+from idunno.base.input_kinds import kind_of_bytes as kind_of_bytes
 from idunno.client.local_files import unchanged_check
 
 STORED: Final = ("sdfs:", "idunno://")
 
-_SUFFIXES: Final = {
-    ".zip": "zip",
-    ".tar": "tar",
-    ".tar.gz": "tar",
-    ".tgz": "tar",
-    ".npy": "npy",
-    ".npz": "npz",
-    ".jsonl": "jsonl",
-    ".ndjson": "jsonl",
-    ".json": "json",
-    ".csv": "csv",
-    ".tsv": "csv",
-    ".txt": "csv",  # a table, or a text a line
-    ".xlsx": "sheet",
-    ".xls": "sheet",
-    ".ods": "sheet",
-    ".parquet": "parquet",
-    ".feather": "arrow",
-    ".arrow": "arrow",
-    **dict.fromkeys((".png", ".jpg", ".jpeg", ".bmp", ".gif", ".webp", ".tif", ".tiff", ".heic", ".avif"), "image"),
-}
-_PACKED: Final = ".gz"
-"""May follow the suffix of a table."""
-_MAGIC: Final = (
-    (b"PK\x03\x04", "zip"),
-    (b"PK\x05\x06", "zip"),  # an empty zip
-    (b"\x93NUMPY", "npy"),
-    (b"PAR1", "parquet"),
-    (b"ARROW1", "arrow"),
-    (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "sheet"),  # .xls
-    (b"\x89PNG\r\n\x1a\n", "image"),
-    (b"\xff\xd8\xff", "image"),
-    (b"GIF8", "image"),
-    (b"II*\0", "image"),
-    (b"MM\0*", "image"),
-)
 EPOCH: Final = (1980, 1, 1, 0, 0, 0)  # the first date that a zip can hold, so that equal content gives equal archives
 _COPY_BYTES: Final = 256 * 1024
-
-
-def kind_of_name(name: str) -> str | None:
-    """The kind that the suffix of `name` stands for; None if it is not known."""
-    lower = name.lower()
-    plain = lower.removesuffix(_PACKED)
-    kind = next((kind for suffix, kind in _SUFFIXES.items() if plain.endswith(suffix)), None)
-    return None if kind == "image" and plain != lower else kind
-
-
-def kind_of_bytes(first: bytes) -> str | None:
-    """The kind of a file that begins with these 512 bytes; None if they do not tell."""
-    if first[257:262] == b"ustar":
-        return "tar"
-    if first[:4] == b"RIFF" and first[8:12] == b"WEBP":
-        return "image"
-    if first[:2] == b"BM" and first[6:10] == b"\0\0\0\0":
-        return "image"
-    if first[4:8] == b"ftyp" and first[8:12] in (b"heic", b"heix", b"mif1", b"avif"):
-        return "image"
-    return next((kind for magic, kind in _MAGIC if first.startswith(magic)), None)
 
 
 def kind_of_file(path: Path) -> str:
@@ -116,7 +61,7 @@ def kind_of_stored(name: str) -> str:
 
 
 def _known() -> str:
-    return f"{', '.join(_SUFFIXES)}, a table also with {_PACKED}"
+    return f"{', '.join(SUFFIXES)}, a table also with {PACKED}"
 
 
 def pack_folder(folder: Path) -> IO[bytes]:
@@ -165,7 +110,7 @@ def _check_pictures(folder: Path, paths: Sequence[Path]) -> None:
 
 def _kind_inside(path: Path) -> str | None:
     with open(path, "rb") as file:
-        return kind_of_bytes(file.read(512))
+        return kind_of_bytes(file.read(HEAD_BYTES))
 
 
 def pack_paths(paths: Sequence[str | os.PathLike[str]]) -> IO[bytes]:

@@ -12,16 +12,18 @@ GAPS: Final = frozenset(("", "na", "n/a", "nan", "null", "none", "#n/a", "#nv", 
 TRUTH: Final = {"true": 1, "false": 0, "wahr": 1, "falsch": 0}
 
 
+_SIGNS: Final = str.maketrans("−－＋．０１２３４５６７８９", "--+.0123456789")
+"""The minus of typesetters, and the wide characters of East Asian keyboards."""
 _GROUPED: Final = re.compile(r"[+-]?\d{1,3}([\u00a0\u2009\u202f'\u2019]\d{3})+([.,]\d*)?")
 
 
 def usual(cell: str) -> str:
-    """A number with the minus sign of programs, and without what French and Swiss spreadsheets put
+    """A number with the signs and digits of programs, and without what French and Swiss spreadsheets put
     between thousands: narrow blanks and apostrophes. Other texts are only stripped."""
     cell = cell.strip()
     if cell.isascii() and "'" not in cell:
         return cell
-    cell = cell.replace("\u2212", "-")
+    cell = cell.translate(_SIGNS)
     return re.sub(r"[^\d.,+-]", "", cell) if _GROUPED.fullmatch(cell) else cell
 
 

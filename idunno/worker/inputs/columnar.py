@@ -12,12 +12,11 @@ from itertools import accumulate, islice
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.base.input_kinds import ARROW_STREAM as ARROW_STREAM
 from idunno.models.contract import TEXT, Contract
 from idunno.worker.inputs.objects import Objects
 from idunno.worker.inputs.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, HEAD_ROWS, Budget, Chunk
 
-ARROW_STREAM: Final = b"\xff\xff\xff\xff"
-"""So streams of Arrow begin, which have no index. Hugging Face's datasets are stored so."""
 BATCH_ROWS: Final = 4096
 """So many rows are Python values at a time."""
 MISSING: Final = "this worker has no pyarrow, which reads Parquet, Feather and Arrow: install idunno[tables] there"

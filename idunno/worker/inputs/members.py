@@ -13,11 +13,8 @@ from typing import Final
 
 from idunno.base.archives import wanted
 from idunno.base.errors import InvalidArgument
+from idunno.base.input_kinds import PACKED, kind_of_name
 
-_TABLES: Final = frozenset(
-    {"csv", "tsv", "txt", "json", "jsonl", "ndjson", "npy", "parquet", "feather", "arrow", "xlsx", "xls", "ods", "gz"}
-)
-"""The endings of files that are a whole input."""
 _SYSTEM: Final = frozenset({"thumbs.db", "ehthumbs.db", "desktop.ini", "icon\r", "@eadir", "$recycle.bin"})
 """Files and folders that Windows, macOS and network disks add, in small letters."""
 _BESIDE: Final = frozenset(
@@ -78,7 +75,8 @@ def is_meant(name: str) -> bool:
 
 
 def is_table(name: str) -> bool:
-    return _ending(name) in _TABLES
+    """Whether a file of this name is a whole input."""
+    return name.lower().endswith(PACKED) or kind_of_name(name) not in (None, "image", "zip", "tar", "npz")
 
 
 def _ending(name: str) -> str:

@@ -11,7 +11,8 @@ import numpy as np
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.job_input import kind_of_file, kind_of_name, kind_of_stored, pack_array, pack_folder, pack_paths
+from idunno.base.input_kinds import kind_of_name
+from idunno.client.job_input import kind_of_file, kind_of_stored, pack_array, pack_folder, pack_paths
 from idunno.worker.inputs.opening import open_source
 from idunno.worker.inputs.rows import Budget, Picture
 
@@ -41,11 +42,11 @@ def test_the_suffix_says_the_kind() -> None:
         (b"PK\x03\x04...", "zip"),
         (b"\x93NUMPY\x01", "npy"),
         (b"\xff\xd8\xff\xe0", "image"),
-        (b"\0" * 257 + b"ustar", "tar"),
-        (b"PAR1...", "parquet"),
+        (b"\0" * 257 + b"ustar\0", "tar"),
+        (b"PAR1\x15\x04", "parquet"),
         (b"ARROW1\0\0", "arrow"),
         (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "sheet"),
-        (b"RIFF....WEBPVP8 ", "image"),
+        (b"RIFF..\0\0WEBPVP8 ", "image"),
         (b"BM\x3a\0\0\0\0\0\0\0\x36", "image"),
         (b"\0\0\0\x18ftypheic", "image"),
     ],

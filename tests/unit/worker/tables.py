@@ -44,7 +44,8 @@ def given(path: Path, content: bytes, model: Contract, kind: str = "csv", *, ste
         count = source.count()
         for first in range(0, count, step):
             chunk = source.read(first, min(first + step, count), Budget())
-            assert chunk.ids == list(range(first, min(first + step, count)))
+            numbers = [at if isinstance(name, str) else name for at, name in enumerate(chunk.ids, first)]
+            assert numbers == list(range(first, min(first + step, count)))  # members of archives have names
             part: list[Any] = [None] * len(chunk.ids)
             groups, bad = feeds(chunk, model)
             for place, error in bad.items():

@@ -181,6 +181,8 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
         COUNTS,
     ),
     ("to_feather()", written(lambda out: pa.feather.write_feather(table, out)), FOUR, ROWS),
+    ("to_feather(chunksize=2)", written(lambda out: pa.feather.write_feather(table, out, chunksize=2)), FOUR, ROWS),
+    ("typed in Japan", "５．１,３．５,－１．４,０．２\n".encode(), FOUR, [[5.1, 3.5, -1.4, 0.2]]),
     ("save_to_disk() of datasets", written(stream, table), FOUR, ROWS),
     ("to_feather(version=1)", b"FEA1" + bytes(64), FOUR, "the first version of Feather"),
     ("to_excel()", xlsx([[None, *NAMES], *([at, *row] for at, row in enumerate(ROWS))]), FOUR, ROWS),
