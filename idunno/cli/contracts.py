@@ -56,7 +56,8 @@ def _page(found: ModelContract) -> Iterator[str]:
         yield from (f"  {step}" for step in picture_steps(found.picture))
     elif any(port.meaning == "picture" for port in found.inputs):
         yield "pictures"
-        yield f"  not taken: {found.sources.get('picture', 'it is not known how to prepare them')}"
+        how = found.sources.get("picture", "it is not known how to prepare them")
+        yield f"  {how}" if found.inputs[0].type == "bytes" else f"  not taken: {how}"
     if found.labels:
         yield f"labels{_source(found, 'labels')}"
         best = f"the best {found.top_k} of " if found.top_k else ""

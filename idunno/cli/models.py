@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 )
 @click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Never fewer workers than this.")
 @click.option("--max-workers", type=Count(min=1), metavar="N", help="Never more workers than this.")
+@click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
 def deploy(
     name: str,
     path: str,
@@ -41,11 +42,13 @@ def deploy(
     weight: float,
     min_workers: int,
     max_workers: int | None,
+    api: str,
 ) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 
-    PATH is an .onnx file, or a folder with a model.onnx. The files that the model names go with it,
-    and so does a .toml file of the same name, which says what the model's own files do not.
+    PATH is a model's file or folder: ONNX, a .py with load(folder) and predict(batch), or what
+    scikit-learn, XGBoost, LightGBM, PyTorch, TensorFlow, MLflow, BentoML, MLServer or TorchServe
+    have saved. A .toml file of the same name says what the model's own files do not.
     """
     if max_workers and max(workers or 0, min_workers) > max_workers:
         raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers asked for")
@@ -73,6 +76,7 @@ def deploy(
                 weight=weight,
                 workers_min=min_workers,
                 workers_max=max_workers or 0,
+                api=api,
                 sent=sent,
                 progress=progress,
                 told=note,

@@ -12,7 +12,7 @@ from idunno.base.structs import AsDataclass
 from idunno.client.base import Deadline
 from idunno.client.folders import Folders
 from idunno.client.transfer import sink_of
-from idunno.models.contract import DEFAULT, Contract, contract_name, decode, fits_labels
+from idunno.models.contract import DEFAULT, Contract, contract_name, decode, fits_labels, takes_files, takes_whole
 from idunno.scheduler.core.api import GET_MODEL, VERSIONS, ByModel, GetModel, ModelInfo
 
 
@@ -59,6 +59,10 @@ class Contracts(Folders):
             return None
         return decode(content.getvalue())
 
+    async def _takes_files(self, info: ModelInfo, deadline: Deadline) -> bool:
+        """Whether a file of any kind is one query of the model."""
+        return info.runtime != "onnx" and takes_files(await self._stored_contract(info, deadline))
+
 
 def to_know(model: str, contract: Contract) -> Iterator[str]:
     """What the user of a new model must know, in one line each."""
@@ -74,7 +78,7 @@ def to_know(model: str, contract: Contract) -> Iterator[str]:
             f"how many values an output of {model} has is not known: only answers with {len(contract.labels)} values get "
             "labels"
         )
-    if not any(port.meaning == "picture" for port in contract.inputs):
+    if takes_whole(contract) or not any(port.meaning == "picture" for port in contract.inputs):
         return
     source = contract.sources.get("picture", "")
     if contract.picture is None:

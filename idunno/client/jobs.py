@@ -24,9 +24,9 @@ import msgspec
 from idunno.base.errors import Corrupt, DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady
 from idunno.client.base import JOB_S, POLL_PAUSE_S, TRANSFER_S, Deadline, new_request
 from idunno.client.failures import FinishedJob, by_reason, errors_in
-from idunno.client.job_input import kind_of_file, kind_of_stored, pack_folder, stored_name
+from idunno.client.job_input import kind_of_stored, stored_name
 from idunno.client.models import Models, shortened
-from idunno.client.python_input import open_value
+from idunno.client.python_input import open_path, open_value
 from idunno.client.sources import local_path
 from idunno.client.transfer import sink_of
 from idunno.scheduler.core.api import (
@@ -198,7 +198,8 @@ class Jobs(Models):
             name, version = stored, found.versions[0].version
         else:
             if isinstance(data, (str, os.PathLike)):
-                file, kind = await asyncio.to_thread(_open_path, Path(data))
+                any_files = await self._takes_files(serving, deadline)
+                file, kind = await asyncio.to_thread(open_path, Path(data), any_files=any_files)
             else:
                 contract = await self._stored_contract(serving, deadline)
                 file, kind = await asyncio.to_thread(open_value, data, contract)
@@ -512,10 +513,3 @@ def _run_from(first: int, outputs: Sequence[OutputInfo], finished: JobInfo | Non
 def _gap(first: int, last: int, job: JobInfo) -> OutputInfo:
     why = f"job {job.state}: {job.reason}" if job.reason else f"job {job.state}"
     return OutputInfo(task=-1, first=first, last=last, error=why)
-
-
-def _open_path(path: Path) -> tuple[IO[bytes], str]:
-    if path.is_dir():
-        return pack_folder(path), "zip"
-    kind = kind_of_file(path)
-    return open(path, "rb"), kind

@@ -12,7 +12,8 @@ from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, M
 from idunno.base.ids import check_label
 from idunno.client.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
 from idunno.client.contracts import to_know
-from idunno.client.model_files import ModelFiles, find_model
+from idunno.client.model_files import ModelFiles
+from idunno.models.kinds import find_model
 from idunno.scheduler.core.api import (
     ASSIGNMENTS,
     BATCH_SIZE,
@@ -59,6 +60,7 @@ class Models(ModelFiles):
         weight: float = 1.0,
         workers_min: int = 0,
         workers_max: int = 0,
+        api: str = "",
         sent: Callable[[int, int], None] | None = None,
         progress: Callable[[ModelInfo], None] | None = None,
         told: Callable[[str], None] | None = None,
@@ -66,9 +68,10 @@ class Models(ModelFiles):
         """Serve the model in the local `path` as `model`, and wait until it is ready.
 
         An earlier version serves until then, and goes on if the new one cannot be set up.
-        `path` is an .onnx file, which is sent with the data files that it names and the .toml file
-        of the same name, or a folder with a model.onnx. If a number is zero, the scheduler chooses
-        it. `sent(done, total)` is called with the bytes that were sent, `progress` at every change
+        `path` is a model's file, which is sent with the files that it names and the .toml file of
+        the same name, or its folder (docs/models.md). `api` names the entry point of a model that
+        has several. If a number is zero, the scheduler chooses it.
+        `sent(done, total)` is called with the bytes that were sent, `progress` at every change
         of state, and `told` with what the user should know about the model; by default that goes
         to the log. Raises InvalidArgument, OSError, ModelFailed (with each worker's reason),
         DeadlineExceeded (it may still succeed).
@@ -77,11 +80,11 @@ class Models(ModelFiles):
         """
         deadline = self._deadline(DEPLOY_S)
         check_label("model", model)
-        found = await asyncio.to_thread(find_model, Path(path))
+        found = await asyncio.to_thread(find_model, Path(path), api)
         tell = told or log.warning
         for text in found.notes:
             tell(text)
-        if len(found.files) > 1:
+        if len(found.local) > 1:
             (told or log.info)(f"{path} is sent as {found.listed()}")
         request = new_request()
         files = await self._put_model(model, request, found, deadline, sent)

@@ -12,7 +12,8 @@ from idunno.base.errors import IdunnoError, InvalidArgument, TooLarge
 from idunno.base.structs import AsDataclass
 from idunno.client.base import Deadline
 from idunno.client.contracts import Contracts
-from idunno.client.job_input import kind_of_file, pack_folder, stored_name
+from idunno.client.job_input import stored_name
+from idunno.client.python_input import open_path, open_value
 from idunno.scheduler.core.api import GET_MODEL, PREDICT, GetModel, PredictFile
 from idunno.wire.attempts import Attempts, may_pass
 from idunno.wire.calls import BODY_BYTES_MAX
@@ -74,22 +75,24 @@ class Predictions(Contracts):
         if stored_name(data) is not None:
             raise InvalidArgument(f"{data} is stored in the cluster: use `infer` for it, or fetch it first")
         if isinstance(data, (str, os.PathLike)):
-            return await asyncio.to_thread(_read, Path(data))
+            try:
+                return await asyncio.to_thread(_read, Path(data))
+            except InvalidArgument:
+                if not await self._takes_files(await self._ask(GET_MODEL, GetModel(model), deadline), deadline):
+                    raise
+                return await asyncio.to_thread(_read, Path(data), any_files=True)
         if _is_json(data):
             return msgspec.json.encode(data), "json"
-        from idunno.client.python_input import open_value
-
         contract = await self._stored_contract(await self._ask(GET_MODEL, GetModel(model), deadline), deadline)
         file, kind = await asyncio.to_thread(open_value, data, contract)
         with file:
             return await asyncio.to_thread(file.read), kind
 
 
-def _read(path: Path) -> tuple[bytes, str]:
-    if path.is_dir():
-        with pack_folder(path) as packed:
-            return packed.read(), "zip"
-    return path.read_bytes(), kind_of_file(path)
+def _read(path: Path, *, any_files: bool = False) -> tuple[bytes, str]:
+    file, kind = open_path(path, any_files=any_files)
+    with file:
+        return file.read(), kind
 
 
 def _is_json(data: Any) -> bool:

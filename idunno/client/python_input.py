@@ -15,14 +15,24 @@ import tempfile
 import zipfile
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from itertools import islice
+from pathlib import Path
 from typing import IO, Any, Final
 
 from idunno.base.archives import NUMBERED
 from idunno.base.errors import InvalidArgument
-from idunno.client.job_input import EPOCH, is_array, kind_of_bytes, pack_array, pack_paths
+from idunno.client.job_input import (
+    EPOCH,
+    is_array,
+    kind_of_bytes,
+    kind_of_file,
+    kind_of_name,
+    pack_array,
+    pack_folder,
+    pack_paths,
+)
 from idunno.client.tables import MemoryTable, cells_of, check_names, checked_table, is_whole, table_of, write_line
 from idunno.models.columns import by_place
-from idunno.models.contract import TEXT, TOKENS, Contract, row_size
+from idunno.models.contract import JSON, TEXT, TOKENS, Contract, row_size, takes_files
 
 ITEMS_MAX: Final = 1_000_000
 """The most that a generator may give. Archives of pictures have the same limit."""
@@ -30,6 +40,15 @@ PNG_MODES: Final = ("1", "L", "LA", "P", "RGB", "RGBA", "I;16")
 """Pillow's kinds of pictures that PNG keeps as they are. TIFF keeps the others."""
 
 log = logging.getLogger("idunno.client")
+
+
+def open_path(path: Path, *, any_files: bool = False) -> tuple[IO[bytes], str]:
+    """A file or folder as an open file, and its kind. `any_files`: the model takes files of any
+    kind, so they go as pictures do. Raises InvalidArgument, OSError."""
+    if path.is_dir():
+        return pack_folder(path), "zip"
+    kind = (kind_of_name(path.name) or "image") if any_files else kind_of_file(path)
+    return open(path, "rb"), kind
 
 
 def open_value(data: Any, contract: Contract | None) -> tuple[IO[bytes], str]:
@@ -40,7 +59,7 @@ def open_value(data: Any, contract: Contract | None) -> tuple[IO[bytes], str]:
     if _is_picture(data):
         return io.BytesIO(_picture(data)), "image"
     if isinstance(data, (bytes, bytearray, memoryview)):
-        return io.BytesIO(data), _kind_of_content(data)
+        return io.BytesIO(data), "image" if takes_files(contract) else _kind_of_content(data)
     data = _by_name(data)
     if isinstance(data, Mapping):
         return _pack_mapping(data, contract)
@@ -308,7 +327,7 @@ def _packed(write: Callable[[IO[bytes]], None]) -> IO[bytes]:
 
 
 def _takes_text(contract: Contract) -> bool:
-    return any(port.type == TEXT for port in contract.inputs)
+    return any(port.type in (TEXT, JSON) for port in contract.inputs)
 
 
 def _values_wanted(contract: Contract) -> int | None:

@@ -22,7 +22,11 @@ RULES: Final = "2"
 BYTES_MAX: Final = 2 * 1024 * 1024
 """The limit for a contract: 21,000 labels of 30 characters take 0.7 MB."""
 TEXT: Final = "text"
-"""The type of inputs and outputs that hold text. All other types have numpy's names."""
+"""The type of inputs and outputs that hold text. Types of numbers have numpy's names."""
+JSON: Final = "json"
+"""The type of an only input, or of an output, that holds any JSON value for each query."""
+BYTES: Final = "bytes"
+"""The type of an only input that holds a whole file for each query."""
 BY_CLASS: Final = "seq(map("
 """So the type of an output begins that has a number for each class, as scikit-learn's probabilities."""
 TOKENS: Final = "input_ids"
@@ -41,15 +45,16 @@ class Port(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     """An input or an output."""
 
     name: str
-    type: str  # float32, int64, bool ... or text
+    type: str  # float32, int64, bool ... or text, json, bytes
     shape: tuple[int | None, ...] = ()  # all axes; None: any length
     batch_axis: int | None = None  # the axis with one row for each query; None: there is none
-    meaning: str = "numbers"  # numbers | text | picture
+    meaning: str = "numbers"  # numbers | text | picture; of json: values | columns; of bytes: picture | file
     columns: tuple[str, ...] = ()  # the names of a row's values, in their order
     missing: str | None = None  # the model's word for a missing text; None: it has none, and gets ""
     numbers: str = ""  # "1" | "1.0": how whole numbers are written that are categories; "": there are none
     truths: tuple[str, ...] = ()  # its categories for false and true, such as "False" and "True"
     bare: bool = False  # no category has blanks around it or accents apart, so a cell's are its table's
+    loose: bool = False  # nobody has said the shape, so rows with more axes are taken as they are
 
     @property
     def row_shape(self) -> tuple[int | None, ...]:
@@ -85,7 +90,7 @@ class PictureRule(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
 
 
 class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
-    kind: str  # of the model: onnx
+    kind: str  # of the model: onnx, python ...
     inputs: tuple[Port, ...]
     outputs: tuple[Port, ...]
     batch: int = 0  # a run takes exactly so many rows; 0: any number
@@ -127,10 +132,20 @@ def row_size(port: Port) -> int | None:
     return None if None in shape else math.prod(n for n in shape if n is not None)
 
 
+def takes_whole(contract: Contract) -> bool:
+    """Whether the model takes each query as it comes, a JSON value or a file, and not as tensors."""
+    return any(port.type in (JSON, BYTES) for port in contract.inputs)
+
+
+def takes_files(contract: Contract | None) -> bool:
+    """Whether a file of any kind is one query of the model."""
+    return contract is not None and contract.inputs[0].meaning == "file"
+
+
 def fits_labels(port: Port, count: int) -> bool | None:
     """Whether an output has a value for each of `count` labels: in all, or for each token. None: its
     width is not known."""
-    if port.type.startswith(BY_CLASS):
+    if port.type == JSON or port.type.startswith(BY_CLASS):
         return None
     last = port.row_shape[-1:]
     if count in last or row_size(port) == count:

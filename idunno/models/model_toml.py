@@ -16,14 +16,19 @@ from typing import Annotated, Any, Final, TypeAlias, get_type_hints
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.contract import RESAMPLES, Contract, PictureRule, Port
+from idunno.models.contract import RESAMPLES, TEXT, Contract, PictureRule, Port
 from idunno.models.parts import Parts, PortParts
 
 NAME: Final = "model.toml"
 COLUMNS: Final = 100
 """The length of a written line, where its parts can be parted."""
 MEANINGS: Final = ("numbers", "text", "picture")
+TYPES: Final = (
+    *("float16", "float32", "float64", "bool", TEXT),
+    *(f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)),
+)
 CHOICES: Final[dict[str, tuple[str, ...]]] = {
+    "type": TYPES,
     "meaning": MEANINGS,
     "channels": ("RGB", "BGR", "L"),
     "resample": RESAMPLES,
@@ -36,6 +41,7 @@ POSSIBLE: Final = {
     "name": 'a text: the name of an input or output, as in name = "x"',
     "batch_axis": "a whole number from 0: the axis with one row for each query; false: there is none",
     "columns": 'a list of different texts: the names of a row\'s values, as in columns = ["age", "income"]',
+    "shape": "the lengths of one query's axes, with -1 for any length, as in shape = [3, 224, 224]",
     "missing": 'a text: what the model calls a missing text, as in missing = "nan"',
     "inputs": "a table for each input, each below a line [[inputs]]",
     "outputs": "a table for each output, each below a line [[outputs]]",
@@ -70,10 +76,13 @@ USUAL: Final = {
     "features": "columns",
     "feature_names": "columns",
     "topk": "top_k",
+    "dtype": "type",
+    "datatype": "type",
 }
 """What others call these keys."""
 
 _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1_000_000)]
+_Length: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=1_000_000_000)]
 _PICTURE: Final = PictureRule.__struct_fields__
 _PICTURE_TYPES: Final = get_type_hints(PictureRule)
 _TOP: Final = (
@@ -84,13 +93,15 @@ _TOP: Final = (
     "columns",
     "meaning",
     "missing",
+    "type",
+    "shape",
     "inputs",
     "outputs",
     "picture",
 )
-_INPUT: Final = ("name", "batch_axis", "columns", "meaning", "missing")
+_INPUT: Final = ("name", "batch_axis", "columns", "meaning", "missing", "type", "shape")
 _OUTPUT: Final = ("name", "batch_axis")
-_OF_THE_ONLY_INPUT: Final = ("batch_axis", "columns", "meaning")
+_OF_THE_ONLY_INPUT: Final = ("batch_axis", "columns", "meaning", "type", "shape")
 
 
 def read(content: bytes) -> Parts:
@@ -155,7 +166,10 @@ def write(contract: Contract) -> str:
                 lines.append(_texts("columns", port.columns))
             elif what == "inputs" and port.meaning == "numbers" and len(port.row_shape) == 1 and port.row_shape != (1,):
                 lines.append('# columns = ["age", "income"]  # the names of a row\'s values, in this order')
-            if what == "inputs":
+            if what == "inputs" and contract.kind != "onnx" and port.type in TYPES:
+                shape = f"shape = {_toml([n or -1 for n in port.row_shape])}  # of one query; -1: any length"
+                lines += [f"type = {_text(port.type)}", f"# {shape}" if port.loose else shape]
+            if what == "inputs" and port.meaning in MEANINGS:
                 lines.append(f"meaning = {_text(port.meaning)}  # {' | '.join(MEANINGS)}")
             if port.missing is not None:
                 lines.append(f"missing = {_text(port.missing)}  # what the model calls a missing text")
@@ -214,12 +228,15 @@ def _port(given: Mapping[str, Any], known: tuple[str, ...], where: str) -> PortP
         axis = _value(given, "batch_axis", _Natural, where)
     if "name" in known and "name" not in given:
         raise InvalidArgument(f"{NAME}: {where} has no name: name is {POSSIBLE['name']}")
+    shape = _value(given, "shape", tuple[_Length, ...], where)
     return PortParts(
         name=_value(given, "name", str, where) or "",
         batch_axis=axis,
         columns=columns,
         meaning=_value(given, "meaning", str, where) or "",
         missing=_value(given, "missing", str, where) if "missing" in known else None,
+        type=_value(given, "type", str, where) or "",
+        shape=None if shape is None else tuple(n if n > 0 else None for n in shape),
     )
 
 

@@ -18,6 +18,8 @@ class PortParts(msgspec.Struct, frozen=True, omit_defaults=True):
     columns: tuple[str, ...] = ()
     meaning: str = ""
     missing: str | None = None
+    type: str = ""
+    shape: tuple[int | None, ...] | None = None  # of one query's part
 
 
 class Parts(msgspec.Struct, frozen=True, omit_defaults=True):

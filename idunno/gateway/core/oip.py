@@ -5,8 +5,11 @@
 #         JSON is stands in a header, or there is only JSON.
 # Rule 2: tensors are taken exactly as the model's metadata says. Rows of a fixed number of numbers
 #         are packed; texts and rows of any length go as JSON to the readers of jobs.
+# Rule 3: a model of Python has no signature that clients could have been written for. Tensors with
+#         other names, types or shapes go to these readers, too.
 from __future__ import annotations
 
+import base64
 import json
 import math
 import re
@@ -21,7 +24,7 @@ import msgspec
 from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
 from idunno.gateway.core.packing import CODES
 from idunno.gateway.core.prediction import ROWS_MAX, Body, Packed, Route
-from idunno.models.contract import TEXT, Contract, Port, row_size
+from idunno.models.contract import BYTES, JSON, TEXT, Contract, Port, row_size, takes_whole
 
 DATATYPES: Final = {
     "bool": "BOOL",
@@ -199,7 +202,13 @@ def raw_request(body: bytes, route: Route) -> tuple[InferRequest, bytes]:
 
 def content(request: InferRequest, tensors: bytes, route: Route) -> Packed | Body:
     """What the model gets. Raises InvalidArgument."""
-    found = [_values(tensor, part) for tensor, part in _with_parts(request.inputs, tensors)]
+    files = route.contract is not None and route.contract.inputs[0].type == BYTES
+    found = [_values(tensor, part, files) for tensor, part in _with_parts(request.inputs, tensors)]
+    if route.contract is not None and route.contract.kind != "onnx":
+        try:
+            _in_order(found, route.contract.inputs)
+        except InvalidArgument:
+            return Body(json.dumps(_queries(found, route.contract)).encode(), "json")
     if route.contract is None:
         ports = tuple(Port(one.name, one.type, (None, *one.shape[1:]), 0) for one in found)
     else:
@@ -210,7 +219,31 @@ def content(request: InferRequest, tensors: bytes, route: Route) -> Packed | Bod
         packed = [_rows_first(one, port) for one, port in zip(found, ports, strict=True)]
         if all(row_size(port) for port in ports):
             return Packed(tuple(packed), rows, route.digest)
-    return Body(b"\n".join(_lines(found, ports, rows)), "jsonl")
+    return Body("\n".join(map(json.dumps, _objects(found, ports, rows))).encode(), "jsonl")
+
+
+def _queries(found: Sequence[Values], contract: Contract) -> list[Any]:
+    """The rows of any tensors: those of an only one as they are, those of several by name."""
+    if not found or not all(one.shape for one in found):
+        raise InvalidArgument("the request needs inputs with an axis for queries")
+    port = contract.inputs[0]
+    named = len(found) > 1 or (port.meaning == "columns" and found[0].shape[1:] in ([], [1]) and not port.columns)
+    for one in found:
+        if one.shape[1:] == [1] and (named or (one.type == TEXT and takes_whole(contract))):
+            one.shape = one.shape[:1]
+        if one.type == TEXT and port.type == JSON and not named:
+            one.items = list(map(_value_in, one.items))
+    ports = [Port(one.name, one.type, (None, *one.shape[1:]), 0) for one in found]
+    rows = list(_objects(found, ports, _count(found, ports)))
+    return rows if named else [row[found[0].name] for row in rows]
+
+
+def _value_in(text: str) -> Any:
+    """The value that a JSON text holds; any other text is a text."""
+    try:
+        return msgspec.json.decode(text)
+    except (msgspec.MsgspecError, RecursionError):
+        return text
 
 
 def _with_parts(inputs: Iterable[InputTensor], tensors: bytes) -> Iterable[tuple[InputTensor, bytes | None]]:
@@ -229,7 +262,7 @@ def _with_parts(inputs: Iterable[InputTensor], tensors: bytes) -> Iterable[tuple
         raise InvalidArgument(f"{len(tensors) - at} bytes follow the last tensor")
 
 
-def _values(tensor: InputTensor, part: bytes | None) -> Values:
+def _values(tensor: InputTensor, part: bytes | None, files: bool) -> Values:
     name, type_ = tensor.name, TYPES.get(tensor.datatype)
     if type_ is None:
         raise InvalidArgument(f"{name}: datatype {tensor.datatype[:20]!r} is not known: {', '.join(TYPES)}")
@@ -244,7 +277,7 @@ def _values(tensor: InputTensor, part: bytes | None) -> Values:
             raise InvalidArgument(f"{name}: shape {tensor.shape} has {size} values, data has {len(items)}")
         return Values(name, type_, tensor.shape, None, items)
     if type_ == TEXT:
-        items = _from_lengths(name, part)
+        items = _from_lengths(name, part, files)
         if len(items) != size:
             raise InvalidArgument(f"{name}: shape {tensor.shape} has {size} values, the tensor has {len(items)}")
         return Values(name, type_, tensor.shape, None, items)
@@ -284,16 +317,18 @@ def _from_json(tensor: InputTensor, type_: str) -> list[Any]:
     raise InvalidArgument(f"{tensor.name}: data is no {tensor.datatype} of shape {tensor.shape}: {problem}")
 
 
-def _from_lengths(name: str, part: bytes) -> list[str]:
-    """Texts, each behind its length."""
-    found, at = [], 0
+def _from_lengths(name: str, part: bytes, files: bool) -> list[Any]:
+    """Texts or `files`, each behind its length."""
+    found: list[Any] = []
+    at = 0
     try:
         while at < len(part):
             (size,) = LENGTH.unpack_from(part, at)
             at += LENGTH.size + size
             if at > len(part):
                 raise InvalidArgument(f"{name}: the tensor ends within a text")
-            found.append(part[at - size : at].decode())
+            item = part[at - size : at]
+            found.append({"b64": base64.b64encode(item).decode()} if files else item.decode())
     except struct.error:
         raise InvalidArgument(f"{name}: the tensor ends within a length") from None
     except UnicodeDecodeError as error:
@@ -353,7 +388,7 @@ def swapped(data: Any, first: int, second: int, size: int) -> Iterable[Any]:
     return (data[at : at + size] for b in range(second) for at in range(b * size, first * second * size, second * size))
 
 
-def _lines(found: Sequence[Values], ports: Sequence[Port], rows: int) -> Iterable[bytes]:
+def _objects(found: Sequence[Values], ports: Sequence[Port], rows: int) -> Iterable[dict[str, Any]]:
     """Each query as a JSON object, by the inputs' names."""
     columns = []
     for one, port in zip(found, ports, strict=True):
@@ -371,7 +406,7 @@ def _lines(found: Sequence[Values], ports: Sequence[Port], rows: int) -> Iterabl
         columns.append([_nested(items[at * size : (at + 1) * size], shape) for at in range(rows)])
     names = [port.name for port in ports]
     for row in zip(*columns, strict=True):
-        yield json.dumps(dict(zip(names, row, strict=True))).encode()
+        yield dict(zip(names, row, strict=True))
 
 
 def _nested(items: list[Any], shape: Sequence[int]) -> Any:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
-from idunno.models.contract import Contract, Port, row_size
+from idunno.models.contract import Contract, Port, row_size, takes_whole
 from idunno.worker.inputs.rows import Bad
 from idunno.worker.inputs.shapes import is_one, shape_of
 from idunno.worker.inputs.wanted import Wanted, check_tokens, find, spelled, wanted
@@ -32,6 +32,9 @@ class Objects:
         self.note = ""
         self._inputs = tuple(port.name for port in contract.inputs)
         self._by_input = len(self._inputs) > 1
+        self._whole = takes_whole(contract)
+        if self._whole:
+            return
         names: dict[str, None] = {}
         records = [value for value in head if isinstance(value, dict) and value]
         self._spelled: dict[str, str] = {}  # a name however its words are set apart: the name
@@ -59,7 +62,7 @@ class Objects:
 
     def query(self, value: object) -> object:
         """The value that the model gets for an object; any other value stays as it is."""
-        if not isinstance(value, dict):
+        if self._whole or not isinstance(value, dict):
             return value
         try:
             cells = self._get(value)
@@ -98,6 +101,8 @@ def _columns(records: Sequence[dict[str, Any]], names: Sequence[str], want: Want
 
 def rows(value: object, contract: Contract) -> list[object]:
     """The rows of a JSON document. Raises InvalidArgument."""
+    if takes_whole(contract):
+        return _whole_rows(value, contract)
     if isinstance(value, dict):
         return _rows_of_object(value, contract)
     if not isinstance(value, list):
@@ -107,6 +112,17 @@ def rows(value: object, contract: Contract) -> list[object]:
     if len(contract.inputs) > 1:
         return value if value and isinstance(value[0], list) else [value]
     return [value] if _is_row(value, contract.inputs[0]) else value
+
+
+def _whole_rows(value: object, contract: Contract) -> list[object]:
+    """The same for a model that takes any value. Only one of tables knows how others wrap them."""
+    meaning = contract.inputs[0].meaning
+    if isinstance(value, dict) and meaning == "columns":
+        return _rows_of_object(value, contract)
+    if not isinstance(value, list):
+        return [value]
+    cells = {"columns": (int, float, str, type(None)), "file": (int, float)}.get(meaning, ())
+    return [value] if value and all(isinstance(item, cells) for item in value) else value
 
 
 def _is_row(value: object, port: Port) -> bool:
@@ -119,7 +135,7 @@ def _is_row(value: object, port: Port) -> bool:
 
 def _rows_of_object(value: dict[str, Any], contract: Contract) -> list[object]:
     ports = contract.inputs
-    if all(port.name in value for port in ports):
+    if all(port.name in value for port in ports) and not takes_whole(contract):
         parts = {port.name: value[port.name] for port in ports}
         if any(isinstance(part, dict) for part in parts.values()):
             return _by_index(value, contract)

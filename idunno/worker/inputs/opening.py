@@ -12,12 +12,13 @@ from typing import IO, Final, cast
 
 from idunno.base.archives import wanted as wanted_member
 from idunno.base.errors import InvalidArgument
-from idunno.models.contract import Contract
+from idunno.models.contract import JSON, Contract, takes_files
 from idunno.worker.inputs import arrays, first_rules, streams
 from idunno.worker.inputs.archives import OnePicture, TarArchive, ZipArchive, only_table, open_zip
 from idunno.worker.inputs.columnar import ARROW_STREAM, Columnar
 from idunno.worker.inputs.delimited import Delimited
 from idunno.worker.inputs.json_files import JsonDocument, JsonLines, NotJson, is_lines
+from idunno.worker.inputs.records import Records, head_of_text
 from idunno.worker.inputs.rows import Source
 from idunno.worker.inputs.wanted import wanted
 
@@ -84,6 +85,9 @@ def _opened(path: str | None, file: IO[bytes], kind: str, contract: Contract, pa
     """`path`: None for what lies packed in another file. `packings`: around `file`."""
     if packings > PACKINGS_MAX:
         raise InvalidArgument(f"the input is packed more than {PACKINGS_MAX} times: unpack it")
+    if takes_files(contract) and kind not in ("json", "jsonl"):
+        file.close()
+        return _FIRST_RULES[kind if kind in ("zip", "tar") else "image"](_unpacked(path))  # they pass nothing by
     head = file.read(_HEAD)
     file.seek(0)
     if head[257:262] == b"ustar":
@@ -140,13 +144,17 @@ def _text(file: IO[bytes], kind: str, contract: Contract) -> Source:
             if head == b"{":
                 raise
             file.seek(start)  # "[deleted]" begins a text
+    if contract.inputs[0].type == JSON:
+        return Records(head_of_text(file), contract, lambda want: Delimited(file, want))
     with _no_pictures(contract):
         return Delimited(file, wanted(contract))
 
 
 def _sheet(file: IO[bytes], contract: Contract) -> Source:
-    from idunno.worker.inputs.sheets import Sheet
+    from idunno.worker.inputs.sheets import Sheet, head_of_workbook
 
+    if contract.inputs[0].type == JSON:
+        return Records(head_of_workbook(file), contract, lambda want: Sheet(file, want))
     with _no_pictures(contract):
         return Sheet(file, wanted(contract))
 

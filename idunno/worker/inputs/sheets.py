@@ -91,6 +91,14 @@ def _check_zeros(content: bytes, name: str, grid: _Grid, layout: Layout, want: W
             )
 
 
+def head_of_workbook(file: IO[bytes]) -> list[list[object]]:
+    """The first records of the first sheet. `file` stays where it is."""
+    start = file.tell()
+    sheets = _sheets(whole(file, "workbook", "save it as .csv"))
+    file.seek(start)
+    return next(iter(sheets.values())).records[:HEAD_ROWS]
+
+
 def _shown(cell: object) -> object:
     """Sheets hold all numbers as floats: 3.0 is shown as 3."""
     return int(cell) if isinstance(cell, float) and cell.is_integer() else cell

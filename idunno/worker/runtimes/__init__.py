@@ -6,12 +6,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.base.errors import ModelFailed
 from idunno.models.contract import Contract
+from idunno.models.kinds import entry_of, kind
+from idunno.models.kinds.interface import Setup
 from idunno.worker.inputs.rows import Array, Bad, Chunk
 from idunno.worker.tensors.feeds import Group
 
@@ -94,25 +97,16 @@ CHUNK_BYTES: Final = 128 * 1024 * 1024
 parts."""
 
 
-def _onnx(folder: str, threads: int, contract: Contract | None, prove: bool) -> Model:
-    from idunno.worker.runtimes.onnx import OnnxModel
-
-    return OnnxModel(folder, threads, contract, prove=prove)
-
-
-RUNTIMES: Final[dict[str, Callable[[str, int, Contract | None, bool], Model]]] = {"onnx": _onnx}
-
-
 def load_model(
     runtime: str, folder: str, threads: int, contract: Contract | None = None, *, prove: bool = True
 ) -> Model:
     """`contract`: the stored one; without it the model's is made. `prove`: try made-up queries for
     it.
 
-    Raises InvalidArgument for an unknown runtime and a mistake in model.toml, and ModelFailed when
-    the model cannot be loaded.
+    Raises InvalidArgument for an unknown kind and a mistake in model.toml, and ModelFailed when the
+    model cannot be loaded.
     """
-    make = RUNTIMES.get(runtime)
-    if make is None:
-        raise InvalidArgument(f"unknown runtime {runtime[:40]!r}: known are {', '.join(RUNTIMES)}")
-    return make(folder, threads, contract, prove)
+    from idunno.worker.runtimes.predictor import load
+
+    of = kind(runtime)
+    return load(of, Setup(Path(folder), *entry_of(Path(folder), of), threads, contract, prove))

@@ -20,7 +20,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 import numpy as np
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.models.contract import TEXT, UNTRIED, Contract, Port
 from idunno.worker.inputs.rows import Array
 from idunno.worker.runtimes import CHUNK_BYTES
@@ -45,8 +45,9 @@ Run: TypeAlias = Callable[[Arrays, Arrays, int], list[Any]]
 """Runs queries: rows by input, values without a batch axis, and their number. Raises ModelFailed."""
 
 
-class OutOfTime(Exception):
-    """A run was stopped because the time for the proof is over."""
+class OutOfTime(BaseException):
+    """A run was stopped because the time for the proof is over. A model's own `except Exception` lets it
+    pass."""
 
 
 @dataclass(frozen=True)
@@ -166,10 +167,12 @@ def _same(one: Any, other: Any, tolerance: float) -> bool:
             and len(one) == len(other)
             and all(_same(a, b, tolerance) for a, b in zip(one, other, strict=True))
         )
+    if isinstance(other, dict | list):
+        return False
     first, second = np.asarray(one), np.asarray(other)
     if first.shape != second.shape:
         return False
-    if first.dtype.kind != "f":
+    if first.dtype.kind != "f" or second.dtype.kind != "f":
         return bool(np.all(first == second))
     return bool(np.allclose(first, second, rtol=0, atol=tolerance, equal_nan=True))
 
@@ -214,6 +217,19 @@ def unproved(contract: Contract, why: str = "no queries were made up") -> Contra
     if contract.batch:
         return _decided(contract, True, f"a run takes exactly {contract.batch}")
     return _decided(contract, None, why)
+
+
+def as_said(made: Contract, proved: Contract) -> Contract:
+    """`proved`, unless model.toml has said in `made` whether queries run together. Raises
+    InvalidArgument if it says what cannot be."""
+    if made.batched is None:
+        return proved
+    if made.batched and (lost := [port.name for port in proved.outputs if port.batch_axis is None]):
+        raise InvalidArgument(
+            f"model.toml: batch is true, but {', '.join(lost)} has no axis for queries: name it (batch_axis), or "
+            "leave batch out"
+        )
+    return msgspec.structs.replace(proved, batched=made.batched, why=made.why)
 
 
 def _proved(contract: Contract, run: Run, made: _Made, measured: Collection[str], affordable: float) -> Contract:
@@ -315,6 +331,8 @@ class _Made:
         if dtype.kind == "O":
             numbers = rng.integers(0, 99, shape)
             texts = numbers.astype(str) if self.digits else np.char.add("w", numbers.astype(str))
+            if scale > 1 and not self.digits:  # shorter texts may be padded to these
+                texts = np.char.add(texts, " and more" * 8)
             return texts.astype(object)
         if dtype.kind == "f":
             return (scale * rng.normal(size=shape)).astype(dtype)

@@ -1,15 +1,11 @@
 # idunno/worker/runtimes/onnx.py: ONNX models on the CPU, by onnxruntime.
 #
-# Rule 1: the model's contract says which axis of each input and output is the queries, and whether
-#         they may run together. A model with a fixed number of queries gets exactly that many in
-#         each run. If there are too few, the last one is repeated.
-# Rule 2: a chunk is one run of the session. If its rows have different shapes (an input with open
+# Rule 1: a chunk is one run of the session. If its rows have different shapes (an input with open
 #         axes), each shape is one run.
-# Rule 3: files besides the model (external data) are read only inside the model's folder:
+# Rule 2: files besides the model (external data) are read only inside the model's folder:
 #         onnxruntime checks it.
 from __future__ import annotations
 
-import math
 import mmap
 import os
 import threading
@@ -20,42 +16,27 @@ from copy import copy
 from typing import Any, Final
 
 import msgspec
-import numpy as np
 import onnxruntime as ort
 
-from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.base.errors import ModelFailed
 from idunno.models.contract import TEXT, Contract, Port
+from idunno.models.kinds.interface import Setup
 from idunno.models.onnx_categories import categories_known
 from idunno.worker.inputs.rows import Array, Bad, Chunk
-from idunno.worker.protocol import one_line
 from idunno.worker.runtimes import (
-    CHUNK_BYTES,
     Answered,
     BatchRejected,
-    Watcher,
     batch_proof,
-    named_outputs,
     onnx_memory,
     onnx_notes,
     outputs,
-    rejections,
 )
+from idunno.worker.runtimes.batched_model import BatchedModel, rows_max, small_files
 from idunno.worker.runtimes.onnx_contract import TYPES, Argument, contract_of, in_rows, with_right_labels
 from idunno.worker.runtimes.onnx_errors import reason
 from idunno.worker.runtimes.onnx_session import open_session
 from idunno.worker.tensors import first_feeds
-from idunno.worker.tensors.feeds import Group, feeds
-
-ROWS_MAX: Final = 4_096
-"""In one run, however small the rows are: their answers are Python values for a moment, about 1 KB
-each. More of them leave the processor's cache, and take a quarter longer."""
-FILE_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Of a file beside the model that may say something about it. The largest tokenizers have more, and
-say nothing."""
-FILES: Final = (".toml", ".json", ".txt", ".yaml", ".yml")
-DECIDING: Final = 16
-"""Real queries that are run both ways at once, while it is not known whether they may run
-together."""
+from idunno.worker.tensors.feeds import feeds
 
 _QUIET: Final = ort.RunOptions()
 """A failed run is told by its exception. onnxruntime would write it to stderr as well, and a batch
@@ -63,13 +44,15 @@ may be tried a thousand times (rejections.py)."""
 _QUIET.log_severity_level = 4
 
 
-class OnnxModel:
+def load(setup: Setup) -> OnnxModel:
+    return OnnxModel(str(setup.folder), setup.threads, setup.contract, prove=setup.prove)
+
+
+class OnnxModel(BatchedModel):
     """A session on one model file. Implements runtimes.Model.
 
     `contract`: what an earlier load of this version has settled. Without one it is made here.
     """
-
-    watcher: Watcher | None = None
 
     def __init__(self, folder: str, threads: int, contract: Contract | None = None, *, prove: bool = True) -> None:
         self._folder, self._path = folder, _model_file(folder)
@@ -88,7 +71,7 @@ class OnnxModel:
         self._measured: frozenset[str] = frozenset()
         if contract is None or contract.batched is None:
             takes = self._session.get_inputs()
-            arguments = takes, self._session.get_outputs(), _small_files(folder), _categories(path, takes)
+            arguments = takes, self._session.get_outputs(), small_files(folder), _categories(path, takes)
             made, self._measured = contract_of(*arguments)
             if contract is None:
                 contract = self._proved(made, self._measured) if prove else batch_proof.unproved(made)
@@ -107,15 +90,7 @@ class OnnxModel:
                             contract = msgspec.structs.replace(one, batched=False, why=why)
                 contract = with_right_labels(contract)
         self.contract = contract
-        row_bytes = sum(map(_row_bytes, contract.inputs))
-        batch = contract.batch or 1
-        self.rows_max = max(1, min(ROWS_MAX, CHUNK_BYTES // row_bytes) // batch) * batch
-
-    @property
-    def signature(self) -> str:
-        batch = self.contract.batch
-        rows = f" ({batch} rows a run)" if batch else ""
-        return f"{', '.join(map(str, self.contract.inputs))} -> {', '.join(self._names)}{rows}"
+        self._rows_max = rows_max(contract)
 
     def predict(self, chunk: Chunk, rules: str) -> list[Answered | Bad]:
         first = not rules and first_feeds.fits(self.contract)
@@ -124,64 +99,11 @@ class OnnxModel:
             model = copy(self)
             model.contract = rows
             return model.predict(chunk, rules)
-        if groups and groups[0].places == range(len(chunk.ids)):  # the usual case, in less time
-            return self.answer(groups[0])
-        answers: list[Answered | Bad] = [Bad("was not answered")] * len(chunk.ids)
-        for place, error in bad.items():
-            answers[place] = Bad(one_line(error.error))
-        for group in groups:
-            for place, answer in zip(group.places, self.answer(group), strict=True):
-                answers[place] = answer
-        return answers
+        return self._in_places(groups, bad, len(chunk.ids))
 
     def note(self, read: Callable[[], Chunk]) -> str:
         with _mapped(self._path) as view:
             return onnx_notes.note(view, self.contract, read)
-
-    def answer(self, group: Group) -> list[Answered | Bad]:
-        """The answers to a group's queries."""
-        answers: list[Answered | Bad] = []
-        count = len(group.places)
-
-        def answer(first: int, last: int) -> list[object]:
-            rows = {name: array[first:last] for name, array in group.rows.items()}
-            return self._answers(rows, group.whole, last - first)
-
-        while len(answers) < count:
-            first = len(answers)
-            last = count
-            if self.contract.batched is None:
-                last = min(first + DECIDING, count)
-                self._decide({name: array[first:last] for name, array in group.rows.items()}, group.whole)
-            step = (self.contract.batch or last - first) if self.contract.batched else 1
-            for at in range(first, last, step):
-                answers += rejections.each(answer, at, min(at + step, last))
-        if self.watcher is not None:
-            self.watcher(self.contract, group, lambda row: named_outputs(self.contract, answers[row]))
-        return answers
-
-    def tensors(self, group: Group) -> list[Array | list[Any]]:
-        count = len(group.places)
-        if self.contract.batched is None:
-            self._decide({name: array[:DECIDING] for name, array in group.rows.items()}, group.whole)
-        step = (self.contract.batch or count) if self.contract.batched else 1
-        parts: list[list[Array | list[Any]]] = []
-        for first in range(0, count, step):
-            rows = {name: array[first : first + step] for name, array in group.rows.items()}
-            last = min(step, count - first)
-            results, ran = self._run(rows, group.whole, last), self.contract.batch or last
-            ports = self.contract.outputs
-            parts.append([outputs.by_row(one, port, ran)[:last] for one, port in zip(results, ports, strict=True)])
-        columns = parts[0]
-        if len(parts) > 1:
-            columns = [[value for part in column for value in part] for column in zip(*parts, strict=True)]
-        if self.watcher is not None:
-            self.watcher(
-                self.contract,
-                group,
-                lambda row: {port.name: one[row] for port, one in zip(ports, columns, strict=True)},
-            )
-        return columns
 
     def free_memory(self) -> None:
         onnx_memory.free_unused()
@@ -212,17 +134,7 @@ class OnnxModel:
         options: ort.RunOptions = _QUIET,
     ) -> list[Any]:
         """The outputs of a run, as onnxruntime gives them. Raises BatchRejected."""
-        given = {}
-        for port in self.contract.inputs:
-            if port.batch_axis is None:
-                given[port.name] = whole[port.name]
-                continue
-            array = rows[port.name]
-            if count < self.contract.batch:
-                array = np.concatenate([array, np.repeat(array[-1:], self.contract.batch - count, axis=0)])
-            if port.batch_axis != 0:
-                array = np.moveaxis(array, 0, port.batch_axis)
-            given[port.name] = np.ascontiguousarray(array)
+        given = self._given(rows, whole, count)
         try:
             return self._session.run(self._names, given, options)  # type: ignore[no-any-return]
         except Exception as error:
@@ -251,37 +163,7 @@ class OnnxModel:
             proved = batch_proof.prove(made, run, measured, time.perf_counter)
         finally:
             timer.cancel()
-        if made.batched is None:
-            return proved
-        if made.batched and (lost := [port.name for port in proved.outputs if port.batch_axis is None]):
-            raise InvalidArgument(
-                f"model.toml: batch is true, but {', '.join(lost)} has no axis for queries: name it (batch_axis), or "
-                "leave batch out"
-            )
-        return msgspec.structs.replace(proved, batched=made.batched, why=made.why)
-
-    def _decide(self, rows: Mapping[str, Array], whole: Mapping[str, Array]) -> None:
-        """Let real queries decide, before they are answered. Those that the model rejects alone have
-        no say."""
-        try:
-            self._compare(rows, whole, range(max(map(len, rows.values()))))
-        except BatchRejected:
-            good = [at for at in range(max(map(len, rows.values()))) if self._takes(rows, whole, at)]
-            if good:
-                self._compare(rows, whole, good)
-
-    def _compare(self, rows: Mapping[str, Array], whole: Mapping[str, Array], places: Sequence[int]) -> None:
-        # If there is only one, a second one of the same shows the outputs' axes.
-        chosen = list(places) * (2 if len(places) == 1 else 1)
-        rows = {name: array[chosen] for name, array in rows.items()}
-        self.contract = batch_proof.compare(self.contract, self._run, rows, whole, measured=self._measured)
-
-    def _takes(self, rows: Mapping[str, Array], whole: Mapping[str, Array], at: int) -> bool:
-        try:
-            self._run({name: array[at : at + 1] for name, array in rows.items()}, whole, 1)
-        except BatchRejected:
-            return False
-        return True
+        return batch_proof.as_said(made, proved)
 
 
 def _scales_together(path: str) -> bool:
@@ -307,22 +189,6 @@ def _mapped(path: str) -> Iterator[memoryview]:
         memoryview(content) as view,
     ):
         yield view
-
-
-def _row_bytes(port: Port) -> int:
-    """The size of one query's part. An open axis counts as 224, the side of a common image."""
-    item = 8 if port.type == TEXT else np.dtype(port.type).itemsize
-    return max(1, item) * math.prod(224 if n is None else max(1, n) for n in port.row_shape)
-
-
-def _small_files(folder: str) -> dict[str, bytes]:
-    """The files beside the model that may say something about it."""
-    found = {}
-    for entry in os.scandir(folder):
-        if entry.name.endswith(FILES) and entry.is_file() and entry.stat().st_size <= FILE_BYTES_MAX:
-            with open(entry.path, "rb") as file:
-                found[entry.name] = file.read()
-    return found
 
 
 def _model_file(folder: str) -> str:

@@ -19,8 +19,10 @@ from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.models import model_toml
 from idunno.models.configs import CONFIG, Configs, read_configs
 from idunno.models.contract import (
+    BYTES,
     BYTES_MAX,
     DEFAULT,
+    JSON,
     TEXT,
     Contract,
     PictureRule,
@@ -49,6 +51,8 @@ TYPES: Final[Mapping[str, str]] = {
     "tensor(uint64)": "uint64",
     "tensor(bool)": "bool",
     "tensor(string)": TEXT,
+    "tensor(json)": JSON,  # these two are of models of other kinds
+    "tensor(bytes)": BYTES,
 }
 MODEL: Final = "the model"
 MISSING: Final = frozenset(("", "nan", "None")) | FILLED
@@ -79,19 +83,22 @@ def contract_of(
     *,
     second: bool = False,
     whole: bool = False,
+    said: Parts | None = None,
 ) -> tuple[Contract, frozenset[str]]:
     """The contract before its proof, and the outputs whose batch axis must be measured.
 
     `files`: the small ones of the model's folder. `categories`: by input of text those that the model
     knows. `second`: take the second axis of inputs for which it is as good a guess as the first.
-    `whole`: take none, so that a run answers one query. Raises ModelFailed, and InvalidArgument for a mistake in model.toml.
+    `whole`: take none, so that a run answers one query. `said`: what counts instead of model.toml.
+    Raises ModelFailed, and InvalidArgument for a mistake in model.toml.
     """
     for one in inputs:
         if one.type not in TYPES:
             raise ModelFailed(f"input {one.name} is of type {one.type}, which is not supported")
     if not inputs:
         raise ModelFailed("the model has no inputs")
-    said = model_toml.read(files[model_toml.NAME]) if model_toml.NAME in files else Parts()
+    if said is None:
+        said = model_toml.read(files[model_toml.NAME]) if model_toml.NAME in files else Parts()
     by_input = _by_place(said.inputs, inputs, "input")
     by_output = _by_place(said.outputs, outputs, "output")
     shapes = [one.shape for one in inputs]
@@ -187,6 +194,8 @@ def _input(one: Argument, axis: int | None, said: PortParts | None) -> Port:
     meaning = "text" if port.type == TEXT else meaning
     if said is None:
         return msgspec.structs.replace(port, meaning=meaning)
+    if said.type not in ("", port.type) or said.shape not in (None, port.row_shape):
+        raise InvalidArgument(f"{model_toml.NAME}: the model says type and shape itself, {port}: leave them out")
     if said.columns and row_size(port) not in (None, len(said.columns)):
         raise InvalidArgument(
             f"{model_toml.NAME}: columns has {len(said.columns)} names, but {port} takes {row_size(port)} values"

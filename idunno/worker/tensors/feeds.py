@@ -14,10 +14,10 @@ from typing import Final
 
 import numpy as np
 
-from idunno.models.contract import TEXT, Contract, Port, row_size
+from idunno.models.contract import TEXT, Contract, Port, row_size, takes_whole
 from idunno.models.onnx_categories import GAPS
 from idunno.worker.inputs.rows import Array, Bad, Chunk, Picture, Table
-from idunno.worker.tensors import values
+from idunno.worker.tensors import values, whole_queries
 from idunno.worker.tensors.pictures import picture
 from idunno.worker.tensors.values import RowError
 
@@ -35,6 +35,9 @@ class Group:
 
 def feeds(chunk: Chunk, contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
     """The queries of `chunk` as arrays, and by their places those that cannot be used."""
+    if takes_whole(contract):
+        places, queries, bad = whole_queries.read(chunk, contract)
+        return [Group(places, {contract.inputs[0].name: queries}, {})] if places else [], bad
     groups, bad = _feeds(chunk, contract)
     gaps = GAPS if isinstance(chunk.rows, Table) and chunk.rows.written else frozenset(("",))
     for port in contract.inputs:

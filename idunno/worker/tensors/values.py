@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.models.contract import TEXT, Port
+from idunno.models.contract import BYTES, JSON, TEXT, Port
 from idunno.worker.inputs.cells import number
 from idunno.worker.inputs.rows import Array
 from idunno.worker.inputs.shapes import fitted
@@ -29,12 +29,14 @@ class RowError(Exception):
 
 def type_of(port: Port) -> np.dtype[Any]:
     """The type of the arrays for an input."""
-    return np.dtype(object if port.type == TEXT else port.type)
+    return np.dtype(object if port.type in (TEXT, JSON, BYTES) else port.type)
 
 
 def fit(shape: tuple[int, ...], port: Port) -> tuple[int, ...]:
     """The shape that a query's part of `shape` takes in the input. Raises RowError."""
     found = fitted(shape, port.row_shape)
+    if found is None and port.loose:
+        return shape
     if found is None:
         raise RowError(f"has shape {list(shape)}, the model's input is {port}")
     return found

@@ -89,6 +89,7 @@ def test_json_has_every_field_also_those_with_usual_values(idunno: Terminal) -> 
         "numbers": "",
         "truths": [],
         "bare": False,
+        "loose": False,
     }
 
 

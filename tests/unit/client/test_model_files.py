@@ -10,8 +10,8 @@ import onnx
 import pytest
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, NotFound
-from idunno.client.model_files import find_model
 from idunno.models.contract import DEFAULT, Contract, PictureRule, Port, contract_name, encode
+from idunno.models.kinds import find_model
 from tests.unit.client.fake import FakeCluster, model
 from tests.unit.client.test_models_and_jobs import play
 from tests.unit.models.test_onnx_files import model as onnx_model
@@ -88,17 +88,14 @@ def test_a_worker_can_tell_the_model_from_its_data(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "how"),
     [
-        ("MLmodel", "to ONNX"),
-        ("saved_model.pb", "tf2onnx"),
-        ("model.pt", r"torch\.onnx\.export"),
-        ("model.pkl", "skl2onnx"),
-        ("model.joblib", "skl2onnx"),
+        ("model.tflite", "tf2onnx"),
+        ("model.ckpt", "put a model.py"),
         ("model.safetensors", "optimum-cli"),
         ("model.gguf", "not served yet"),
         ("notes.txt", "give a"),
     ],
 )
-def test_models_of_other_kinds_are_refused_with_the_way_to_onnx(tmp_path: Path, name: str, how: str) -> None:
+def test_models_of_other_kinds_are_refused_with_the_way_out(tmp_path: Path, name: str, how: str) -> None:
     (tmp_path / name).write_bytes(b"x")
     for path in (tmp_path, tmp_path / name):
         with pytest.raises(InvalidArgument, match=how):

@@ -92,11 +92,11 @@ def test_a_deployment_that_takes_too_long_says_who_is_missing_and_that_it_goes_o
         play(FakeCluster(), lambda cluster: cluster.deploy("digits", onnx), timeout_s=0.4)
 
 
-def test_only_onnx_files_are_models_in_this_version(tmp_path: Path) -> None:
-    (tmp_path / "m.pt").write_bytes(b"x")
+def test_what_is_no_model_is_refused_before_anything_is_sent(tmp_path: Path) -> None:
+    (tmp_path / "m.ckpt").write_bytes(b"x")
     (tmp_path / "e.onnx").write_bytes(b"")
     fake = FakeCluster()
-    for path, text in [("m.pt", r"is a .pt file: only ONNX .* torch\.onnx\.export"), ("e.onnx", "is empty")]:
+    for path, text in [("m.ckpt", "is not a model of a known kind"), ("e.onnx", "is empty")]:
         with pytest.raises(InvalidArgument, match=text):
             play(fake, partial(Cluster.deploy, model="m", path=tmp_path / path))
     with pytest.raises(FileNotFoundError):

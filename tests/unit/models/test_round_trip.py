@@ -54,6 +54,8 @@ PORT = {
     "columns": ['["i", "j", "k"]'],
     "meaning": ['"numbers"', '"text"', '"picture"'],
     "missing": ['""', '"NA"'],
+    "type": ['"float32"', '"text"'],
+    "shape": ["[64]", "[3, -1, -1]"],
 }
 PICTURES = {
     "channels": ['"RGB"', '"BGR"', '"L"'],
@@ -90,7 +92,7 @@ def same(contract: Contract) -> Any:
 
 
 def test_every_key_is_tried() -> None:
-    assert {*TOP, "batch_axis", "columns", "meaning", "inputs", "outputs", "picture"} == set(model_toml._TOP)
+    assert {*TOP, *PORT, "inputs", "outputs", "picture"} == set(model_toml._TOP)
     assert {*PORT, "name"} == set(model_toml._INPUT)
     assert set(PICTURES) == set(model_toml._PICTURE)
 

@@ -30,13 +30,11 @@ from idunno.scheduler.core.messages import (
     TaskDone,
     WorkerReport,
 )
-from idunno.scheduler.kinds import KINDS
 from idunno.wire.calls import Empty, Method
 from idunno.worker import agent, model_host
 from idunno.worker.agent import Agent, WorkerConfig
 from idunno.worker.model_process import ChildFactory, ModelDied, Runner, RunnerFactory
 from idunno.worker.protocol import Counted, Loaded, Ran
-from idunno.worker.runtimes import RUNTIMES
 from idunno.worker.sandboxes import Sandboxes
 from tests.unit.worker.helpers import EXAMPLES, MemoryFiles, labels, rng, until
 
@@ -309,12 +307,8 @@ async def test_a_model_of_a_kind_that_a_worker_does_not_know_is_refused_there_be
         (tmp_path / "n" / "n.cob").write_bytes(b"MOVE")
         w.scheduler.assign(msgspec.structs.replace(w.files.model("n", tmp_path / "n"), runtime="cobol"))
         await until(lambda: bool(w.scheduler.reports) and w.scheduler.reports[-1].model == "n")
-        assert "cannot serve models of kind 'cobol': it knows onnx" in w.scheduler.reports[-1].error
+        assert "cannot serve models of kind 'cobol': it knows" in w.scheduler.reports[-1].error
         assert len(w.files.fetches) == fetched
-
-
-def test_the_kinds_that_are_served_are_those_that_a_process_can_load() -> None:
-    assert set(KINDS) == set(RUNTIMES)
 
 
 async def test_planning_counts_the_queries(tmp_path: Path) -> None:

@@ -1,0 +1,138 @@
+# idunno/models/kinds: the kinds of models that this machine knows, and which of them a path is.
+#
+# Rule 1: a kind is an entry point of the group `idunno.kinds`. The built-in ones are listed here as
+#         well: their order counts, and a node need not search its packages to know them.
+# Rule 2: a plug-in is asked before the built-in kinds, and cannot take the name of one.
+# Rule 3: a model brings what a worker must know in its own files: its packages in requirements.txt,
+#         and what to open in ENTRY. Both are made here.
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.version import VERSION
+from idunno.models import model_toml
+from idunno.models.columns import listed
+from idunno.models.kinds.files import REQUIREMENTS, made_file, toml_files
+from idunno.models.kinds.interface import Kind, ModelFile
+from idunno.models.kinds.unknown import refusal
+
+GROUP: Final = "idunno.kinds"
+BUILT_IN: Final = {
+    "python": "idunno.models.kinds.python:KIND",
+    "onnx": "idunno.models.kinds.onnx:KIND",
+}
+"""Kinds whose folders hold models of other kinds come first."""
+ENTRY: Final = "idunno-entry.json"
+FILES_SHOWN: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class FoundModel:
+    runtime: str
+    files: list[ModelFile]
+    notes: list[str] = field(default_factory=list)
+    """What the user should know before it is served."""
+
+    @property
+    def local(self) -> list[ModelFile]:
+        """The files that are the user's."""
+        return [file for file in self.files if file.path is not None]
+
+    def listed(self) -> str:
+        """The user's files with their sizes."""
+        shown = [f"{file.name} ({_size(file.size)})" for file in self.local[:FILES_SHOWN]]
+        more = self.local[FILES_SHOWN:]
+        return ", ".join([*shown, f"{len(more)} more ({_size(sum(file.size for file in more))})"] if more else shown)
+
+
+def kind(name: str) -> Kind:
+    """Raises InvalidArgument if this machine does not know it."""
+    where = BUILT_IN.get(name) or plugins().get(name)
+    if where is None:
+        raise InvalidArgument(
+            f"idunno {VERSION} cannot serve models of kind {name[:40]!r}: it knows "
+            f"{', '.join(sorted([*BUILT_IN, *plugins()]))}. A plug-in must be installed on every node"
+        )
+    try:
+        found = named(where)
+    except Exception as error:
+        raise InvalidArgument(f"the plug-in {where} cannot be imported: {error!r}; mend it or remove it") from error
+    if not isinstance(found, Kind) or found.name != name:
+        raise InvalidArgument(f"the plug-in {where} is not a Kind with the name {name}: mend it or remove it")
+    return found
+
+
+def named(where: str) -> Any:
+    """What "module:name" names."""
+    module, _, name = where.partition(":")
+    return getattr(import_module(module), name)
+
+
+@cache
+def plugins() -> dict[str, str]:
+    """The kinds that other packages add, with the place of each."""
+    from importlib.metadata import entry_points
+
+    return {one.name: one.value for one in entry_points(group=GROUP) if one.name not in BUILT_IN}
+
+
+def find_model(path: Path, api: str = "") -> FoundModel:
+    """The model at `path`, a file or a folder. `api`: its entry point. Raises InvalidArgument, OSError."""
+    path.stat()  # first, so that a missing file is reported as missing
+    notes: list[str] = []
+    for one in _kinds(notes):
+        found = one.find(path, api)
+        if found is None:
+            continue
+        if api and not found.api:
+            raise InvalidArgument(f"{path} is a model of kind {one.name}, which has one entry point: leave --api out")
+        files = {file.name: file for file in found.files}
+        if (toml := files.get(model_toml.NAME)) is not None and toml.path is not None:
+            toml_files(toml.path)  # a mistake is told before anything is sent
+        if path.is_dir() and one.runs_code and (links := _links_out(path, found.files)):
+            notes.append(f"links lead out of {path}, and what they lead to is sent: {listed(links)}")
+        if one.runs_code:
+            files[ENTRY] = made_file(ENTRY, json.dumps({"entry": found.entry, "api": found.api}).encode())
+            if found.requirements and REQUIREMENTS not in files:
+                files[REQUIREMENTS] = made_file(REQUIREMENTS, "\n".join([*found.requirements, ""]).encode())
+        return FoundModel(one.name, list(files.values()), [*notes, *found.notes])
+    raise InvalidArgument("; ".join([refusal(path), *notes]))
+
+
+def entry_of(folder: Path, of: Kind) -> tuple[Path, str]:
+    """What to open in a worker's folder of a model, and its entry point. Raises InvalidArgument."""
+    if not of.runs_code:
+        return folder, ""
+    if (folder / ENTRY).is_file():
+        said = json.loads((folder / ENTRY).read_bytes())
+        return folder / said["entry"], said["api"]
+    found = of.find(folder, "")  # its files were deployed one by one
+    if found is None:
+        raise InvalidArgument(f"the model's files are not a model of kind {of.name}: see docs/models.md")
+    return folder / found.entry, found.api
+
+
+def _links_out(folder: Path, files: Iterable[ModelFile]) -> list[str]:
+    inside = folder.resolve()
+    return [file.name for file in files if file.path is not None and not file.path.resolve().is_relative_to(inside)]
+
+
+def _kinds(notes: list[str]) -> Iterator[Kind]:
+    """All that can be used. A broken plug-in is told in `notes`, and keeps no other model out."""
+    for name in sorted(plugins()):
+        try:
+            yield kind(name)
+        except InvalidArgument as error:
+            notes.append(str(error))
+    yield from map(kind, BUILT_IN)
+
+
+def _size(count: int) -> str:
+    return f"{count / 1e6:,.1f} MB" if count >= 100_000 else f"{max(1, round(count / 1000))} kB"

@@ -1,0 +1,105 @@
+# idunno/models/kinds/files.py: which local files go with a model.
+#
+# Rule 1: beside a single dog.pkl count only the files that carry its name, and those that they name.
+# Rule 2: of a folder counts all but hidden files, caches and virtual environments.
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import check_file_name
+from idunno.models import model_toml
+from idunno.models.columns import listed
+from idunno.models.kinds.interface import Found, ModelFile
+
+REQUIREMENTS: Final = "requirements.txt"
+FILES_MAX: Final = 998
+"""A model may have 1,000 files, and two may be made for it."""
+
+
+def model_file(path: Path, name: str) -> ModelFile:
+    return ModelFile(path, check_file_name(name), path.stat().st_size)
+
+
+def made_file(name: str, content: bytes) -> ModelFile:
+    return ModelFile(None, name, len(content), content)
+
+
+def files_in(folder: Path, below: str = "") -> list[ModelFile]:
+    """The files of a folder. `below`: what their names begin with. Raises InvalidArgument, OSError."""
+
+    def fail(error: OSError) -> None:
+        raise error
+
+    found: list[ModelFile] = []
+    for top, folders, names in os.walk(folder, onerror=fail, followlinks=True):
+        here = Path(top)
+        folders[:] = sorted(name for name in folders if _is_meant(here / name))
+        for path in (here / name for name in sorted(names)):
+            if _is_meant(path) and (path.is_file() or not path.exists()):  # a broken link is an error
+                found.append(model_file(path, below + path.relative_to(folder).as_posix()))
+        if len(found) > FILES_MAX:
+            raise InvalidArgument(
+                f"{folder} has more than {FILES_MAX} files: move those that the model does not need, or pack them"
+            )
+    return found
+
+
+def _is_meant(path: Path) -> bool:
+    if path.name.startswith(".") or path.name in ("__pycache__", "__MACOSX") or (path / "pyvenv.cfg").exists():
+        return False
+    return not (path.is_symlink() and path.parent.resolve().is_relative_to(path.resolve()))  # a circle
+
+
+def files_beside(model: Path) -> list[ModelFile]:
+    """A single file with dog.toml and dog.requirements.txt. Raises InvalidArgument, OSError."""
+    if model.stat().st_size == 0:
+        raise InvalidArgument(f"{model} is empty (0 bytes): save the model again")
+    files = [model_file(model, model.name), *toml_files(model.with_suffix(".toml"))]
+    requirements = model.with_suffix(f".{REQUIREMENTS}")
+    return [*files, model_file(requirements, REQUIREMENTS)] if requirements.is_file() else files
+
+
+def toml_files(toml: Path) -> list[ModelFile]:
+    """A model.toml, if it is there, and the file with labels that it names. Raises InvalidArgument."""
+    if not toml.is_file():
+        return []
+    try:
+        name = model_toml.read(toml.read_bytes()).labels_file
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{toml}: {str(error).removeprefix(f'{model_toml.NAME}: ')}") from None
+    if name and not (toml.parent / name).is_file():
+        raise InvalidArgument(f"{toml} names the labels {name}, which are not in {toml.parent}")
+    return [model_file(toml, model_toml.NAME), *([model_file(toml.parent / name, name)] if name else [])]
+
+
+def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:
+    """`path` if it fits. In a folder the only file that does, or the one that is called model.
+
+    Raises InvalidArgument if that leaves several.
+    """
+    if not path.is_dir():
+        return path if fits(path) else None
+    found = [one for one in sorted(path.iterdir()) if not one.name.startswith(".") and one.is_file() and fits(one)]
+    found = [one for one in found if one.stem == "model"] or found
+    if len(found) > 1:
+        raise InvalidArgument(
+            f"{path} has {len(found)} models, {listed([one.name for one in found])}: deploy one of these files"
+        )
+    return found[0] if found else None
+
+
+def found_file(path: Path, model: Path, requirements: Iterable[str] = (), api: str = "") -> Found:
+    """The model that is one file. `path` is what is deployed: that file, or its folder."""
+    if path != model:
+        return Found(files_in(path), model.name, api, list(requirements))
+    files, beside = files_beside(model), model.parent / REQUIREMENTS
+    notes = []
+    if beside.is_file() and all(file.name != REQUIREMENTS for file in files):
+        notes.append(
+            f"{beside} is not used for a single file: deploy its folder, or name it {model.stem}.{REQUIREMENTS}"
+        )
+    return Found(files, model.name, api, list(requirements), notes)

@@ -1,0 +1,208 @@
+# idunno/worker/runtimes/predictor.py: loads a model by its kind, and serves one that is a Python
+# function (models/kinds/interface.py).
+#
+# Rule 1: what the model's code raises is told in one line, with the place in the model's own files. It
+#         ends neither the process nor the answers to other queries.
+# Rule 2: made-up queries are tried only for inputs of numbers and text. An alarm ends them when their
+#         time is over, but never within an import, which would stay half done.
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+
+import numpy as np
+from msgspec.structs import replace
+
+from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.models.contract import UNTRIED, Contract, takes_whole
+from idunno.models.kinds import named
+from idunno.models.kinds.interface import Kind, Predictor, Setup
+from idunno.worker.inputs.rows import Array, Bad, Chunk
+from idunno.worker.runtimes import Answered, BatchRejected, Model, batch_proof, outputs
+from idunno.worker.runtimes.batched_model import BatchedModel, rows_max, small_files
+from idunno.worker.runtimes.onnx_contract import with_right_labels
+from idunno.worker.runtimes.predictor_batches import (
+    Column,
+    Columns,
+    WrongAnswer,
+    as_tensor,
+    batch_of,
+    columns_of,
+    port_of,
+)
+from idunno.worker.runtimes.predictor_contract import ANY_OUTPUT, contract_for
+from idunno.worker.tensors.feeds import Group, feeds
+
+FILES_AT_ONCE: Final = 16
+"""Pictures or files in one batch. Nobody knows how large they are."""
+UNDECIDED: Final = 64
+"""Queries in one chunk while it is open whether they run together, and so what they cost."""
+THREADS: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
+"""Libraries read these when they are imported. Without them each model would take all cores."""
+HINTS: Final[dict[type, str]] = {
+    ModuleNotFoundError: ": name its package in requirements.txt in the model's folder, and deploy the folder",
+    FileNotFoundError: ": a model sees only its own files; put it into the model's folder, and deploy the folder",
+}
+
+
+def load(kind: Kind, setup: Setup) -> Model:
+    """Raises ModelFailed, and InvalidArgument for a mistake in model.toml."""
+    if not kind.runs_code:
+        loaded = named(kind.load)(setup)
+    else:
+        os.environ.update(dict.fromkeys(THREADS, str(setup.threads)))
+        try:
+            loaded = named(kind.load)(setup)
+            if getattr(loaded, "form", "") == "frame":
+                import pandas  # noqa: F401 - a deploy fails without it, not the first query
+        except IdunnoError:
+            raise
+        except (Exception, SystemExit) as error:
+            traceback.print_exception(error)
+            raise ModelFailed(f"the model cannot be loaded: {reason(error, setup.folder)}") from error
+    return PredictorModel(kind.name, loaded, setup) if isinstance(loaded, Predictor) else loaded
+
+
+def reason(error: BaseException, folder: Path) -> str:
+    """An exception of a model's code, for its deployer."""
+    if isinstance(error, MemoryError):
+        return "out of memory"
+    text = f"{type(error).__name__}: {error}".removesuffix(": ").replace(f"{folder}/", "")
+    places = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    own = [f" ({path.relative_to(folder)} line {line})" for path, line in places if path.is_relative_to(folder)]
+    return f"{text}{own[-1] if own else ''}{HINTS.get(type(error), '')}"
+
+
+class PredictorModel(BatchedModel):
+    """Implements runtimes.Model."""
+
+    def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
+        self._predictor, self._folder = predictor, setup.folder
+        self._verdict: Contract | None = None  # of real queries in this process
+        contract = setup.contract
+        if contract is None:
+            contract = contract_for(kind, predictor, small_files(str(setup.folder)))
+            if setup.prove and not takes_whole(contract):
+                contract = self._proved(contract)
+            elif contract.batched is None:
+                contract = batch_proof.unproved(contract)
+            contract = with_right_labels(contract)
+        self.contract = contract
+        self._rows_max = FILES_AT_ONCE if predictor.form in ("pictures", "bytes") else rows_max(contract)
+
+    @property
+    def rows_max(self) -> int:
+        return min(self._rows_max, UNDECIDED) if self.contract.batched is None else self._rows_max
+
+    def predict(self, chunk: Chunk, rules: str) -> list[Answered | Bad]:
+        return self._in_places(*feeds(chunk, self.contract), len(chunk.ids))
+
+    def tensors(self, group: Group) -> list[Column]:
+        return list(map(as_tensor, super().tensors(group)))
+
+    def note(self, read: Callable[[], Chunk]) -> str:
+        return ""
+
+    def free_memory(self) -> None:
+        """A function keeps what it wants."""
+
+    def _call(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> Columns:
+        """Raises BatchRejected."""
+        try:
+            batch = batch_of(self._predictor.form, self.contract.inputs, self._given(rows, whole, count))
+            result = self._predictor.predict(batch)
+            if all(port.batch_axis is None for port in self.contract.inputs):
+                result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
+            return columns_of(result, self.contract.batch or count)
+        except WrongAnswer as error:
+            raise BatchRejected(count, str(error)) from error
+        except (Exception, SystemExit) as error:
+            raise BatchRejected(count, reason(error, self._folder)) from error
+
+    def _run(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
+        return self._as_outputs(self._call(rows, whole, count), count)
+
+    def _as_outputs(self, columns: Columns, count: int) -> list[Any]:
+        names = [port.name for port in self.contract.outputs]
+        if set(columns) == set(names):
+            return [columns[name] for name in names]
+        if len(names) > 1:
+            found = ", ".join(columns) or "one output"
+            raise BatchRejected(count, f"predict returned {found}, but the model's outputs are {', '.join(names)}")
+        return [_by_query(columns)]
+
+    def _answers(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
+        columns = self._call(rows, whole, count)
+        return list(_by_query({name: self._values(column[:count]) for name, column in columns.items()}))
+
+    def _values(self, column: Column) -> list[Any]:
+        """As JSON values, with labels if they are wanted."""
+        if self.contract.top_k:
+            tensor = as_tensor(column)
+            return outputs.best(list(tensor), port_of("", tensor, fixed=True), self.contract)
+        return column.tolist() if isinstance(column, np.ndarray) else list(map(outputs.plain, column))
+
+    def _decide(self, rows: Mapping[str, Array], whole: Mapping[str, Array]) -> None:
+        """A process decides once. The door forgets the contract after each request (online.py)."""
+        if self._verdict is not None:
+            self.contract = replace(self.contract, batched=self._verdict.batched, why=self._verdict.why)
+        elif max(map(len, rows.values())) > 1:
+            super()._decide(rows, whole)
+            self._verdict = None if self.contract.batched is None else self.contract
+
+    def _proved(self, made: Contract) -> Contract:
+        """The contract after made-up queries were tried, with the outputs that they showed."""
+        self.contract = made
+        seen: Columns = {}
+
+        def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
+            columns = self._call(rows, whole, count)
+            seen.update(columns)
+            return [_by_query(columns)]
+
+        try:
+            with _alarm(batch_proof.PROOF_S):
+                proved = batch_proof.prove(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
+        except batch_proof.OutOfTime:
+            proved = batch_proof.unproved(made, f"{UNTRIED}: they take too long")
+        if proved.why.startswith(UNTRIED) and any(port.loose for port in made.inputs):
+            proved = replace(proved, why="no queries can be made up, since model.toml says no shape")
+        fixed = all(None not in port.row_shape for port in made.inputs)
+        ports = tuple(port_of(name or made.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
+        return batch_proof.as_said(made, replace(proved, outputs=ports or made.outputs))
+
+
+def _by_query(columns: Columns) -> Column:
+    """The only output without a name, or an object for each query."""
+    if "" in columns and len(columns) == 1:
+        return columns[""]
+    return [dict(zip(columns, parts, strict=True)) for parts in zip(*columns.values(), strict=True)]
+
+
+@contextmanager
+def _alarm(seconds: float) -> Iterator[None]:
+    """Raise OutOfTime in the code within, once its time is over."""
+
+    def ring(number: int, frame: FrameType | None) -> None:
+        if not any(one.f_code.co_name == "_find_and_load" for one, _ in traceback.walk_stack(frame)):
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            raise batch_proof.OutOfTime
+
+    if threading.current_thread() is not threading.main_thread():  # only that one hears signals
+        yield
+        return
+    before = signal.signal(signal.SIGALRM, ring)
+    signal.setitimer(signal.ITIMER_REAL, seconds, 0.1)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)

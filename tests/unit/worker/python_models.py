@@ -1,0 +1,76 @@
+# Models of Python, loaded in the test's own process and asked as a job asks them.
+from __future__ import annotations
+
+import json
+import os
+import sys
+import textwrap
+from pathlib import Path
+
+import pytest
+
+from idunno.models.kinds import find_model
+from idunno.worker.child import Child
+from idunno.worker.protocol import Count, Load, Refused, Run
+
+HEAD = "from __future__ import annotations\nimport numpy as np\n"
+
+
+class Served:
+    """A model whose files were copied as a deploy does it."""
+
+    def __init__(self, path: Path, work: Path, api: str = "") -> None:
+        found, self.work, self.child = find_model(path, api), work, Child()
+        for file in found.files:
+            copy = work / "model" / file.name
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            copy.write_bytes(file.content if file.path is None else file.path.read_bytes())
+        self._handle(Load(str(work / "model"), found.runtime, 1))
+
+    @property
+    def contract(self):
+        return self.child.model().contract
+
+    def _handle(self, request):
+        answer = self.child.handle(request)
+        if isinstance(answer, Refused):
+            raise ValueError(answer.text)
+        return answer
+
+    def __call__(self, content, kind="json"):
+        """For each query its output, or "error: ..."."""
+        path = self.work / f"input-{len(os.listdir(self.work))}"
+        text = json.dumps(content) if kind == "json" and not isinstance(content, bytes) else content
+        path.write_bytes(text if isinstance(text, bytes) else text.encode())
+        counted = self._handle(Count(str(path), kind, "2"))
+        self._handle(Run(str(path), kind, 0, counted.queries, f"{path}.out", counted.rules))
+        lines = map(json.loads, Path(f"{path}.out").read_text().splitlines())
+        return [line["output"] if "output" in line else f"error: {line['error']}" for line in lines]
+
+
+def write(folder: Path, files: dict) -> Path:
+    for name, content in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(content if isinstance(content, bytes) else textwrap.dedent(content).encode())
+    return folder
+
+
+@pytest.fixture
+def serve(tmp_path, monkeypatch):
+    """Loads a path, or the code of a model.py. What a model changes in this process is undone."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setattr(sys, "dont_write_bytecode", sys.dont_write_bytecode)
+    monkeypatch.setattr(os, "environ", dict(os.environ))
+
+    def load(model, toml="", api=""):
+        work = tmp_path / f"served-{len(os.listdir(tmp_path))}"
+        if isinstance(model, str):
+            files = {"model.py": HEAD + textwrap.dedent(model)} | ({"model.toml": toml} if toml else {})
+            model = write(work / "given", files)
+        return Served(model, work, api)
+
+    yield load
+    for name, module in list(sys.modules.items()):
+        if str(vars(module).get("__file__") if hasattr(module, "__dict__") else "").startswith(str(tmp_path)):
+            del sys.modules[name]
