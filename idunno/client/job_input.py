@@ -64,13 +64,13 @@ def _known() -> str:
     return f"{', '.join(SUFFIXES)}, a table also with {PACKED}"
 
 
-def pack_folder(folder: Path) -> IO[bytes]:
+def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:
     """A zip of all files below `folder` except hidden ones, as an open temporary file at its
     beginning.
 
     The names are the paths relative to `folder`. They are sorted, and that is the order of the
     queries.
-    Raises InvalidArgument when there is no picture, OSError.
+    Raises InvalidArgument when there is no picture (unless `any_files`), OSError.
     """
     members = []
     for root, directories, names in os.walk(folder, onerror=_raise):
@@ -82,7 +82,8 @@ def pack_folder(folder: Path) -> IO[bytes]:
     if not members:
         raise InvalidArgument(f"{folder} contains no files: give a folder of images")
     members.sort()
-    _check_pictures(folder, [path for _, path in members])
+    if not any_files:
+        _check_pictures(folder, [path for _, path in members])
     return _zip(members)
 
 

@@ -20,12 +20,12 @@ from typing import IO, Any, Final
 
 from idunno.base.archives import NUMBERED
 from idunno.base.errors import InvalidArgument
+from idunno.base.input_kinds import kind_of_name
 from idunno.client.job_input import (
     EPOCH,
     is_array,
     kind_of_bytes,
     kind_of_file,
-    kind_of_name,
     pack_array,
     pack_folder,
     pack_paths,
@@ -46,7 +46,7 @@ def open_path(path: Path, *, any_files: bool = False) -> tuple[IO[bytes], str]:
     """A file or folder as an open file, and its kind. `any_files`: the model takes files of any
     kind, so they go as pictures do. Raises InvalidArgument, OSError."""
     if path.is_dir():
-        return pack_folder(path), "zip"
+        return pack_folder(path, any_files=any_files), "zip"
     kind = (kind_of_name(path.name) or "image") if any_files else kind_of_file(path)
     return open(path, "rb"), kind
 
