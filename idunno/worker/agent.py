@@ -21,7 +21,9 @@ import asyncio
 import logging
 import math
 import random
+from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import takewhile
 from typing import Final, Protocol, TypeVar
 
 import msgspec
@@ -49,6 +51,7 @@ from idunno.worker.cache import BYTES_MAX, Cache
 from idunno.worker.code_of_models import CodeOfModels
 from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.core.task_stock import HELD_PER_SLOT, TaskStock
+from idunno.worker.core.task_times import TASKS_KEPT, TaskTimes
 from idunno.worker.model_host import Host, WarmRunners
 from idunno.worker.model_loads import ModelLoads
 from idunno.worker.model_process import RunnerFactory
@@ -153,6 +156,7 @@ class Agent:
         self._hosts: dict[tuple[str, int], Host] = {}
         self._asking = asyncio.Semaphore(ASKED_AT_ONCE)
         self._works: dict[tuple[str, int], Work] = {}
+        self._ended: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
         self._stock = TaskStock(self._config.slots)
         self._reports: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._closing: set[asyncio.Task[None]] = set()
@@ -229,6 +233,11 @@ class Agent:
     def running(self) -> list[Held]:
         """The tasks that this worker holds, for the node's status."""
         return [work.held for work in self._works.values()]
+
+    def task_times(self, since_s: float = -math.inf) -> list[TaskTimes]:
+        """Of the last tasks that ended after `since_s`, oldest first, and then of those that run."""
+        ended = list(takewhile(lambda times: times.ended_s > since_s, reversed(self._ended)))
+        return [*reversed(ended), *(work.times for work in self._works.values())]
 
     @property
     def models(self) -> list[tuple[str, int, str]]:
@@ -353,6 +362,11 @@ class Agent:
         key = (work.held.job, work.held.task)
         if self._works.get(key) is work:
             del self._works[key]
+        work.times.running = False
+        if task.cancelled():
+            work.times.error = work.times.error or "dropped"
+        if work.times.stages:
+            self._ended.append(work.times)
         _look(task)
         if work.given_back:
             self._poll_news.set()  # only the next poll tells the scheduler

@@ -41,6 +41,7 @@ from idunno.wire.calls import Method
 from idunno.worker.cache import Cache, Fetcher, Part, Pin
 from idunno.worker.contracts import Store
 from idunno.worker.core.task_groups import taken_along
+from idunno.worker.core.task_times import TaskTimes
 from idunno.worker.deadly_queries import DeadlyQueries, Processes, Run, answer
 from idunno.worker.model_host import Host
 from idunno.worker.model_process import Runner
@@ -119,6 +120,8 @@ class Work:
         self._answered: Ran | None = None  # another task took this one along
         self.model = (lease.model, lease.model_version)
         self.state = "fetching"
+        now_s = asyncio.get_running_loop().time()
+        self.times = TaskTimes(lease.job, lease.task, lease.attempt, lease.model, lease.last - lease.first, now_s)
         self.task: asyncio.Task[None] | None = None
         self.given_back = False
         self.lease, self._place = lease, place
@@ -143,7 +146,7 @@ class Work:
             await self._run()
         except NotReady as error:
             log.info("task given back", extra=self._fields(error))
-            self.given_back = True
+            self.given_back, self.times.error = True, "given back"
         except IdunnoError as error:
             log.warning("report not taken", extra=self._fields(error))
         finally:
@@ -158,6 +161,7 @@ class Work:
             raise
         except IdunnoError as error:
             self._step("failed")
+            self.times.error = error.code
             of_machine = isinstance(error, (DiskFailed, Exhausted))
             # Every user may search the logs, and other errors may quote the job's data.
             said = str(error) if of_machine else f"{error.code}: the job's results say more"
@@ -379,6 +383,7 @@ class Work:
         new = TASK[self.state].get(event)
         if new is None:
             raise AssertionError(f"task {self.held}: no {event!r} in {self.state!r}")
+        self.times.stages.append((self.state, asyncio.get_running_loop().time()))
         self.state = new
 
     def _fields(self, error: IdunnoError) -> dict[str, object]:
