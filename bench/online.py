@@ -1,10 +1,13 @@
-"""Requests for the digits model over HTTP, beside mosec in the same minute: bursts of wrk go to one
-server and the other in turn.
+"""How fast the gateway answers, each figure beside its limit or its peer in the same minute.
 
-    python bench/online.py --mosec PYTHON
+    python bench/online.py [ROW ...] [--mosec PYTHON]
 
-PYTHON is that of an environment with `mosec onnxruntime numpy msgspec`. Without it only idunno is
-measured.
+digits      one picture of 64 values a request, beside mosec. PYTHON is that of an environment with
+            `mosec onnxruntime numpy msgspec`; without it only idunno is measured
+elsewhere   the same at a node without the model, beside the node that has it
+job         the same while a job keeps the model busy, beside without one
+heartbeats  how late the node's timers are under full load
+pictures    a convolutional net in two processes, beside onnxruntime alone
 """
 
 from __future__ import annotations
@@ -12,137 +15,158 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import multiprocessing
 import os
-import shutil
-import signal
 import statistics
 import subprocess
-import sys
-import tempfile
 import time
-import urllib.request
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
-ROOT = Path(__file__).resolve().parents[1]
-DIGITS = ROOT / "examples" / "digits" / "digits.onnx"
-PATH = "/v2/models/digits/infer"
-BODY = json.dumps(
-    {
-        "inputs": [
-            {"name": "image", "shape": [1, 1, 8, 8], "datatype": "FP32", "data": [n % 17 / 16 for n in range(64)]}
-        ],
-        "outputs": [{"name": "label"}],
-    }
-)
-SCRIPT = f"""
-wrk.method = "POST"
-wrk.body = {json.dumps(BODY)}
-wrk.headers["Content-Type"] = "application/json"
-function done(summary, latency, requests)
-  local errors = summary.errors.status + summary.errors.connect + summary.errors.read + summary.errors.timeout
-  io.write(string.format("FOUND %d %d %d %d", summary.requests, summary.duration, latency:percentile(99), errors))
-end
-"""
+import numpy as np
+from online_load import DIGITS, PATH, ROOT, HttpCluster, Target, in_turn, median
+from online_net import SHAPE, save_net
+
+from idunno.node.system.loop_delay import percentile_ms
+
+JOB_ROWS = 1_000_000
 
 
-class Server:
-    def __init__(self, name: str, address: str, process: int) -> None:
-        self.name, self.url, self._process = name, f"http://{address}{PATH}", process
-        self.bursts: dict[
-            int, list[tuple[float, float, float]]
-        ] = {}  # by connections: requests/s, p99 in ms, CPU in us
-
-    def wait(self) -> None:
-        for _ in range(300):
-            with contextlib.suppress(OSError), urllib.request.urlopen(self.url, BODY.encode(), timeout=5) as answer:
-                assert json.load(answer)["outputs"][0]["name"] == "label"
-                return
-            time.sleep(0.1)
-        raise SystemExit(f"{self.name} does not answer at {self.url}")
-
-    def burst(self, connections: int, seconds: float, script: Path) -> None:
-        before = self._cpu_s()
-        command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds:g}s", "--latency", f"-s{script}", self.url]
-        output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-        requests, took_us, p99_us, errors = map(int, output.split("FOUND ")[1].split())
-        assert not errors, output
-        spent_us = (self._cpu_s() - before) * 1e6 / requests
-        self.bursts.setdefault(connections, []).append((requests / took_us * 1e6, p99_us / 1000, spent_us))
-
-    def _cpu_s(self) -> float:
-        """What the server's processes and threads have used."""
-        found = 0.0
-        for process in _family(self._process):
-            for thread in Path(f"/proc/{process}/task").glob("*/schedstat"):
-                found += int(thread.read_text().split()[0]) / 1e9
-        return found
-
-
-def _family(process: int) -> Iterator[int]:
-    yield process
-    for children in Path(f"/proc/{process}/task").glob("*/children"):
-        for child in children.read_text().split():
-            yield from _family(int(child))
+def digits_at(cluster: HttpCluster, name: str) -> Target:
+    return Target(f"http://{cluster.address(name)}{PATH}", cluster.pid(name))
 
 
 @contextlib.contextmanager
-def idunno(folder: str, port: int) -> Iterator[Server]:
-    def run(*words: str) -> Any:
-        command = [sys.executable, "-m", "idunno", *words, "--json"]
-        environment = os.environ | {"IDUNNO_CLUSTER": folder, "IDUNNO_HOME": f"{folder}/home", "PYTHONPATH": str(ROOT)}
-        return json.loads(subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout)
-
-    run("up", "--nodes", "1", "--dir", folder, "--port", str(port), "--http", str(port + 1))
-    try:
-        run("deploy", "digits", str(DIGITS))
-        yield Server("idunno", f"127.0.0.1:{port + 1}", int(Path(folder, "n1", "node.pid").read_text().split()[0]))
-    finally:
-        run("down", "--dir", folder)
-
-
-@contextlib.contextmanager
-def mosec(python: str, port: int) -> Iterator[Server]:
+def mosec(python: str, port: int) -> Iterator[Target]:
     command = [python, str(ROOT / "bench" / "online_mosec.py"), "--port", str(port), "--address", "127.0.0.1"]
     with subprocess.Popen([*command, "--log-level", "warning"], env=os.environ | {"DIGITS": str(DIGITS)}) as process:
-        yield Server("mosec", f"127.0.0.1:{port}", process.pid)
-        process.send_signal(signal.SIGTERM)
+        try:
+            yield Target(f"http://127.0.0.1:{port}{PATH}", process.pid)
+        finally:
+            process.terminate()
+
+
+def digits(options: argparse.Namespace) -> None:
+    with HttpCluster(1, options.port) as cluster, contextlib.ExitStack() as stack:
+        cluster.command("deploy", "digits", str(DIGITS))
+        targets = {"idunno": digits_at(cluster, "n1")}
+        if options.mosec:
+            targets["mosec"] = stack.enter_context(mosec(options.mosec, options.port + 2))
+        print("| server | connections | requests/s | p99, ms | processor a request, us | x the last server |")
+        for connections in options.connections:
+            found = in_turn(list(targets.values()), connections, options.rounds)
+            for name, bursts in zip(targets, found, strict=True):
+                ratio = statistics.median(a.per_s / b.per_s for a, b in zip(bursts, found[-1], strict=True))
+                per_s, _, p99_ms, spent_us = median(bursts)
+                print(f"| {name} | {connections} | {per_s:,.0f} | {p99_ms:.2f} | {spent_us:.0f} | {ratio:.1f} |")
+
+
+def elsewhere(options: argparse.Namespace) -> None:
+    with HttpCluster(2, options.port) as cluster:
+        cluster.command("deploy", "digits", str(DIGITS), "--workers", "1", "--max-workers", "1")
+        (holder,) = cluster.json("models")[0]["workers"]
+        (other,) = set(cluster.names()) - {holder}
+        targets = [digits_at(cluster, holder), digits_at(cluster, other)]
+        targets[1].burst(1)  # the gateways make their link
+        for connections in (1, 64):
+            here, there = map(median, in_turn(targets, connections, options.rounds))
+            print(
+                f"{connections} connections: median {here.median_ms:.2f} ms at the model's node, {there.median_ms:.2f} "
+                f"ms at another; {here.per_s:,.0f} and {there.per_s:,.0f} requests/s"
+            )
+
+
+def job(options: argparse.Namespace) -> None:
+    with HttpCluster(1, options.port) as cluster:
+        cluster.command("deploy", "digits", str(DIGITS))
+        rows = cluster.directory / "rows.npy"
+        np.save(rows, np.random.default_rng(0).integers(0, 17, (JOB_ROWS, 1, 8, 8), np.uint8))
+        cluster.command("put", str(rows), "rows.npy")
+        target = digits_at(cluster, "n1")
+        before = {count: median(*in_turn([target], count, 3)) for count in (1, 16)}
+        for _ in range(6):
+            cluster.command("infer", "digits", "sdfs:rows.npy", "--no-wait")
+        for count, without in before.items():
+            done, began = sum(one["done"] for one in cluster.json("jobs")), time.monotonic()
+            beside = median(*in_turn([target], count, 3))
+            jobs = cluster.json("jobs")
+            assert any(one["done"] < JOB_ROWS for one in jobs), "the jobs ended too soon"
+            per_s = (sum(one["done"] for one in jobs) - done) / (time.monotonic() - began)
+            print(
+                f"{count} connections: p99 {without.p99_ms:.1f} ms without a job, {beside.p99_ms:.1f} ms beside one "
+                f"that does {per_s:,.0f} rows/s"
+            )
+
+
+def heartbeats(options: argparse.Namespace) -> None:
+    with HttpCluster(3, options.port) as cluster:
+        cluster.command("deploy", "digits", str(DIGITS))
+        name = cluster.json("status")["scheduler"]
+        target, where = digits_at(cluster, name), str(cluster.directory / name)
+        for connections in (64, 1000):
+            before = cluster.json("status", where=where)
+            burst = target.burst(connections, 2 * options.rounds)
+            after = cluster.json("status", where=where)
+            late = Counter(after["loop_late"]) - Counter(before["loop_late"])
+            print(
+                f"{connections} connections, {burst.per_s:,.0f} requests/s: half of {late.total()} timers within "
+                f"{percentile_ms(late, 0.5):g} ms, all within {percentile_ms(late, 1):g} ms; "
+                f"{after['term'] - before['term']} elections"
+            )
+        doubted = [member["name"] for member in cluster.json("members") if member["state"] != "active"]
+        print(f"members that are not active: {len(doubted)}")
+
+
+def _raw_per_s(model: Path, rows: int, seconds: int) -> float:
+    import onnxruntime
+
+    settings = onnxruntime.SessionOptions()
+    settings.intra_op_num_threads = settings.inter_op_num_threads = 1
+    session = onnxruntime.InferenceSession(model, settings)
+    feed = {"x": np.random.default_rng(0).standard_normal((rows, *SHAPE), np.float32)}
+    session.run(None, feed)
+    began, done = time.perf_counter(), 0
+    while time.perf_counter() < began + seconds:
+        session.run(None, feed)
+        done += rows
+    return done / (time.perf_counter() - began)
+
+
+def pictures(options: argparse.Namespace) -> None:
+    tensor = np.random.default_rng(0).standard_normal(SHAPE, np.float32).tobytes()
+    described = {"name": "x", "shape": [1, *SHAPE], "datatype": "FP32", "parameters": {"binary_data_size": len(tensor)}}
+    head = json.dumps({"inputs": [described], "parameters": {"binary_data_output": True}}).encode()
+    with multiprocessing.Pool(2) as pool, HttpCluster(1, options.port) as cluster:
+        model = save_net(cluster.directory / "net.onnx")
+        cluster.command("deploy", "net", str(model))
+        url = f"http://{cluster.address('n1')}/v2/models/net/infer"
+        target = Target(url, cluster.pid("n1"), head + tensor, {"Inference-Header-Content-Length": str(len(head))})
+        target.burst(16, 15)  # the scheduler sees the demand, and gives the model a second process
+        rounds = [
+            (target.burst(16, 2).per_s, sum(pool.starmap(_raw_per_s, [(model, 1, 2)] * 2)))
+            for _ in range(options.rounds)
+        ]
+        ours, raw = map(statistics.median, zip(*rounds, strict=True))
+        print(f"{ours:.0f} pictures/s, onnxruntime alone {raw:.0f}: {statistics.median(a / b for a, b in rounds):.2f}")
+
+
+ROWS = {row.__name__: row for row in (digits, elsewhere, job, heartbeats, pictures)}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("rows", nargs="*", metavar="ROW", help="default: all")
     parser.add_argument("--mosec", metavar="PYTHON", help="the interpreter of an environment with mosec")
     parser.add_argument("--connections", type=int, nargs="+", default=[1, 16, 64])
     parser.add_argument("--rounds", type=int, default=7)
-    parser.add_argument("--seconds", type=float, default=1)
-    parser.add_argument("--port", type=int, default=18100, help="the first of three")
+    parser.add_argument("--port", type=int, default=18100, help="the first of six")
     options = parser.parse_args()
-    if shutil.which("wrk") is None:
-        raise SystemExit("wrk makes the load: install it (apt install wrk)")
-    with contextlib.ExitStack() as stack:
-        folder = stack.enter_context(tempfile.TemporaryDirectory())
-        script = Path(folder, "post.lua")
-        script.write_text(SCRIPT)
-        servers = [stack.enter_context(idunno(f"{folder}/cluster", options.port))]
-        if options.mosec:
-            servers.append(stack.enter_context(mosec(options.mosec, options.port + 2)))
-        for server in servers:
-            server.wait()
-        for connections in options.connections:
-            for at in range(options.rounds):
-                for server in servers if at % 2 else servers[::-1]:
-                    server.burst(connections, options.seconds, script)
-        print(
-            "| server | connections | requests/s | p99, ms | CPU a request, us | x the last server |\n|" + " --- |" * 6
-        )
-        for connections in options.connections:
-            for server in servers:
-                found = server.bursts[connections]
-                speed, p99, spent = (statistics.median(column) for column in zip(*found, strict=True))
-                ratios = (a[0] / b[0] for a, b in zip(found, servers[-1].bursts[connections], strict=True))
-                ratio = statistics.median(ratios)
-                print(f"| {server.name} | {connections} | {speed:,.0f} | {p99:.2f} | {spent:.0f} | {ratio:.1f} |")
+    if unknown := set(options.rows) - set(ROWS):
+        parser.error(f"no such row: {', '.join(unknown)}")
+    for row in options.rows or ROWS:
+        print(f"== {row}", flush=True)
+        ROWS[row](options)
 
 
 if __name__ == "__main__":
