@@ -40,7 +40,7 @@ def digits_at(cluster: HttpCluster, name: str) -> Target:
 @contextlib.contextmanager
 def mosec(python: str, port: int) -> Iterator[Target]:
     command = [python, str(ROOT / "bench" / "online_mosec.py"), "--port", str(port), "--address", "127.0.0.1"]
-    with subprocess.Popen([*command, "--log-level", "warning"], env=os.environ | {"DIGITS": str(DIGITS)}) as process:
+    with subprocess.Popen([*command, "--log-level", "error"], env=os.environ | {"DIGITS": str(DIGITS)}) as process:
         try:
             yield Target(f"http://127.0.0.1:{port}{PATH}", process.pid)
         finally:
