@@ -15,6 +15,8 @@ from idunno.gateway.core.access import Key
 from idunno.gateway.core.figures import Counts
 from idunno.gateway.core.history import KEPT, PastRequest
 from idunno.gateway.core.prediction import Route
+from idunno.scheduler.core.api import Prediction
+from idunno.scheduler.core.application_api import Application, ApplicationFigures
 from idunno.scheduler.core.messages import Demand
 
 # -- from the node ---------------------------------------------------------------------------------
@@ -69,6 +71,20 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
     """Whether the node has heard of all models there are, now that this is told."""
     nodes: list[str] = []
     """The names of all members."""
+    applications: list[Application] = []
+    """Those that are new or have changed."""
+    applications_gone: list[str] = []
+
+
+class AskApplication(msgspec.Struct, frozen=True, tag="ask-application"):
+    """A client of the node wants the figures of an application, or its answer to the data."""
+
+    id: int
+    name: str
+    trial: bool
+    figures: bool = False
+    kind: str = ""
+    left_s: float = 0.0
 
 
 class DoorOpened(msgspec.Struct, frozen=True, tag="door"):
@@ -165,6 +181,24 @@ class Demands(msgspec.Struct, frozen=True, tag="demands"):
     demands: list[Demand]
 
 
+class Connect(msgspec.Struct, frozen=True, tag="connect"):
+    """The descriptor beside it is a socket, which the node serves as a connection of this person.
+    The node takes it only from its own gateway."""
+
+    person: str
+    """Empty for a reader without a name."""
+
+
+class ApplicationAnswered(msgspec.Struct, frozen=True, tag="application-answered"):
+    """The data has a line of JSON for each row."""
+
+    id: int
+    prediction: Prediction | None = None
+    figures: ApplicationFigures | None = None
+    code: str = ""
+    text: str = ""
+
+
 class Said(msgspec.Struct, frozen=True, tag="said"):
     """A line for the log of the node."""
 
@@ -205,9 +239,23 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
 
 
 FromNode: TypeAlias = (
-    Listen | ValidKeys | Called | Routes | DoorOpened | DoorCloses | Drain | Look | Invite | Met | Predict | Predicted
+    Listen
+    | ValidKeys
+    | Called
+    | Routes
+    | DoorOpened
+    | DoorCloses
+    | Drain
+    | Look
+    | AskApplication
+    | Invite
+    | Met
+    | Predict
+    | Predicted
 )
-FromGateway: TypeAlias = DoorFree | Call | Said | Seen | Meet | Demands | Predict | Predicted
+FromGateway: TypeAlias = (
+    DoorFree | Call | Connect | ApplicationAnswered | Said | Seen | Meet | Demands | Predict | Predicted
+)
 
 encode = msgspec.msgpack.Encoder().encode
 _FROM_NODE: Final[msgspec.msgpack.Decoder[FromNode]] = msgspec.msgpack.Decoder(FromNode)

@@ -12,11 +12,14 @@ from collections.abc import Callable, Hashable, Sequence
 from typing import Final, Protocol, TypeAlias
 
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, from_code
+from idunno.gateway import application_answers
 from idunno.gateway.answers import Answers
 from idunno.gateway.core.access import Key
 from idunno.gateway.core.prediction import DEADLINE_S, Prediction, Relayed
 from idunno.gateway.messages import (
+    AskApplication,
     Called,
+    Connect,
     Demands,
     DoorCloses,
     DoorFree,
@@ -41,6 +44,7 @@ from idunno.gateway.messages import (
 from idunno.gateway.node_calls import NodeCalls
 from idunno.gateway.ways import Owner, RelayedPrediction, Way
 from idunno.scheduler.core.messages import Demand
+from idunno.wire.rpc import Connection, connect_socket
 from idunno.worker.door_protocol import Question, decode_answer, decode_question
 from idunno.worker.door_protocol import encode as encode_question
 from idunno.worker.packets import Bytes, Ended, Packet, Packets, close_all
@@ -62,6 +66,7 @@ class Gateway(Protocol):
     def look(self, look: Look) -> Seen: ...
     def invite(self, invite: Invite) -> None: ...
     def invited(self, node: str, invitation: Invitation) -> None: ...
+    def ask_application(self, asked: AskApplication, data: bytes, reply: application_answers.Reply) -> None: ...
     def has_no_node(self) -> None: ...
 
 
@@ -96,6 +101,15 @@ class NodeLink:
         """Write to the node's log, if there is room."""
         self._tell(Said(level, text, fields))
 
+    async def connect(self, person: str, timeout_s: float) -> Connection:
+        """Implements api/people.Connect."""
+        here, there = socket.socketpair()
+        with there:
+            if not self._tell(Connect(person), (), [there.fileno()]):
+                here.close()
+                raise Exhausted("the node takes no more calls now: try again")
+        return await connect_socket(here, "this node", timeout_s)
+
     def door_is_free(self, number: int) -> None:
         self._tell(DoorFree(number))
 
@@ -118,9 +132,9 @@ class NodeLink:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _tell(self, message: FromGateway, data: Sequence[Bytes] = ()) -> bool:
+    def _tell(self, message: FromGateway, data: Sequence[Bytes] = (), descriptors: Sequence[int] = ()) -> bool:
         try:
-            return self._packets.send(encode(message), data)
+            return self._packets.send(encode(message), data, descriptors)
         except Ended:  # `readable` sees it, too
             return False
         except OSError:  # no memory, or no descriptor is left: the same as no room
@@ -152,6 +166,8 @@ class NodeLink:
                     gateway.invite(invite)
                 case Met() as met:
                     gateway.invited(met.node, met.invitation)
+                case AskApplication() as question:
+                    gateway.ask_application(question, bytes(packet.data), self._answers.put)
                 case Predict() as asked:
                     take_question(asked, bytes(packet.data), self._now(), self, self._answers.put, gateway.submit)
                 case Predicted() as answer:

@@ -17,10 +17,11 @@ from collections.abc import Sequence
 
 from idunno.base.open_files import raise_limit
 from idunno.base.tasks import Tasks
+from idunno.gateway import application_answers
 from idunno.gateway.api.models import Models
 from idunno.gateway.core.access import Key, Keys
 from idunno.gateway.core.prediction import Prediction
-from idunno.gateway.messages import Invitation, Invite, Listen, Look, Routes, Seen
+from idunno.gateway.messages import AskApplication, Invitation, Invite, Listen, Look, Routes, Seen
 from idunno.gateway.node_link import NodeLink
 from idunno.gateway.predictions import Dispatcher
 from idunno.gateway.server import HttpServer
@@ -71,6 +72,7 @@ class Process:
                 models=self.models,
                 keys=self._keys,
                 node=self._link.calls,
+                connect=self._link.connect,
                 share=len(sockets),
             )
             self._servers.append(http)
@@ -81,6 +83,7 @@ class Process:
 
     def change_routes(self, routes: Routes) -> None:
         self.dispatcher.change_routes(routes.changed, routes.gone, are_all=routes.are_all)
+        self.models.applications.change(routes.applications, routes.applications_gone)
         self.dispatcher.guests.keep(routes.nodes)
         self.dispatcher.neighbours.keep(routes.nodes)
 
@@ -104,6 +107,9 @@ class Process:
 
     def invited(self, node: str, invitation: Invitation) -> None:
         self.dispatcher.neighbours.invited(node, invitation)
+
+    def ask_application(self, asked: AskApplication, data: bytes, reply: application_answers.Reply) -> None:
+        application_answers.answer(self.models.applications, asked, data, reply)
 
     def drain(self, grace_s: float) -> None:
         self.dispatcher.guests.leave()

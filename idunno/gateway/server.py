@@ -14,6 +14,7 @@ from idunno.gateway.api.guard import Guard
 from idunno.gateway.api.models import Models
 from idunno.gateway.api.oip import Oip
 from idunno.gateway.api.openapi import with_document
+from idunno.gateway.api.people import Connect, People, no_node
 from idunno.gateway.api.plain import Plain
 from idunno.gateway.api.repository import Node, Repository
 from idunno.gateway.api.router import Route, Router
@@ -52,15 +53,16 @@ class HttpServer(Server):
         models: Models | None = None,
         keys: Keys | None = None,
         node: Node | None = None,
+        connect: Connect = no_node,
         own_user: OwnUser = own_user,
         share: int = 1,
     ) -> None:
         models = models or Models(predictions, clock)
         access = Access(keys or Keys(), clock, own_user)
-        refusal = request.refusal
+        people, refusal = People(access, connect), request.refusal
         if address.dialect:
             spoken = dialect(address.dialect)
-            routes, refusal = [*spoken.routes(models)], spoken.refusal
+            routes, refusal = [*spoken.routes(models, people)], spoken.refusal
         else:
             routes = own_routes(models, access, node or NoNode())
         if address.is_open:

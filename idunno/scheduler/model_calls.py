@@ -12,7 +12,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, NotLeader, Unconfirmed
 from idunno.base.ids import NodeId, check_label
-from idunno.coordinator.machine.commands import SINCE, Deploy, Rollback, SetBatchSize, SetLoaded, Undeploy
+from idunno.coordinator.machine.commands import SINCE, Deploy, Promote, Rollback, SetBatchSize, SetLoaded, Undeploy
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import ModelFile, ModelRecord
 from idunno.coordinator.ports import Cluster, at_leader
@@ -102,6 +102,8 @@ class ModelCalls:
             raise NotLeader("this node is not the scheduler yet")
         check_kind(request.runtime)
         machine = self._cluster.machine
+        if request.trial is not None and (version := machine.roster.machine_version) < SINCE[Promote]:
+            raise Conflict(f"the cluster's machine version {version} has no trials: run `idunno upgrade`")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_bounds(machine, request.model, files)
         command = Deploy(
@@ -113,6 +115,7 @@ class ModelCalls:
             weight=round(request.weight * 1000),
             workers_min=request.workers_min,
             workers_max=request.workers_max,
+            trial=request.trial,
             assign=self._first_workers(
                 request.model, request.workers, request.workers_min, request.workers_max, actor.name, request.runtime
             ),

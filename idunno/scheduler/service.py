@@ -25,6 +25,7 @@ from idunno.coordinator.machine.effects import (
 from idunno.coordinator.machine.ledger import FINISHED
 from idunno.coordinator.ports import Cluster
 from idunno.membership.core.events import Changed, MemberView
+from idunno.scheduler.application_calls import ApplicationCalls
 from idunno.scheduler.core.config import SchedulerConfig
 from idunno.scheduler.core.rates import RateWindow
 from idunno.scheduler.job_calls import JobCalls
@@ -68,6 +69,7 @@ class SchedulerService:
         self._calls = (
             WorkerCalls(cluster, self.leading),
             ModelCalls(cluster, me, self._config, self._waiters, self.leading),
+            ApplicationCalls(cluster),
             JobCalls(cluster, self._config, self._waiters, self.leading, self._machine_ms),
             StatsCalls(cluster, self._window, self._clock_ms, self.leading),
         )

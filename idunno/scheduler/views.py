@@ -65,6 +65,8 @@ def awaited_info(machine: Machine, model: str, version: int) -> ModelInfo:
     """What the caller that waits for this version must hear. Released clients take a later version
     for the news that theirs was replaced. Raises NotFound."""
     serving, coming = machine.registry.get(model), machine.registry.coming(model)
+    if (trial := machine.registry.trial(model)) is not None:
+        coming = machine.registry.version(model, trial.version)
     if coming is not None and coming.version == version:
         return model_info(machine, coming)
     newer = next((one for one in (serving, coming) if one is not None and one.version >= version), None)
@@ -83,9 +85,13 @@ def versions_that_can_serve(machine: Machine, model: str) -> list[int]:
 
 def coming_says(machine: Machine, serving: ModelRecord) -> str:
     """What becomes of the version that is to take the place of this one; "" when there is none."""
-    coming = machine.registry.coming(serving.model)
+    trial = machine.registry.trial(serving.model)
+    coming = machine.registry.version(serving.model, trial.version) if trial else machine.registry.coming(serving.model)
     if coming is None or coming.version == serving.version:
         return ""
+    if trial is not None and coming.state == "deployed":
+        how = f"with {trial.percent} % of the requests" if trial.percent else "as a shadow"
+        return f"version {coming.version} is on trial {how}: see `idunno app show {serving.model}`"
     if coming.state == "failed":
         return f"version {coming.version} failed: {_model_reason(machine, coming)}"
     return f"version {coming.version} is being set up: {coming.reason}"

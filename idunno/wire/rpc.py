@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import socket
 import ssl
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -20,7 +21,7 @@ from idunno.wire.frames import FrameDecoder
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.server import Limits, Server, peer_fingerprint, short_path
 
-__all__ = ["Connection", "Limits", "LocalCaller", "Server", "connect_tcp", "connect_unix"]
+__all__ = ["Connection", "Limits", "LocalCaller", "Server", "connect_socket", "connect_tcp", "connect_unix"]
 
 
 async def connect_tcp(
@@ -64,6 +65,15 @@ async def connect_unix(path: str, timeout_s: float) -> Connection:
             await asyncio.get_running_loop().create_unix_connection(lambda: wire, short)
 
     return await _connected(connection, wire, made(), path, timeout_s)
+
+
+async def connect_socket(connected: socket.socket, where: str, timeout_s: float) -> Connection:
+    """A connection over a socket that `Server.serve_socket` has the other end of. Raises as
+    connect_tcp does."""
+    connection = Connection(where)
+    wire = Wire(connection, FrameDecoder(), hold_reading=False)
+    made = asyncio.get_running_loop().create_unix_connection(lambda: wire, sock=connected)
+    return await _connected(connection, wire, made, where, timeout_s)
 
 
 async def _connected(

@@ -148,6 +148,13 @@ class Server:
             raise Unavailable(f"cannot listen on {path}: {reason(error)}") from None
         self._unix_paths.append(path)
 
+    async def serve_socket(self, connection: socket.socket, peer: Callable[[], Peer]) -> None:
+        """Serve a connected socket, whose other end the caller knows. If `peer` raises an
+        IdunnoError, that end is told the error."""
+        door = _Door(self, self._limits, unix=False, known=peer)
+        wire = Wire(door, door.decoder, hold_reading=True)
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: wire, connection)
+
     def attach(self, link: Link, peer: Peer) -> Serving:
         """Serve a caller within this process (loopback.py)."""
         serving = Serving(self._dispatch, link, peer)
@@ -215,7 +222,9 @@ class Server:
             raise Exhausted(
                 f"node {self.name} has {len(self._doors)} connections, which is its limit: ask another node"
             )
-        if door.unix:
+        if door.known is not None:
+            peer = door.known()
+        elif door.unix:
             peer = unix_peer(transport)
         else:
             door.fingerprint = peer_fingerprint(transport)
@@ -256,8 +265,8 @@ class _Door:
     """connection.Session of an accepted connection. It admits the peer, then passes everything to
     its Serving."""
 
-    def __init__(self, server: Server, limits: Limits, *, unix: bool) -> None:
-        self.unix = unix
+    def __init__(self, server: Server, limits: Limits, *, unix: bool, known: Callable[[], Peer] | None = None) -> None:
+        self.unix, self.known = unix, known
         self.anonymous = self.client = False
         self.fingerprint: bytes | None = None  # SHA-256 of the caller's certificate
         self.serving: Serving | None = None

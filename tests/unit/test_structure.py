@@ -24,8 +24,8 @@ LEFT = {
     "grep": {"base", "wire", "membership", "coordinator", "sdfs"},
     "worker": {"base", "models", "wire", "consensus", "membership", "coordinator", "sdfs", "scheduler"},
     # The gateway's process has nothing of a node: it knows models, the processes that hold them,
-    # and the calls by which the node is asked for people.
-    "gateway": {"base", "models", "wire", "scheduler", "worker"},
+    # and the client by which the node is asked for people.
+    "gateway": {"base", "models", "wire", "scheduler", "worker", "client"},
     "node": {
         *("base", "models", "wire", "consensus", "membership", "coordinator", "sdfs", "scheduler", "grep", "worker"),
         "gateway",

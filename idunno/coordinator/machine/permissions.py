@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import check_file_name
 from idunno.coordinator.machine import commands as c
+from idunno.coordinator.machine.applications import variants
 from idunno.coordinator.machine.names import SYSTEM, input_name, input_of, job_of, model_of
 from idunno.wire.calls import Actor, Role
 
@@ -160,13 +161,17 @@ def _model(
 
 
 def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, machine: Machine) -> None:
-    """An application gets the requests for a model of its name, so that model must be one's own."""
+    """An application gets the requests for a model of its name, so that model must be one's own.
+    So must a version that it names, because its owner could not undeploy it any more."""
     name = command.application.name if isinstance(command, c.SetApplication) else command.name
     application, model = machine.applications.find(name), machine.registry.find(name)
     if application is not None:
         _owner(f"application {name}", application.owner, actor, "leave it as it is")
     elif model is not None:
         _owner(f"model {name}", model.owner, actor, "choose another name")
+    for variant in variants(command.application) if isinstance(command, c.SetApplication) else ():
+        if variant.version and (model := machine.registry.find(variant.model)) is not None:
+            _owner(f"model {variant.model}", model.owner, actor, "name it without a version")
 
 
 def _submit(command: c.SubmitJob, actor: Actor, machine: Machine) -> None:

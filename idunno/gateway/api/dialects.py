@@ -1,7 +1,9 @@
 # idunno/gateway/api/dialects.py: what a module has that answers as another system.
 #
-# Rule 1: such a module keeps no state: it turns requests into predictions, and answers back. It is
-#         loaded only where an address speaks it. All routes there are its own, and its errors, too.
+# Rule 1: such a module keeps no state: it turns requests into predictions and calls of the client
+#         (people.py), and answers back.
+# Rule 2: it is loaded only where an address speaks it. All routes there are its own, and its
+#         errors, too.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -10,12 +12,13 @@ from typing import Protocol, cast
 
 from idunno.base.errors import IdunnoError
 from idunno.gateway.api.models import Models
+from idunno.gateway.api.people import People
 from idunno.gateway.api.router import Route
 from idunno.gateway.core.dialects import DIALECTS, check_dialect
 
 
 class Dialect(Protocol):
-    def routes(self, models: Models) -> Iterable[Route]: ...
+    def routes(self, models: Models, people: People) -> Iterable[Route]: ...
 
     def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
         """Status, body and type of the answer to a refused request."""

@@ -12,6 +12,8 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, NotFound, NotReady
 from idunno.gateway.core import oip
+from idunno.gateway.core.application_plans import Plan
+from idunno.gateway.core.application_runs import Applications
 from idunno.gateway.core.breaker import Breaker
 from idunno.gateway.core.cache import Cache, max_age
 from idunno.gateway.core.figures import Counts, Figures
@@ -31,12 +33,14 @@ log = logging.getLogger("idunno.gateway")
 class Known:
     """What the routes make of a model's contract, once."""
 
-    __slots__ = ("breaker", "figures", "name", "others", "packer", "reader", "route", "writer")
+    __slots__ = ("breaker", "figures", "name", "others", "packer", "plan", "reader", "route", "writer")
 
-    def __init__(self, route: Route, figures: Figures, breaker: Breaker) -> None:
+    def __init__(self, route: Route, figures: Figures, breaker: Breaker, plan: Plan | None = None) -> None:
+        """`plan`: of the application that has this name, or of the model's trial."""
         self.route, self.figures, self.breaker = route, figures, breaker
         self.name = msgspec.json.encode(route.model)
-        self.packer = packer(route)
+        self.plan = plan
+        self.packer = packer(route) if plan is None else None  # each version packs by its own contract
         self.reader, self.writer = oip.Reader(route), Writer(route)
         self.others = {other.version: Known(other, figures, Breaker()) for other in route.others}
 
@@ -48,7 +52,24 @@ class Models:
         self.predictions, self.clock = predictions, clock
         self.cache = Cache(predictions, clock)
         self.history = History(clock, time.time, random.getrandbits(32))
+        self.applications = Applications(
+            predictions, self.cache, clock, lambda after_s, call: asyncio.get_running_loop().call_later(after_s, call)
+        )
         self._known: dict[str, Known] = {}
+        self._known_applications: dict[str, Known] = {}
+
+    def asked(self, name: str) -> Known:
+        """The application of this name, or else the model. Raises NotFound."""
+        plan = self.applications.plans.get(name)
+        if plan is None:
+            return self.known(name)
+        known = self._known_applications.get(name)
+        if known is None or known.plan is not plan:
+            route = Route(model=name, version=0, state="deployed")
+            known = self._known_applications[name] = Known(route, Figures(), Breaker(), plan)
+            for gone in self._known_applications.keys() - self.applications.plans.keys():
+                del self._known_applications[gone]
+        return known
 
     def route(self, model: str) -> Route:
         """Raises NotFound."""
@@ -73,7 +94,7 @@ class Models:
         figures = Figures() if known is None else known.figures
         is_same = known is not None and known.route.version == route.version and known.route.state == route.state
         breaker = known.breaker if known is not None and is_same else Breaker()
-        made = self._known[model] = Known(route, figures, breaker)
+        made = self._known[model] = Known(route, figures, breaker, self.applications.trial(model))
         for name in self._known.keys() - self.predictions.routes.keys():
             del self._known[name]
         return made
@@ -126,9 +147,12 @@ class HttpPrediction(Prediction):
 
     def submit(self) -> None:
         """Raises NotReady for a model that keeps failing."""
+        max_age_s = max_age(self.request.headers[_CACHE]) if _CACHE in self.request.headers else 0
+        if self.known.plan is not None and not self.version:
+            self.request.left = self._models.applications.submit(self, self.known.plan, max_age_s).cancel
+            return
         self.known.breaker.check(self.model, self._started)
         self.request.left = self._cancel
-        max_age_s = max_age(self.request.headers[_CACHE]) if _CACHE in self.request.headers else 0
         if max_age_s and not self.known.route.is_unloaded:
             self._models.cache.submit(self, self.version or self.known.route.version, max_age_s)
         else:

@@ -12,6 +12,7 @@ from idunno.gateway.api.bodies import body_of, lost_lines
 from idunno.gateway.api.models import HttpPrediction, Models, when_contract_is_here
 from idunno.gateway.api.router import Route
 from idunno.gateway.core import metrics, prediction
+from idunno.gateway.core.application_runs import Answer
 from idunno.gateway.core.prediction import Outputs
 from idunno.gateway.http.request import Request
 from idunno.wire.calls import Role
@@ -42,6 +43,7 @@ class Plain:
                 "version": VERSION,
                 "node": self._models.predictions.node,
                 "models": sorted(self._models.predictions.routes),
+                "applications": sorted(self._models.applications.plans),
                 "api": "/openapi.json",
             },
         )
@@ -50,6 +52,8 @@ class Plain:
         _answer(request, [_summary(route) for _, route in sorted(self._models.predictions.routes.items())])
 
     def model(self, request: Request, model: str) -> None:
+        if (plan := self._models.applications.plans.get(model)) is not None:
+            return _answer(request, {"model": model, "kind": "application", "application": plan.application})
         route = self._models.route(model)
         if route.contract_comes:
             return when_contract_is_here(request, lambda request: self.model(request, model))
@@ -67,7 +71,7 @@ class Plain:
 
     def predict(self, request: Request, model: str) -> None:
         body = request.body
-        known = self._models.known(model)
+        known = self._models.asked(model)
         packed = None
         if known.packer is not None and len(body) <= PACKED_BYTES_MAX:
             packed = known.packer.pack(body)
@@ -96,6 +100,9 @@ class _Values(HttpPrediction):
 
     def answer(self, answer: Outputs) -> None:
         note = b',"note":%b' % msgspec.json.encode(answer.note) if answer.note else b""
+        if type(answer) is Answer:
+            note += b',"variants":%b' % msgspec.json.encode(answer.variants)
+            note += b',"default":true,"why":%b' % msgspec.json.encode(answer.default) if answer.default else b""
         self.request.answer(
             b'{"model":%b,"version":%d,"outputs":[%b]%b}'
             % (self.known.name, answer.version, b",".join(answer.values), note)

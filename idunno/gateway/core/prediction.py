@@ -141,7 +141,9 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     holders: tuple[str, ...] = ()
     """The other nodes that have a process for it, or start one when they are asked."""
     others: tuple[Route, ...] = ()
-    """The other versions that answer, because applications name them."""
+    """The other versions that answer, because applications name them or they are on trial."""
+    trial: tuple[int, int] | None = None
+    """The version on trial, and the percent of the requests that it answers."""
 
     def of(self, version: int) -> Route | None:
         """None: that version does not answer. 0 is the one that serves."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import socket
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
@@ -23,11 +24,14 @@ from idunno.base.errors import DeadlineExceeded, DecodeError, Exhausted, NotRead
 from idunno.base.ids import Index
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
-from idunno.coordinator.machine.effects import Effect, ModelChanged, RosterChanged
+from idunno.coordinator.machine.effects import ApplicationChanged, Effect, ModelChanged, RosterChanged
 from idunno.coordinator.machine.machine import Machine
 from idunno.gateway.answers import Answers
 from idunno.gateway.messages import (
+    ApplicationAnswered,
+    AskApplication,
     Call,
+    Connect,
     Demands,
     DoorCloses,
     DoorFree,
@@ -47,9 +51,11 @@ from idunno.gateway.messages import (
     from_gateway,
 )
 from idunno.gateway.spawn import Spawn
+from idunno.node.services.application_questions import ApplicationQuestions
 from idunno.node.services.gateway_looks import GatewayLooks
 from idunno.node.services.gateway_routes import GatewayRoutes
 from idunno.node.services.people_calls import PeopleCalls
+from idunno.scheduler.application_calls import application_of
 from idunno.scheduler.core.messages import Demand
 from idunno.worker.contracts import Store
 from idunno.worker.doors import Door, Doors
@@ -102,8 +108,10 @@ class GatewayProcess:
         self._packets: Packets | None = None
         self._answers: Answers[FromNode] = Answers(self._tell)
         self.looks = GatewayLooks(self._tell)
+        self.applications = ApplicationQuestions(machine, self._ask_application)
         self._tasks = Tasks()
         self._untold: dict[str, None] = {}  # models
+        self._untold_applications: dict[str, None] = {}
         self._routes_due = False  # even if there are no models
         self._unopened: dict[int, Door] = {}
         self._telling: asyncio.TimerHandle | None = None
@@ -122,7 +130,7 @@ class GatewayProcess:
         told of them."""
         self._sockets, self._listen = sockets, listen or self._listen
         self._doors.listener = self
-        if self._machine.registry.models():
+        if self._machine.registry.models() or self._machine.applications.each():
             self._wanted.set()
         self._tasks.begin(self._keep_running(), "gateway")
 
@@ -151,6 +159,10 @@ class GatewayProcess:
         if isinstance(effect, ModelChanged):
             self._wanted.set()
             self._route_changed(effect.model)
+        elif isinstance(effect, ApplicationChanged):
+            self._wanted.set()
+            self._untold_applications[effect.name], self._routes_due = None, True
+            self._tell_soon()
         elif isinstance(effect, RosterChanged):
             self._keys_due, self._routes_due = self._people is not None, True
             self._tell_soon()
@@ -186,6 +198,10 @@ class GatewayProcess:
             self._tell_now()
         if self._packets is not None:
             self._answers.put(answer, [data])
+
+    def _ask_application(self, asked: AskApplication, data: Sequence[Bytes]) -> bool:
+        self._tell_now()  # the gateway must know the application
+        return self._tell(asked, data)
 
     def _close_sockets(self) -> None:
         sockets, self._sockets = self._sockets, ()
@@ -255,6 +271,7 @@ class GatewayProcess:
             self._tell(self._listen, (), [listener.fileno() for listener in self._sockets])
             self._unopened = {door.number: door for door in self._doors}
             self._untold = dict.fromkeys(record.model for record in self._machine.registry.models())
+            self._untold_applications = dict.fromkeys(record.name for record in self._machine.applications.each())
             self._routes_due = True
             self._tell_now()
             return await process.ended()
@@ -268,6 +285,7 @@ class GatewayProcess:
     def _lost(self) -> None:
         """The gateway took with it what it was asked, and what it had asked."""
         self._answers.forget()
+        self.applications.lost()
         for free in self._closing.values():
             free.set()
         waiting, self._waiting = self._waiting, {}
@@ -299,7 +317,7 @@ class GatewayProcess:
         if self._keys_due and self._people is not None:
             self._keys_due = not self._tell(self._people.valid_keys())
         if (self._untold or self._routes_due) and self._tell(self._routes()):
-            self._untold, self._routes_due = {}, False
+            self._untold, self._untold_applications, self._routes_due = {}, {}, False
         for number, door in list(self._unopened.items()):
             if self._untold or not self._tell(
                 DoorOpened(number, door.model, door.version), (), [door.gateways.fileno()]
@@ -314,7 +332,10 @@ class GatewayProcess:
         changed = [route for route in routes.values() if route is not None]
         gone = [model for model, route in routes.items() if route is None]
         nodes = [node.name for node in self._machine.roster.nodes()]
-        return Routes(changed, gone, self._knows_models.is_set(), nodes)
+        found = {name: self._machine.applications.find(name) for name in self._untold_applications}
+        applications = [application_of(record) for record in found.values() if record is not None]
+        removed = [name for name, record in found.items() if record is None]
+        return Routes(changed, gone, self._knows_models.is_set(), nodes, applications, removed)
 
     def _route_changed(self, model: str) -> None:
         self._untold[model] = None
@@ -326,8 +347,10 @@ class GatewayProcess:
         assert self._packets is not None
         try:
             for packet in _next(self._packets, AT_ONCE):
-                close_all(packet.descriptors)
-                self._take(packet)
+                try:
+                    self._take(packet)
+                finally:
+                    close_all(packet.descriptors)
         except DecodeError as error:
             log.error("message of the gateway cannot be read", extra={"error": str(error)})
         except Ended:
@@ -348,6 +371,11 @@ class GatewayProcess:
                 self._tasks.begin(self._introduce(self._meet, node), "invitation")
             case Demands(demands=demands) if self._heard is not None:
                 self._heard(demands)
+            case Connect(person=person) if self._people is not None and packet.descriptors:
+                connection = socket.socket(fileno=os.dup(packet.descriptors[0]))
+                self._tasks.begin(self._people.serve(connection, person), "connection of a person")
+            case ApplicationAnswered() as answered:
+                self.applications.answered(answered, bytes(packet.data))
             case Predict() as asked:
                 self._asked(asked, bytes(packet.data))
             case Call() as call if self._people is not None:

@@ -67,7 +67,9 @@ class GatewayRoutes:
             return None
         self._versions[model] = versions
         first, *others = map(self._route, versions.values())
-        return msgspec.structs.replace(first, others=tuple(others))
+        trial = registry.trial(model)
+        tried = (trial.version, trial.percent) if trial is not None else None
+        return msgspec.structs.replace(first, others=tuple(others), trial=tried)
 
     async def stop(self) -> None:
         await self._tasks.end()

@@ -37,6 +37,7 @@ from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import ModelRecord
 from idunno.gateway.core.prediction import BYTES_MAX, DEADLINE_S
 from idunno.gateway.messages import Predict, Predicted
+from idunno.node.services.application_questions import ApplicationQuestions
 from idunno.scheduler.core.api import PREDICT, PredictFile, Prediction
 from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Peers, Registrar, Role, left_s
 from idunno.worker.door_protocol import AskBody, decode_answer, decode_question, encode
@@ -89,6 +90,7 @@ class ModelQuestions:
         rng: random.Random,
     ) -> None:
         self._wake = wake
+        self.applications: ApplicationQuestions | None = None
         self._me, self._machine, self._here, self._peers, self._rng = me, machine, here, peers, rng
         self._tasks = Tasks()
         self._passed = 0
@@ -133,6 +135,10 @@ class ModelQuestions:
         request = call.request
         content = await _all(call.receive)
         ends_s = asyncio.get_running_loop().time() + min(left_s(call), 10 * DEADLINE_S)
+        if self.applications is not None and self.applications.takes(request):
+            found, data = await self.applications.predict(request, content, min(left_s(call), 10 * DEADLINE_S))
+            await _send(call.send, data)
+            return found
         version = request.version
 
         def serves(record: ModelRecord) -> bool:

@@ -10,12 +10,13 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.machine.effects import ModelChanged, RosterChanged
+from idunno.coordinator.machine.effects import ApplicationChanged, ModelChanged, RosterChanged
 from idunno.coordinator.machine.machine import Machine
 from idunno.gateway.messages import Address, Listen
 from idunno.gateway.spawn import Spawn
 from idunno.gateway.tls import http_context
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
+from idunno.node.services.application_questions import AllFigures
 from idunno.node.services.gateway import GatewayProcess
 from idunno.node.services.gateway_invitations import GatewayInvitations
 from idunno.node.services.http_addresses import HttpAddresses
@@ -24,7 +25,8 @@ from idunno.node.services.model_questions import ModelQuestions
 from idunno.node.services.people_calls import PeopleCalls
 from idunno.scheduler.core.messages import Demand
 from idunno.sdfs.client.file_client import FileClient
-from idunno.wire.calls import Peers, Registrar
+from idunno.wire.calls import Peers
+from idunno.wire.server import Server
 from idunno.worker.doors import Doors
 
 GRACE_S: Final = 1.0
@@ -41,7 +43,7 @@ class Serving:
         machine: Machine,
         applier: Applier,
         peers: Peers,
-        server: Registrar,
+        server: Server,
         *,
         doors: Doors,
         spawn: Spawn,
@@ -59,7 +61,7 @@ class Serving:
             doors,
             spawn,
             asked=lambda asked, data: self._questions.pass_on(asked, data),
-            people=PeopleCalls(peers.to(me), lambda: machine.roster),
+            people=PeopleCalls(peers.to(me), lambda: machine.roster, server.serve_socket),
             meet=lambda node: invitations.of(node),
             heard=heard,
             store=store,
@@ -67,7 +69,9 @@ class Serving:
         self.looks = self._gateway.looks
         invitations = GatewayInvitations(lambda: machine.roster, self.looks.invitation, peers, server)
         self._questions = ModelQuestions(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
-        applier.subscribe(self._gateway.follow, ModelChanged, RosterChanged)
+        self._questions.applications = self._gateway.applications
+        AllFigures(machine, self._gateway.applications, peers, server)
+        applier.subscribe(self._gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
 
     def start(self) -> None:
         """Raises Conflict if a port is taken, and InvalidArgument for a bad certificate."""

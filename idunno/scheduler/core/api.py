@@ -30,6 +30,9 @@ class DeployModel(msgspec.Struct, frozen=True):
     weight: float = 1.0
     workers_min: int = 0
     workers_max: int = 0
+    # The version is tried beside the one that serves, with so many percent of the requests; 0: as a
+    # shadow.
+    trial: int | None = None
 
 
 class ModelWorker(msgspec.Struct, AsDataclass, frozen=True):
@@ -121,6 +124,8 @@ class Prediction(msgspec.Struct, frozen=True):
     version: int
     rows: int
     note: str = ""
+    variants: list[str] = []  # of an application: the models that have answered
+    default: str = ""  # why the answers are an application's default; "": they are not
 
 
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")

@@ -60,6 +60,8 @@ def test_nobody_takes_the_requests_for_a_name_of_another() -> None:
     world.deployed()
     with pytest.raises(PermissionDenied, match="model digits belongs to"):
         world.do(application(VariantRecord("other"), name="digits"), BOB)
+    with pytest.raises(PermissionDenied, match="name it without a version"):
+        world.do(application(VariantRecord("digits", 1)), BOB)
     world.do(application(VariantRecord("digits")))
     with pytest.raises(PermissionDenied, match="application app belongs to"):
         world.deploy("app", BOB)

@@ -18,7 +18,7 @@ from tests.unit.gateway.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 
 
-def routes(models: Models) -> Iterator[Route]:
+def routes(models: Models, people: object) -> Iterator[Route]:
     def answer(text: bytes) -> object:
         return lambda request: request.answer(text, kind=b"text/plain")
 

@@ -14,6 +14,7 @@ import pytest
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotReady, Unavailable
 from idunno.base.ids import Index, NodeId
+from idunno.coordinator.machine.applications import Applications
 from idunno.coordinator.machine.effects import ModelChanged, RosterChanged
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import ModelRecord, WorkerRecord
@@ -55,6 +56,9 @@ class Registry:
     def __init__(self) -> None:
         self.record = record()
 
+    def trial(self, model: str) -> None:
+        return None
+
     def find(self, model: str) -> ModelRecord | None:
         return self.record if model == "m" else None
 
@@ -73,7 +77,8 @@ class Registry:
 
 def machine_with(registry: Registry) -> Machine:
     roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get)
-    return cast(Machine, SimpleNamespace(registry=registry, roster=roster, asked_versions=lambda model: ()))
+    parts = {"registry": registry, "roster": roster, "applications": Applications()}
+    return cast(Machine, SimpleNamespace(**parts, asked_versions=lambda model: ()))
 
 
 class Gateways:

@@ -1,0 +1,127 @@
+# idunno/gateway/core/stage_rows.py: what an application does with the rows between its stages. An
+# answer to a row is its JSON, which is taken apart no further than it must be.
+from __future__ import annotations
+
+import math
+import re
+import struct
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Literal
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.gateway.core.packing import CODES
+from idunno.gateway.core.prediction import Body, Outputs, Tensor
+
+READ_BYTES_MAX: Final = 100 * 1024
+"""More is not taken apart for a figure or a default, because all other requests would wait."""
+TOLERANCE: Final = 1e-3
+"""As in the proof that a model may be batched."""
+_WHOLE: Final = b"0123456789+-[], \t\r\n"
+_CHARACTERS: Final = {"integers": _WHOLE, "floats": _WHOLE + b".eE", "doubles": _WHOLE + b".eE"}
+_BOM: Final = b"\xef\xbb\xbf"
+_is_text: Final = re.compile(rb'[\s\[]*"').match
+_rows: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
+_parts: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_UNREADABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+
+
+def check_input_type(body: Body, input_type: str) -> None:
+    """Raises InvalidArgument."""
+    content = body.content.removeprefix(_BOM)
+    if input_type == "strings" and not _is_text(content):
+        raise InvalidArgument("it takes strings: send a text in JSON, or a list of them")
+    if input_type in _CHARACTERS and content.translate(None, _CHARACTERS[input_type]):
+        raise InvalidArgument(f"it takes {input_type}: send a list of them as JSON, or a list of such lists")
+
+
+def as_input(answers: Sequence[bytes]) -> Body:
+    return Body(b"[%b]" % b",".join(answers), "json")
+
+
+def rows_of(body: Body) -> list[bytes] | None:
+    """The items of a JSON list; None for everything else."""
+    try:
+        return list(map(bytes, _rows(body.content)))
+    except _UNREADABLE:
+        return None
+
+
+def likely_rows(body: Body) -> int:
+    """How many rows there are, where no model has said it."""
+    rows = rows_of(body) if len(body.content) <= READ_BYTES_MAX else None
+    return len(rows) if rows and rows[0][:1] in b'[{"' else 1
+
+
+def part_of(answers: Sequence[bytes], name: str) -> list[bytes]:
+    """Raises ModelFailed."""
+    found = []
+    for answer in answers:
+        parts = _parts(answer) if answer[:1] == b"{" else {}
+        if name not in parts:
+            has = f"only {', '.join(parts)[:200]}" if parts else "no parts"
+            raise ModelFailed(f"its answer has no part {name!r}, but {has}")
+        found.append(bytes(parts[name]))
+    return found
+
+
+def joined(answers: Mapping[str, Sequence[bytes]]) -> list[bytes]:
+    """For each row an object with the answers of all. Raises ModelFailed."""
+    if len(set(map(len, answers.values()))) > 1:
+        counts = ", ".join(f"{name} {len(rows)}" for name, rows in answers.items())
+        raise ModelFailed(f"its models have read different numbers of rows: {counts}")
+    keys = [msgspec.json.encode(name) + b":" for name in answers]
+    return [b"{%b}" % b",".join(map(bytes.__add__, keys, row)) for row in zip(*answers.values(), strict=True)]
+
+
+def choice(answer: bytes) -> str:
+    """An answer as a `when` names it: a text without its quotes, all else as JSON."""
+    return msgspec.json.decode(answer, type=str) if answer[:1] == b'"' else answer.decode(errors="replace")
+
+
+def differences(one: Outputs, other: Outputs) -> list[str]:
+    """The `difference` of each row."""
+    if sum(len(tensor.data) for tensor in one.tensors) > READ_BYTES_MAX:
+        return []
+    left, right = one.values or _as_rows(one.tensors), other.values or _as_rows(other.tensors)
+    return list(map(difference, left, right)) if len(left) == len(right) else ["different"] * len(left)
+
+
+def _as_rows(tensors: Sequence[Tensor]) -> list[bytes]:
+    rows = min((tensor.shape[0] if tensor.shape else 1 for tensor in tensors), default=0)
+    found: list[dict[str, Sequence[Any]]] = [{} for _ in range(rows)]
+    for tensor in tensors if rows else ():
+        items: Sequence[Any] = list(tensor.data)
+        if tensor.type in CODES:
+            items = [item for (item,) in struct.iter_unpack(f"<{CODES[tensor.type]}", tensor.data)]
+        elif tensor.type != "bool":
+            items = msgspec.json.decode(tensor.data)
+        width = len(items) // rows
+        for place, row in enumerate(found):
+            row[tensor.name] = items[place * width : (place + 1) * width]
+    return list(map(msgspec.json.encode, found))
+
+
+def difference(one: bytes, other: bytes) -> Literal["", "deviating", "different"]:
+    """ "": the answers are the same. Deviating: only floats differ."""
+    if one == other:
+        return ""
+    if len(one) + len(other) > READ_BYTES_MAX:
+        return "deviating" if one.count(b",") == other.count(b",") and b'"' not in one else "different"
+    try:
+        pairs: list[tuple[Any, Any]] = [(msgspec.json.decode(one), msgspec.json.decode(other))]
+    except _UNREADABLE:
+        return "different"
+    deviates = False
+    while pairs:
+        left, right = pairs.pop()
+        if isinstance(left, dict) and isinstance(right, dict) and left.keys() == right.keys():
+            pairs += [(value, right[name]) for name, value in left.items()]
+        elif isinstance(left, list) and isinstance(right, list) and len(left) == len(right):
+            pairs += zip(left, right, strict=True)
+        elif isinstance(left, float) and isinstance(right, float):
+            deviates = deviates or not math.isclose(left, right, rel_tol=TOLERANCE, abs_tol=TOLERANCE**2)
+        elif left != right:
+            return "different"
+    return "deviating" if deviates else ""

@@ -1,0 +1,199 @@
+# Requests on their way through applications, with models that are functions and a clock that
+# stands.
+from __future__ import annotations
+
+import json
+from collections import Counter
+
+import msgspec
+import pytest
+
+from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
+from idunno.gateway.core import application_runs
+from idunno.gateway.core.application_runs import Applications
+from idunno.gateway.core.cache import Cache
+from idunno.gateway.core.prediction import Body, Outputs, Prediction, Route, Tensor
+from idunno.gateway.core.stage_rows import difference, differences
+from idunno.scheduler.core.application_api import Application, Stage, Variant
+
+MODELS = {
+    "double": lambda row, version: [2 * value for value in row],
+    "total": lambda row, version: sum(row) * version,
+    "sign": lambda row, version: {"label": "plus" if sum(row) > 0 else "minus", "sure": 0.9},
+    "first": lambda row, version: row[0],
+}
+
+
+class Gateway:
+    """Implements Predictions. What is submitted waits until `work`."""
+
+    def __init__(self, *stages, **more):
+        self.routes = {name: Route(model=name, version=1, state="deployed") for name in MODELS}
+        self.second("deployed")
+        self.waiting, self.timers, self.asked = [], [], []
+        self.applications = Applications(self, Cache(self, lambda: 0.0), lambda: 0.0, self.later)
+        listed = [one if isinstance(one, Stage) else Stage([Variant(one)]) for one in stages]
+        self.applications.change([Application("app", listed, **more)], [])
+        self.plan = self.applications.plans["app"]
+
+    def second(self, state, trial=None):
+        other = Route(model="total", version=2, state=state)
+        self.routes["total"] = msgspec.structs.replace(self.routes["total"], others=(other,), trial=trial)
+
+    def later(self, after_s, call):
+        self.timers.append((after_s, call))
+        return type("Timer", (), {"cancel": lambda _: None})()
+
+    def submit(self, prediction):
+        self.waiting.append(prediction)
+
+    def cancel(self, prediction):
+        prediction.over = True
+
+    def work(self):
+        prediction = self.waiting.pop(0)
+        if prediction.over:
+            return
+        prediction.over, version = True, prediction.version or 1
+        self.asked.append((prediction.model, version))
+        if prediction.model not in self.routes:
+            prediction.failed(NotFound(f"there is no model {prediction.model}"))
+            return
+        try:
+            values = [MODELS[prediction.model](row, version) for row in json.loads(prediction.content.content)]
+        except TypeError:
+            prediction.failed(InvalidArgument("a row is no list"))
+        else:
+            prediction.done(Outputs(version, tuple(map(msgspec.json.encode, values))))
+
+    def begin(self, rows):
+        client = Client("app", Body(json.dumps(rows).encode()), client=1, deadline=30.0)
+        client.run = self.applications.submit(client, self.plan)
+        return client
+
+    def ask(self, rows):
+        client = self.begin(rows)
+        while self.waiting:
+            self.work()
+        if isinstance(client.outcome, IdunnoError):
+            raise client.outcome
+        return client.outputs
+
+
+class Client(Prediction):
+    outcome = None
+
+    def done(self, answer):
+        assert self.outcome is None
+        self.outcome, self.outputs = answer, list(map(json.loads, answer.values))
+
+    def failed(self, error):
+        assert self.outcome is None
+        self.outcome = error
+
+
+def test_an_answer_feeds_the_next_stage_or_is_joined_with_others() -> None:
+    assert Gateway("double", "double", "total").ask([[1, 2], [3, 4]]) == [12, 28]
+    both = Stage([Variant("total", 2), Variant("first")], "join")
+    assert Gateway("double", both).ask([[1, 2], [3, 4]]) == [{"total@2": 12, "first": 2}, {"total@2": 28, "first": 6}]
+
+
+def test_an_answer_chooses_the_model_for_its_row() -> None:
+    chooser = Stage([Variant("sign")], output="label")
+    gateway = Gateway(chooser, Stage([Variant("total", when="plus"), Variant("first")], "choose"))
+    assert gateway.ask([[1, 2], [-3, -4], [5, 6]]) == [3, -3, 11]
+    with pytest.raises(ModelFailed, match="stage 2 of application app: the answer minus chooses no model"):
+        Gateway(chooser, Stage([Variant("total", when="plus")], "choose")).ask([[-1]])
+
+
+def test_a_stage_that_fails_says_which_and_why_and_no_default_hides_it() -> None:
+    with pytest.raises(ModelFailed, match=r"stage 2 \(double\) of application app: a row is no list"):
+        Gateway("total", "double", default=0).ask([[1]])
+    with pytest.raises(InvalidArgument, match=r"stage 1 \(total\) of application app: a row is no list"):
+        Gateway("total", default=0).ask([1])
+    with pytest.raises(ModelFailed, match="no part 'lable', but only label, sure"):
+        Gateway(Stage([Variant("sign")], output="lable")).ask([[1]])
+    with pytest.raises(InvalidArgument, match="it takes integers"):
+        Gateway("total", input_type="integers").ask([[1.5]])
+
+
+def test_weights_are_kept_by_counting() -> None:
+    gateway = Gateway(Stage([Variant("total", 1, 89), Variant("total", 2, 10), Variant("first", 0, 1)]))
+    for _ in range(1_000):
+        gateway.ask([[1]])
+    assert Counter(gateway.asked) == {("total", 1): 890, ("total", 2): 100, ("first", 1): 10}
+    assert Counter(gateway.asked[:10])["total", 2] == 1
+
+
+def test_a_variant_that_is_not_ready_is_passed_by_and_that_is_counted() -> None:
+    gateway = Gateway(Stage([Variant("total", 1), Variant("total", 2)]))
+    gateway.second("undeployed")
+    assert [gateway.ask([[1]]) for _ in range(4)] == [[1]] * 4
+    assert [(one.answered, one.skipped) for one in gateway.plan.figures.variants] == [(4, 0), (0, 2)]
+
+
+def test_a_shadow_is_asked_after_the_answer_and_only_while_few_are_under_way(monkeypatch) -> None:
+    monkeypatch.setattr(application_runs, "SHADOWS_MAX", 1)
+    gateway = Gateway(Stage([Variant("total"), Variant("total", 2, shadow=True)]))
+    clients = [gateway.begin([[1], [0]]), gateway.begin([[1]])]
+    gateway.work()
+    gateway.work()
+    assert ([client.outputs for client in clients], gateway.asked) == ([[1, 0], [1]], [("total", 1)] * 2)
+    gateway.work()
+    shadow = gateway.plan.figures.variants[1]
+    assert (shadow.compared, shadow.different, shadow.skipped, gateway.applications.shadow_bytes) == (2, 1, 1, 0)
+
+
+def test_a_canary_answers_its_share_also_within_an_application_and_is_compared() -> None:
+    gateway = Gateway("double", "total")
+    gateway.second("deployed", trial=(2, 10))
+    assert Counter(gateway.ask([[1]])[0] for _ in range(100)) == {2: 90, 4: 10}
+    serving, canary = gateway.applications.trial("total").figures.variants
+    assert (serving.answered, canary.answered, canary.compared, canary.different) == (90, 10, 10, 10)
+
+
+def test_the_default_leaves_before_the_bound_and_when_a_model_is_away() -> None:
+    gateway = Gateway("double", "total", latency_ms=20, default=-1)
+    client = gateway.begin([[1], [2]])
+    gateway.work()
+    ((after_s, late),) = gateway.timers
+    late()
+    assert (after_s, client.outputs, gateway.waiting[0].over) == (pytest.approx(0.018), [-1, -1], True)
+    assert client.outcome.default == "stage 2 (total) of application app: no answer came within the bound of 20 ms"
+    del gateway.routes["double"]
+    assert gateway.ask([[1], [2], [3]]) == [-1] * 3
+    assert gateway.plan.figures.defaults == 2
+
+
+def test_a_late_answer_fills_the_cache_and_a_default_does_not() -> None:
+    gateway = Gateway("total", latency_ms=20, default=-1, cache_s=60)
+    client = gateway.begin([[1, 2]])
+    gateway.timers[0][1]()
+    gateway.work()
+    assert (client.outputs, gateway.ask([[1, 2]]), len(gateway.asked), gateway.plan.late) == ([-1], [3], 1, 0)
+
+
+def test_a_client_that_leaves_takes_its_question_with_it() -> None:
+    gateway = Gateway("double", "total")
+    client = gateway.begin([[1]])
+    client.run.cancel()
+    gateway.work()
+    assert (client.outcome, gateway.asked) == (None, [])
+
+
+@pytest.mark.parametrize(
+    ("other", "found"),
+    [
+        (b'{"p":[0.25,0.75001],"label":1}', ""),
+        (b'{"label":1,"p":[0.3,0.7]}', "deviating"),
+        (b'{"label":0,"p":[0.25,0.75]}', "different"),
+        (b'{"label":1,"p":[0.25]}', "different"),
+    ],
+)
+def test_other_floats_are_told_from_another_label(other: bytes, found: str) -> None:
+    assert difference(b'{"label":1,"p":[0.25,0.75]}', other) == found
+
+
+def test_tensors_are_compared_row_by_row() -> None:
+    one, other = (Outputs(1, (), (Tensor("y", "uint8", (2, 2), data),)) for data in (b"\1\2\3\4", b"\1\2\3\5"))
+    assert differences(one, other) == ["", "different"]
