@@ -45,8 +45,14 @@ class Deadline:
 
     def __init__(self, given_s: float | None, default_s: float) -> None:
         self.total_s = default_s if given_s is None else given_s
+        self._is_default = given_s is None
         self._loop = asyncio.get_running_loop()
         self._end_s = self._loop.time() + self.total_s
+
+    def renew_default(self) -> None:
+        """Begin the time again, unless the caller has chosen it."""
+        if self._is_default:
+            self._end_s = self._loop.time() + self.total_s
 
     def left_s(self, what: str = "the request") -> float:
         """The seconds that are left. If none are, raises DeadlineExceeded, which names `what`."""

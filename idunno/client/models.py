@@ -13,6 +13,7 @@ from idunno.base.ids import check_label
 from idunno.client.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
 from idunno.client.contracts import to_know
 from idunno.client.model_files import ModelFiles
+from idunno.client.setup_progress import setup_told
 from idunno.models.kinds import find_model
 from idunno.scheduler.core.api import (
     ASSIGNMENTS,
@@ -107,7 +108,8 @@ class Models(ModelFiles):
         except IdunnoError as error:
             await self._discard_model(files, error)
             raise
-        info = await self._deployed(info, deadline, progress)
+        async with setup_told(self.session, model, info.version, deadline, told or log.info):
+            info = await self._deployed(info, deadline, progress)
         contract = await self._stored_contract(info, deadline)
         for text in to_know(model, contract) if contract is not None else ():
             tell(text)
@@ -151,7 +153,8 @@ class Models(ModelFiles):
         if to is not None and to < 1:
             raise InvalidArgument(f"there is no version {to}: versions are 1 and more")
         info = await self._ask(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
-        return await self._deployed(info, deadline, None)
+        async with setup_told(self.session, model, info.version, deadline, log.info):
+            return await self._deployed(info, deadline, None)
 
     async def undeploy(self, model: str) -> None:
         """Stop serving a model. Raises NotFound.

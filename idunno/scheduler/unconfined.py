@@ -5,21 +5,33 @@
 # Rule 2: this is soft state: each poll says it again.
 from __future__ import annotations
 
+from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
 from idunno.coordinator.machine.roster import Roster
-from idunno.wire.calls import Role
+from idunno.models import kinds
+from idunno.wire.calls import Actor, Role
 
 
 def runs_code(kind: str) -> bool:
-    return kind != "onnx"
+    """A kind that this node does not know may."""
+    try:
+        return kinds.kind(kind).runs_code
+    except InvalidArgument:
+        return True
+
+
+def present_actor(roster: Roster, owner: str) -> Actor:
+    """The owner of a model or training, with the role that it has now."""
+    user = roster.user(owner)
+    if user is not None:
+        return Actor(owner, Role(user.role) if user.fingerprint else Role.ANYONE)
+    if roster.find(NodeId(owner)) is not None:
+        return Actor(owner, Role.NODE)
+    return Actor(owner, Role.ADMIN if owner.endswith("@local") else Role.ANYONE)
 
 
 def is_trusted(roster: Roster, owner: str) -> bool:
-    """Whether the owner of a model or training is an admin now, or a node."""
-    user = roster.user(owner)
-    if user is not None:
-        return user.role == Role.ADMIN.value
-    return owner.endswith("@local") or roster.find(NodeId(owner)) is not None
+    return present_actor(roster, owner).may(Role.ADMIN)
 
 
 def refusal(why: str, owner: str) -> str:
@@ -40,7 +52,7 @@ class Unconfined:
     def by_name(self, roster: Roster) -> dict[str, str]:
         return {roster.name(node): why for node, why in self._why.items() if roster.find(node) is not None}
 
-    def able(self, nodes: list[NodeId], roster: Roster, owner: str, kind: str = "python") -> list[NodeId]:
+    def able(self, nodes: list[NodeId], roster: Roster, owner: str, kind: str) -> list[NodeId]:
         """Those of the nodes that would take this owner's model. If none would, all are named, so that the
         owner hears their reason instead of waiting."""
         if not self._why or not runs_code(kind) or is_trusted(roster, owner):

@@ -2,6 +2,7 @@
 # environments/ provides it on a real node.
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 
@@ -15,7 +16,15 @@ class CodeOfModels:
     unconfined = ""
     """Why this worker has no sandbox; "": it has one."""
 
-    def environment(self, assignment: Assignment, files: Sequence[ModelFile]) -> AbstractAsyncContextManager[str]:
+    def environment(
+        self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event | None = None
+    ) -> AbstractAsyncContextManager[str]:
         """The folder with the model's packages, which stays for as long as the context does; "": it has the
-        node's. Raises IdunnoError if the model must not or cannot run here."""
+        node's. `is_first` is set when this worker need not wait for another to resolve them.
+
+        Raises IdunnoError if the model must not or cannot run here."""
         return nullcontext("")
+
+    def progress(self, model: str, version: int) -> str:
+        """What is being done for the packages of the model; "": nothing."""
+        return ""

@@ -2,21 +2,16 @@
 # open nothing outside its own folder.
 from __future__ import annotations
 
-import asyncio
 import itertools
 import os
-from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
-from idunno.base.errors import DiskFailed
-from idunno.base.os_errors import reason
 from idunno.worker.protocol import SOURCES_MAX
 from idunno.worker.sandbox import folders
 from idunno.worker.sandboxes import Sandbox
+from idunno.worker.stored_files import on_disk
 
 OUTPUT: Final = "idunno-output.jsonl"
-
-T = TypeVar("T")
 
 
 class GivenFiles:
@@ -31,7 +26,7 @@ class GivenFiles:
     async def model(self, folder: str) -> str:
         """The path at which the process finds the model's folder."""
         there = next(self._folders)
-        await _on_disk(lambda: folders.link(folder, there))
+        await on_disk(lambda: folders.link(folder, there))
         return there
 
     async def input(self, path: str) -> str:
@@ -40,19 +35,12 @@ class GivenFiles:
         if not there:
             if len(self._inputs) >= SOURCES_MAX:
                 oldest = self._inputs.pop(next(iter(self._inputs)))
-                await _on_disk(lambda: folders.remove(os.path.dirname(oldest)))
+                await on_disk(lambda: folders.remove(os.path.dirname(oldest)))
             there = f"{next(self._folders)}/{os.path.basename(path)}"
-            await _on_disk(lambda: folders.link(path, there))
+            await on_disk(lambda: folders.link(path, there))
         self._inputs[path] = there
         return there
 
     async def take_output(self, path: str, size: int) -> bool:
         """Move the output to `path`. Returns False if the process has left none of that size."""
-        return await _on_disk(lambda: folders.take(self.output, path, size))
-
-
-async def _on_disk(work: Callable[[], T]) -> T:
-    try:
-        return await asyncio.to_thread(work)
-    except OSError as error:
-        raise DiskFailed(f"the worker's disk refused: {reason(error)}") from error
+        return await on_disk(lambda: folders.take(self.output, path, size))

@@ -31,6 +31,10 @@ class LastLines:
         if rest:
             self._lines.append(one_line(rest, characters_max=CHARACTERS_MAX))
 
-    def last(self) -> str:
-        """The newest characters, in one line."""
-        return " | ".join(filter(None, self._lines))[-SHOWN:]
+    def newest(self) -> str:
+        return next(filter(None, reversed(self._lines)), "")
+
+    def last(self, after: str = "") -> str:
+        """The newest characters, in one line. If some lines begin with `after`, those before are left out."""
+        first = next((at for at, line in enumerate(self._lines) if line.startswith(after)), 0)
+        return " | ".join(line.removeprefix(after) for line in list(self._lines)[first:] if line)[-SHOWN:]

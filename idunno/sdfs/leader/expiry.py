@@ -8,7 +8,7 @@
 #         (leaps.py).
 # Rule 3: a file that was put for a job or a model is removed a day later if neither holds it.
 #         Nothing else would ever free it. The same holds for the contract of a model's version that
-#         is gone.
+#         is gone, and for packages that no kept version needs.
 # Rule 4: a finished job is removed when its time is over, whether or not its results were fetched.
 #         That takes several commands, because a job may have a million files.
 # Rule 5: a look is bounded: so many proposals, and so many names in one turn of the loop. The next
@@ -33,6 +33,7 @@ from idunno.coordinator.machine.trash import TrashEntry, expired
 from idunno.coordinator.ports import Coordination
 from idunno.models.contract import CONTRACTS
 from idunno.sdfs.core.config import SdfsConfig
+from idunno.sdfs.core.environment_names import ENVIRONMENTS, WHEEL_LISTS, environment_folder
 from idunno.wire.calls import Actor, Role
 
 log = logging.getLogger("idunno.sdfs")
@@ -156,7 +157,11 @@ class Expiry:
                 more = done.changed
                 proposed += 1
         before_ms = self._since(machine, ORPHAN_MS)
-        for orphans in (_orphans(machine, before_ms), _contracts(machine, before_ms)):
+        for orphans in (
+            _orphans(machine, before_ms),
+            _contracts(machine, before_ms),
+            _environments(machine, before_ms),
+        ):
             async for orphan in orphans:
                 if proposed == limit:
                     return proposed
@@ -212,6 +217,26 @@ async def _contracts(machine: Machine, before_ms: int) -> AsyncIterator[DeleteFi
             current = machine.namespace.find(name)
             gone = all(str(record.version) != version for record in machine.registry.versions(model))
             if gone and current is not None and current.created_ms <= before_ms:
+                yield DeleteFile(name)
+        after = names[-1] if names else after
+        await asyncio.sleep(0)
+
+
+async def _environments(machine: Machine, before_ms: int) -> AsyncIterator[DeleteFile]:
+    """The files of environments that were written up to `before_ms`, and that no version needs."""
+    after, more = "", bool(machine.namespace.names(ENVIRONMENTS, "", 1)[0])
+    needed: set[str] = set()
+    for at, record in enumerate(list(machine.registry.all_versions()) if more else ()):
+        needed.add(environment_folder(record.files))
+        if at % NAMES_SLICE == 0:
+            await asyncio.sleep(0)
+    while more:
+        names, more = machine.namespace.names(ENVIRONMENTS, after, NAMES_SLICE)
+        for name in names:
+            folder = ENVIRONMENTS + name.removeprefix(ENVIRONMENTS).partition("/")[0] + "/"
+            # The list is written last and removed first, so it never names a wheel that is gone.
+            current = machine.namespace.find(folder + WHEEL_LISTS) or machine.namespace.find(name)
+            if folder not in needed and current is not None and current.created_ms <= before_ms:
                 yield DeleteFile(name)
         after = names[-1] if names else after
         await asyncio.sleep(0)

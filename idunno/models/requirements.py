@@ -1,0 +1,63 @@
+# idunno/models/requirements.py: reads the requirements.txt of a model.
+#
+# Rule 1: a line names a package, and perhaps extras, versions, a marker and hashes. Options, paths and
+#         addresses are refused, because only the operator of a worker says where packages come from.
+from __future__ import annotations
+
+import codecs
+import re
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+
+NAME: Final = "requirements.txt"
+WHEELS: Final = "wheels/"
+BYTES_MAX: Final = 1_000_000
+"""A file with all hashes of 200 packages has a third of this."""
+_HASH: Final = re.compile(r"\s--hash[= ]\s*(sha\d+:[0-9a-fA-F]+)")
+_ARCHIVES: Final = (".whl", ".zip", ".tar", ".tar.gz", ".tgz", ".tar.bz2", ".tbz", ".tar.xz", ".txz", ".txt")
+_INSTEAD: Final = f"`pip wheel -w wheels ...` puts such packages into {WHEELS} beside it; then name them here"
+
+
+def read_requirements(content: bytes) -> list[str]:
+    """The requirements, each as a line for pip. Raises InvalidArgument, which names the line."""
+    found, begun, first = [], "", 1
+    for number, line in enumerate([*_text(content).splitlines(), ""], 1):
+        first = first if begun else number
+        begun += re.sub(r"(^|\s)#.*", "", line).rstrip()
+        if begun.endswith("\\"):
+            begun = f"{begun[:-1]} "
+            continue
+        if begun.strip():
+            found.append(_requirement(begun.strip(), first))
+        begun = ""
+    return found
+
+
+def _text(content: bytes) -> str:
+    if len(content) > BYTES_MAX:
+        raise InvalidArgument(f"{NAME} has more than {BYTES_MAX:,} bytes")
+    # PowerShell writes UTF-16. Bytes that are no UTF-8 do no harm in a comment, and are refused elsewhere.
+    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return content.decode("utf-16" if is_wide else "utf-8-sig", "replace")
+
+
+def _requirement(line: str, number: int) -> str:
+    from packaging.requirements import InvalidRequirement, Requirement
+
+    where = f"{NAME}, line {number}"
+    if line.startswith("-"):  # only the option is quoted, because an address may hold a password
+        option = re.split(r"[\s=]", line)[0][:40]
+        if option in ("-r", "--requirement", "-c", "--constraint"):
+            raise InvalidArgument(f"{where}: {option} is not followed: put the lines of that file here")
+        raise InvalidArgument(f"{where}: {option} is not taken, because workers use their own index; {_INSTEAD}")
+    bare = _HASH.sub("", line)
+    package = bare.partition(";")[0].strip()
+    if re.search(r"[@/\\]|^\.", package) or package.partition("[")[0].lower().endswith(_ARCHIVES):
+        raise InvalidArgument(f"{where}: a path or address is not taken; {_INSTEAD}")
+    try:
+        if len(bare) > 1000 or "${" in bare:  # pip would put variables of the worker there
+            raise InvalidRequirement
+        return " ".join([str(Requirement(bare)), *(f"--hash={one}" for one in _HASH.findall(line))])
+    except (InvalidRequirement, RecursionError):
+        raise InvalidArgument(f"{where}: {bare[:80]!r} is no requirement: write it as in numpy==2.1.3") from None

@@ -1,0 +1,38 @@
+# idunno/sdfs/core/environment_names.py: where the packages of models lie in the store.
+#
+# Rule 1: the folder of an environment follows from the blocks of requirements.txt and wheels/. So
+#         the leader knows which ones are needed without reading a file, and nobody's wheels can get
+#         into the environment of somebody who has not sent them.
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from typing import Final
+
+from idunno.coordinator.machine.names import SYSTEM
+from idunno.coordinator.machine.records import ModelFile
+from idunno.models import requirements
+
+ENVIRONMENTS: Final = f"{SYSTEM}environments/"
+WHEEL_LISTS: Final = "lists.json"
+"""In the folder of each."""
+
+
+def requirements_file(files: Sequence[ModelFile]) -> ModelFile | None:
+    return next((file for file in files if file.path == requirements.NAME), None)
+
+
+def is_wheel(path: str) -> bool:
+    """Whether the file of a model is one of the packages that it brings."""
+    return path.startswith(requirements.WHEELS) and path.endswith(".whl")
+
+
+def environment_folder(files: Sequence[ModelFile]) -> str:
+    """The folder in the store for a model with these files."""
+    named = sorted(
+        f"{file.path} {' '.join(block.block for block in file.blocks)}"
+        for file in files
+        if file.path == requirements.NAME or is_wheel(file.path)
+    )
+    digest = hashlib.sha256("\0".join(named).encode()).hexdigest()
+    return f"{ENVIRONMENTS}{digest[:40]}/"

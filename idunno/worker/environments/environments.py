@@ -1,0 +1,198 @@
+# idunno/worker/environments/environments.py: gives each model the packages of its requirements.txt.
+#
+# Rule 1: one worker resolves, and stores the wheels (resolver.py, wheel_lists.py). All install exactly
+#         these, from the store (installed.py). A failure is not stored.
+# Rule 2: a model without requirements has the node's own packages.
+# Rule 3: a worker without a sandbox does nothing with the code of a user who is no admin.
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Final
+from weakref import WeakValueDictionary
+
+from idunno.base.disk import Buffer
+from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
+from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.machine.records import ModelFile
+from idunno.models import requirements
+from idunno.models.kinds import kind
+from idunno.scheduler.core.messages import Assignment
+from idunno.scheduler.unconfined import is_trusted, refusal
+from idunno.sdfs.core.environment_names import environment_folder, is_wheel, requirements_file
+from idunno.worker import stored_files
+from idunno.worker.code_of_models import CodeOfModels
+from idunno.worker.contracts import STORE_S
+from idunno.worker.environments.installed import Installed
+from idunno.worker.environments.resolver import BROUGHT, Resolver
+from idunno.worker.environments.wheel_lists import StoredLists, Wheel
+from idunno.worker.helper_process import finished
+from idunno.worker.last_lines import LastLines
+from idunno.worker.sandbox.limits import megabytes
+from idunno.worker.sandboxes import Sandboxes
+from idunno.worker.stored_files import Files, on_disk
+
+FOLDER: Final = "environments"
+RESOLVING: Final = "resolving requirements.txt"
+LOOK_S: Final = 0.1
+"""How often a worker looks into its own machine for the list that another one makes."""
+INSTALLERS_MAX: Final = 2
+"""Processes that resolve, and as many that unpack."""
+
+
+class Progress:
+    """What is being done for an environment."""
+
+    def __init__(self) -> None:
+        self.step, self.lines = "", LastLines()
+
+    def __str__(self) -> str:
+        said = self.lines.newest() if self.step == RESOLVING else ""
+        return f"pip: {said}" if said else self.step
+
+
+class Environments(CodeOfModels):
+    """`variables`: those of the node, with its settings for pip."""
+
+    def __init__(
+        self,
+        sandboxes: Sandboxes,
+        files: Files,
+        machine: Machine,
+        *,
+        bytes_max: int,
+        variables: Mapping[str, str] = os.environ,
+    ) -> None:
+        self.unconfined = sandboxes.unconfined
+        self._sandboxes, self._files, self._machine = sandboxes, files, machine
+        self._limits = sandboxes.limits._replace(disk_bytes=bytes_max)
+        self._resolver = Resolver(sandboxes, self._limits, variables)
+        self._installed = Installed(Path(sandboxes.directory, FOLDER), bytes_max)
+        self._is_tidy = False
+        self._resolvers, self._unpackers = asyncio.Semaphore(INSTALLERS_MAX), asyncio.Semaphore(INSTALLERS_MAX)
+        self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
+        self._progress: WeakValueDictionary[tuple[str, int], Progress] = WeakValueDictionary()
+
+    def progress(self, model: str, version: int) -> str:
+        return str(self._progress.get((model, version), ""))
+
+    def takes_code_of(self, owner: str) -> bool:
+        return not self.unconfined or is_trusted(self._machine.roster, owner)
+
+    def environment(
+        self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event | None = None
+    ) -> AbstractAsyncContextManager[str]:
+        if not kind(assignment.runtime).runs_code:
+            return super().environment(assignment, files, is_first)
+        if not self.takes_code_of(assignment.owner):
+            raise ModelFailed(refusal(self.unconfined, assignment.owner))
+        progress = self._progress[assignment.model, assignment.version] = Progress()
+        return self.held(files, progress, is_first)
+
+    @asynccontextmanager
+    async def held(
+        self, files: Sequence[ModelFile], progress: Progress, is_first: asyncio.Event | None = None
+    ) -> AsyncIterator[str]:
+        """As `environment`, for any files."""
+        wanted = await self._wanted(files)
+        if not wanted:
+            yield ""
+            return
+        if not self._is_tidy:  # a crash may have left packages that were never synced
+            await self._installed.tidy()
+            self._is_tidy = True
+        stored = StoredLists(self._files, environment_folder(files))
+        async with AsyncExitStack() as holding:
+            try:
+                wheels = await self._others_list(stored, is_first)
+                if wheels is not None:
+                    await holding.enter_async_context(self._installed.held(wheels))
+                if wheels is None or not await self._installed.has(wheels):
+                    async with self._installed.workplace() as folder:
+                        if wheels is None:
+                            wheels = await self._resolve(stored, wanted, files, folder, progress)
+                            await holding.enter_async_context(self._installed.held(wheels))
+                        await self._install(stored, wheels, folder, progress)
+            except IdunnoError:
+                await holding.aclose()
+                await self._installed.tidy()
+                raise
+            progress.step = ""
+            yield str(self._installed.environment(wheels))
+
+    async def _wanted(self, files: Sequence[ModelFile]) -> list[str]:
+        file, content = requirements_file(files), bytearray()
+
+        async def keep(offset: int, piece: Buffer) -> None:
+            content.extend(piece)
+
+        if file is None:
+            return []
+        if file.size > requirements.BYTES_MAX:
+            raise InvalidArgument(f"{file.path} has more than {requirements.BYTES_MAX:,} bytes")
+        await self._files.fetch(file.blocks, keep, what=file.path, timeout_s=STORE_S)
+        return await on_disk(lambda: requirements.read_requirements(bytes(content)))
+
+    async def _others_list(self, stored: StoredLists, is_first: asyncio.Event | None) -> list[Wheel] | None:
+        """The stored list, for which this worker waits while it is another's turn to make it."""
+        while is_first is not None and not is_first.is_set() and self._machine.namespace.find(stored.name) is None:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(is_first.wait(), LOOK_S)
+        return await stored.read()
+
+    async def _resolve(
+        self, stored: StoredLists, wanted: list[str], files: Sequence[ModelFile], folder: Path, progress: Progress
+    ) -> list[Wheel]:
+        progress.step = RESOLVING
+        async with self._lock(stored.name):
+            wheels = await stored.read()  # another model with the same requirements may have had the lock
+            if wheels is not None:
+                return wheels
+            for file in files:
+                if is_wheel(file.path):
+                    await stored_files.fetch(self._files, file, f"{folder}/{BROUGHT}/{os.path.basename(file.path)}")
+            pins = [wheel.pin.partition("+")[0] for one in stored.lists[:1] for wheel in one.wheels]
+            async with self._resolvers:
+                wheels = await self._resolver.resolve(wanted, pins, folder, progress.lines)
+            for number, wheel in enumerate(wheels, 1):
+                progress.step = _step("storing", wheel, number, wheels)
+                await stored.put(wheel, str(folder / wheel.sha256))
+            return await stored.add(wheels)
+
+    async def _install(self, stored: StoredLists, wheels: list[Wheel], folder: Path, progress: Progress) -> None:
+        for number, wheel in enumerate(wheels, 1):
+            progress.step = _step("installing", wheel, number, wheels)
+            async with self._lock(wheel.sha256):
+                if not await self._installed.has_package(wheel):
+                    await self._unpack(stored, wheel, folder / wheel.sha256)
+        async with self._lock(self._installed.environment(wheels)):
+            if not await self._installed.has(wheels):
+                await self._installed.finish(wheels)
+
+    async def _unpack(self, stored: StoredLists, wheel: Wheel, path: Path) -> None:
+        if not await on_disk(path.exists):
+            await stored.get(wheel, str(path))
+        async with (
+            self._unpackers,
+            finished(
+                self._sandboxes,
+                "idunno.worker.environments.unpack_process",
+                [str(path), wheel.sha256],
+                failure=f"{wheel.file} cannot be installed",
+                read=[str(path)],
+                limits=self._limits,
+            ) as own,
+        ):
+            await self._installed.add_package(wheel, Path(own, "package"))
+        await on_disk(path.unlink)
+
+    def _lock(self, subject: object) -> asyncio.Lock:
+        return self._locks.setdefault(subject, asyncio.Lock())
+
+
+def _step(verb: str, wheel: Wheel, number: int, wheels: list[Wheel]) -> str:
+    size = f", {megabytes(wheel.size)}" if wheel.size >= 10**6 else ""
+    return f"{verb} {wheel.pin} ({number} of {len(wheels)}{size})"

@@ -1,0 +1,71 @@
+# idunno/worker/environments/pip_settings.py: what this machine's configuration of pip says about where
+# packages come from.
+#
+# Why: the resolver is confined, so the node must know which files it needs. It gets the settings as
+#      variables, and does not read the configuration itself.
+from __future__ import annotations
+
+import configparser
+import os
+import sys
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from idunno.base.errors import InvalidArgument
+
+INDEXES: Final = ("index-url", "extra-index-url")
+WITH_FILES: Final = (*INDEXES, "find-links", "cert", "client-cert", "constraint")
+TAKEN: Final = (*WITH_FILES, "no-index", "trusted-host", "proxy", "timeout", "retries", "pre")
+DEFAULTS: Final = {"timeout": "10", "retries": "0"}
+"""Somebody waits for a deploy, and other workers try again."""
+PROXIES: Final = ("http_proxy", "https_proxy", "all_proxy", "no_proxy")
+FILE_VARIABLES: Final = ("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NETRC")
+NAME_SERVICE: Final = ("/etc/resolv.conf", "/etc/hosts", "/etc/host.conf", "/etc/nsswitch.conf", "/etc/gai.conf")
+
+
+class PipSettings(NamedTuple):
+    variables: dict[str, str]
+    read: list[str]
+
+
+def pip_settings(variables: Mapping[str, str]) -> PipSettings:
+    """`variables`: those of the node. Raises InvalidArgument for a configuration that pip cannot read."""
+    home = variables.get("HOME") or os.path.expanduser("~")
+    named = [(name[4:], value) for name, value in variables.items() if name.startswith("PIP_") and value]
+    settings = dict(DEFAULTS)
+    for name, value in [*_configured(_files(variables, home)), *named]:
+        key = name.lower().replace("_", "-").replace("default-timeout", "timeout")
+        if key in TAKEN:
+            settings[key] = " ".join(home + one[1:] if one.startswith("~/") else one for one in value.split())
+    kept = {name: value for name, value in variables.items() if name.lower() in PROXIES or name in FILE_VARIABLES}
+    kept.setdefault("NETRC", f"{home}/.netrc")
+    read = [*NAME_SERVICE, *(kept[name] for name in FILE_VARIABLES if name in kept)]
+    for key in WITH_FILES:
+        for one in settings.get(key, "").split():
+            path = (unquote(urlsplit(one).path) if one.startswith("file:") else one).rstrip("/")
+            if os.path.isabs(path):
+                # The files of a mirror lie beside its folder of pages.
+                read.append(path.removesuffix("/simple") if key in INDEXES else path)
+    told = {f"PIP_{key.upper().replace('-', '_')}": value for key, value in settings.items()}
+    return PipSettings({**kept, **told}, read)
+
+
+def _files(variables: Mapping[str, str], home: str) -> list[str]:
+    """As pip's manual lists them, the weakest first."""
+    named = variables.get("PIP_CONFIG_FILE", "")
+    if named == os.devnull:
+        return []
+    shared = [f"{folder}/pip/pip.conf" for folder in (variables.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(":")]
+    own = [f"{home}/.pip/pip.conf", f"{variables.get('XDG_CONFIG_HOME') or f'{home}/.config'}/pip/pip.conf"]
+    return [*shared, "/etc/pip.conf", *([] if os.path.exists(named) else own), f"{sys.prefix}/pip.conf", named]
+
+
+def _configured(files: list[str]) -> list[tuple[str, str]]:
+    parser = configparser.RawConfigParser()
+    for file in files:
+        try:
+            parser.read(file, encoding="utf-8-sig")
+        except (configparser.Error, UnicodeDecodeError):  # its text would quote a line, and so a password
+            raise InvalidArgument(f"the worker's {file} is no configuration of pip: see `pip config list`") from None
+    return [one for part in ("global", "install", "download") if part in parser for one in parser.items(part)]

@@ -1,0 +1,76 @@
+# idunno/worker/environments/resolver.py: has pip find the wheels that requirements need.
+#
+# Rule 1: only wheels are taken, because to build a package is to run its code with a network.
+# Rule 2: if a model brings wheels, they are tried alone first, without any network.
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import ModelFailed
+from idunno.worker.environments.pip_settings import PipSettings, pip_settings
+from idunno.worker.environments.wheel_lists import Wheel
+from idunno.worker.helper_process import finished
+from idunno.worker.last_lines import LastLines
+from idunno.worker.sandbox.limits import Limits
+from idunno.worker.sandboxes import Sandboxes
+from idunno.worker.stored_files import on_disk
+
+BROUGHT: Final = "brought"
+"""The folder with the model's own wheels, below the one in which the resolver works."""
+OPTIONS: Final = ("--only-binary=:all:", "--no-cache-dir", "--disable-pip-version-check", "--progress-bar=off")
+
+
+class Resolver:
+    """`variables`: those of the node, with its settings for pip."""
+
+    def __init__(self, sandboxes: Sandboxes, limits: Limits, variables: Mapping[str, str]) -> None:
+        self._sandboxes, self._limits, self._variables = sandboxes, limits, variables
+
+    async def resolve(self, wanted: Sequence[str], pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
+        """Leave the wheels in the folder, each under its hash. `pins`: versions that were chosen for
+        another platform. Raises ModelFailed with pip's last lines."""
+        await on_disk(lambda: (folder / "wanted.txt").write_text("\n".join(wanted), encoding="utf-8"))
+        await on_disk(lambda: (folder / "pins.txt").write_text("\n".join(pins), encoding="utf-8"))
+        brought = str(folder / BROUGHT) if await on_disk((folder / BROUGHT).exists) else ""
+        alone = ""
+        if brought:
+            try:
+                return await self._download(folder, brought, None, LastLines())
+            except ModelFailed as error:
+                alone = str(error).partition(": ")[2]
+        settings = await on_disk(lambda: pip_settings(self._variables))
+        try:
+            return await self._download(folder, brought, settings, lines)
+        except ModelFailed as error:
+            if not alone or alone.partition(" | ")[0] in str(error):
+                raise
+            raise ModelFailed(f"{error}; with wheels/ alone: {alone}") from error
+
+    async def _download(self, folder: Path, brought: str, index: PipSettings | None, lines: LastLines) -> list[Wheel]:
+        arguments = ["download", *OPTIONS, "--dest=wheels", f"-r{folder}/wanted.txt", f"-c{folder}/pins.txt"]
+        arguments += [f"--find-links={brought}"] if brought else []
+        arguments += ["--no-index"] if index is None else []
+        variables, read = index or PipSettings({}, [])
+        async with finished(
+            self._sandboxes,
+            "idunno.worker.environments.pip_process",
+            [*arguments, brought],
+            failure="pip cannot resolve requirements.txt",
+            read=[str(folder), *read],
+            limits=self._limits,
+            network=index is not None,
+            variables={**variables, "PIP_CONFIG_FILE": os.devnull, "PIP_NO_INPUT": "1"},
+            lines=lines,
+        ) as own:
+            return await on_disk(lambda: [_moved(path, folder) for path in sorted(Path(own, "wheels").glob("*.whl"))])
+
+
+def _moved(path: Path, folder: Path) -> Wheel:
+    with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW), "rb") as file:
+        wheel = Wheel(path.name, hashlib.file_digest(file, "sha256").hexdigest(), file.tell())
+    path.rename(folder / wheel.sha256)
+    return wheel
