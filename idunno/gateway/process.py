@@ -8,12 +8,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import os
 import socket
 import sys
 import time
 from collections.abc import Sequence
+from typing import Final
 
 from idunno.base.open_files import raise_limit
 from idunno.base.tasks import Tasks
@@ -30,6 +32,9 @@ from idunno.worker.packets import Packets
 from idunno.worker.parent import die_with
 
 log = logging.getLogger("idunno.gateway")
+
+GARBAGE: Final = 50_000
+"""New objects before the collector looks at them. Requests make many, and hardly any cycles."""
 
 
 class ToNode(logging.Handler):
@@ -146,6 +151,8 @@ def main() -> None:
     parent, control = map(int, sys.argv[1:3])
     die_with(parent)
     raise_limit()
+    gc.freeze()  # to search all modules would hold up requests for some 20 ms
+    gc.set_threshold(GARBAGE)
     try:
         import uvloop
     except ImportError:

@@ -12,6 +12,7 @@ import math
 import random
 import time
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Final, Protocol
 
 import msgspec
@@ -27,7 +28,7 @@ from idunno.base.errors import (
     TooLarge,
     from_code,
 )
-from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Relayed, Tensor, Trip
+from idunno.gateway.core.prediction import Body, Outputs, Prediction, Relayed, Tensor, Trip
 from idunno.gateway.core.queueing import Line
 from idunno.gateway.core.routing import Pace
 from idunno.worker.door_protocol import Answered, Ask, AskBody, Output, Question, decode_answer, encode
@@ -46,6 +47,8 @@ ITEM_BYTES: Final = {
     **dict.fromkeys(("int32", "uint32", "float32"), 4),
     **dict.fromkeys(("int64", "uint64", "float64"), 8),
 }
+_DEADLINE, _FILE = attrgetter("deadline"), attrgetter("content.content")
+_INPUTS, _ROWS = attrgetter("content.inputs"), attrgetter("content.rows")
 
 
 class RelayedPrediction(Prediction):
@@ -137,8 +140,7 @@ class Way:
             failed = ModelFailed(f"the process of model {self.key[0]} answered something else than was asked")
             outputs = [failed] * len(asked)
         for prediction, output in zip(asked, outputs, strict=True):
-            if not prediction.over:
-                end(prediction, output)
+            end(prediction, output)
 
 
 class Door(Way):
@@ -200,7 +202,7 @@ def end(prediction: Prediction, outcome: Outputs | IdunnoError) -> None:
 
 def _question(number: int, batch: list[Prediction], now: float) -> tuple[Question, Sequence[Bytes]]:
     first = batch[0]
-    left_s = max(one.deadline for one in batch) - now
+    left_s = max(map(_DEADLINE, batch)) - now
     content = first.content
     if isinstance(content, Relayed):
         question = content.question
@@ -208,15 +210,12 @@ def _question(number: int, batch: list[Prediction], now: float) -> tuple[Questio
             return Ask(number, question.rules, question.rows, question.sizes, question.tensors, left_s), [content.data]
         return AskBody(number, question.kind, question.sizes, question.tensors, left_s), [content.data]
     if isinstance(content, Body):
-        files = [one.content.content for one in batch if isinstance(one.content, Body)]
+        files = list(map(_FILE, batch))
         return AskBody(number, content.kind, list(map(len, files)), not first.values, left_s), files
-    packed = [one.content for one in batch if isinstance(one.content, Packed)]
-    rows = [one.rows for one in packed]
-    if len(content.inputs) == 1:  # the usual case
-        parts = [one.inputs[0] for one in packed]
-        return Ask(number, content.digest, rows, [sum(map(len, parts))], not first.values, left_s), parts
-    columns = [b"".join(column) for column in zip(*(one.inputs for one in packed), strict=True)]
-    return Ask(number, content.digest, rows, list(map(len, columns)), not first.values, left_s), columns
+    columns = list(zip(*map(_INPUTS, batch), strict=True))
+    sizes = [sum(map(len, column)) for column in columns]
+    asked = Ask(number, content.digest, list(map(_ROWS, batch)), sizes, not first.values, left_s)
+    return asked, sum(columns, ())
 
 
 def _outputs(answered: Answered, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:
@@ -228,10 +227,12 @@ def _outputs(answered: Answered, data: bytes, count: int, version: int) -> list[
     found: list[Outputs | IdunnoError] = []
     first = 0
     if answered.outputs:
-        columns = [_Column(one, data, answered.outputs[:at]) for at, one in enumerate(answered.outputs)]
-        for number in rows:
-            found.append(Outputs(version, (), tuple(column.part(first, number) for column in columns)))
-            first += number
+        columns = []
+        for output in answered.outputs:
+            columns.append(_tensors(output, data[first : first + output.size], rows))
+            first += output.size
+        for tensors in zip(*columns, strict=True):
+            found.append(Outputs(version, (), tensors))
     else:
         lines = data.split(b"\n")
         if len(lines) - 1 != sum(rows):
@@ -248,20 +249,21 @@ def _outputs(answered: Answered, data: bytes, count: int, version: int) -> list[
     return found
 
 
-class _Column:
-    """An output for the rows of all predictions."""
-
-    def __init__(self, output: Output, data: bytes, before: Sequence[Output]) -> None:
-        start = sum(one.size for one in before)
-        self._output, self._data = output, data[start : start + output.size]
-        self._lines = self._data.split(b"\n") if output.type in LISTS else []
-        self._row_bytes = 0 if output.type in LISTS else ITEM_BYTES[output.type] * math.prod(output.shape)
-
-    def part(self, first: int, rows: int) -> Tensor:
-        output = self._output
-        if output.type in LISTS:  # lists without their brackets are one list
-            inside = [line[1:-1] for line in self._lines[first : first + rows]]
-            data = b"[" + b",".join(filter(None, inside)) + b"]"
-        else:
-            data = self._data[first * self._row_bytes : (first + rows) * self._row_bytes]
-        return Tensor(output.name, output.type, (rows, *output.shape), data)
+def _tensors(output: Output, data: bytes, rows: list[int]) -> list[Tensor]:
+    """Each prediction's part of an output."""
+    name, kind, found, first = output.name, output.type, [], 0
+    if kind in LISTS:
+        lines = data.split(b"\n")
+        for count in rows:  # lists without their brackets are one list
+            inside = b",".join(filter(None, [line[1:-1] for line in lines[first : first + count]]))
+            found.append(Tensor(name, kind, (count, *output.shape), b"[%b]" % inside))
+            first += count
+        return found
+    row_bytes, one = ITEM_BYTES[kind] * math.prod(output.shape), (1, *output.shape)
+    if len(data) != row_bytes * sum(rows):
+        raise ValueError(f"output {name[:80]} has {len(data)} bytes for {sum(rows)} rows")
+    for count in rows:
+        last = first + count * row_bytes
+        found.append(Tensor(name, kind, one if count == 1 else (count, *output.shape), data[first:last]))
+        first = last
+    return found

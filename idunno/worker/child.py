@@ -291,9 +291,10 @@ class Work:
             if not arrived:
                 continue
             free_at = time.monotonic() + FREE_S if free_at is None else free_at
-            if self._door is not None and any(descriptor != self._pipe.fileno() for descriptor, _ in arrived):
+            is_agents = self._pipe.fileno() in dict(arrived)
+            if self._door is not None and len(arrived) > is_agents:
                 self._answer(self._door)
-            if any(descriptor == self._pipe.fileno() for descriptor, _ in arrived):
+            if is_agents:
                 request = self._pipe.read()
                 if request is None:
                     return

@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -63,14 +62,13 @@ Groups: TypeAlias = list[tuple[Group, Sequence[int]]]
 """Rows that can run together, with the place of each among all rows of the question."""
 
 
-@dataclass(frozen=True, slots=True)
-class Batch:
+class Batch(msgspec.Struct, frozen=True):
     """The rows of a question, numbered through all its requests."""
 
     rows: list[int]  # of each request
     groups: Groups
     errors: dict[int, IdunnoError]  # why requests are refused
-    notes: dict[int, str] = field(default_factory=dict)  # by request
+    notes: dict[int, str] = {}  # by request
 
     def request(self, place: int) -> int:
         """The request to which a row belongs."""
@@ -142,8 +140,10 @@ class Online:
                 # Only a task settles that, because it has the answer stored for all workers.
                 model.contract = contract
         errors = batch.errors
+        if not errors:
+            return Answered(question.id, batch.rows, time.monotonic() - began_s, [], outputs, batch.notes), parts
         refused = [Refusal(at, error.code, one_line(str(error), characters_max=1000)) for at, error in errors.items()]
-        rows = [0 if at in errors else rows for at, rows in enumerate(batch.rows)] if errors else batch.rows
+        rows = [0 if at in errors else rows for at, rows in enumerate(batch.rows)]
         return Answered(question.id, rows, time.monotonic() - began_s, refused, outputs, batch.notes), parts
 
     def _unpacked(self, question: Ask, data: memoryview, model: Model) -> Batch:
@@ -219,7 +219,6 @@ class Online:
 
     def _tensors(self, model: Model, batch: Batch, ends_s: float) -> tuple[list[Output], list[bytes]]:
         """The outputs of the requests that are not refused."""
-        names = [port.name for port in model.contract.outputs]
         try:
             columns = self._columns(model, batch, ends_s)
         except ModelFailed:
@@ -232,12 +231,19 @@ class Online:
             if batch.errors:
                 good = batch.good()
                 columns = [[column[place] for place in good] for column in columns]
-        written = [tensors.written(name, column) for name, column in zip(names, columns, strict=True)]
-        return [output for output, _ in written], [content for _, content in written]
+        outputs, contents = [], []
+        for port, column in zip(model.contract.outputs, columns, strict=True):
+            output, content = tensors.written(port.name, column)
+            outputs.append(output)
+            contents.append(content)
+        return outputs, contents
 
     def _columns(self, model: Model, batch: Batch, ends_s: float) -> list[Array | list[Any]]:
         """For each output its part for each row. Raises ModelFailed if the model rejects any row."""
-        found: list[list[Any]] = [[None] * sum(batch.rows) for _ in model.contract.outputs]
+        count = sum(batch.rows)
+        if len(batch.groups) == 1 == count and not batch.errors:  # nothing is to cut or to put together
+            return model.tensors(batch.groups[0][0])
+        found: list[list[Any]] = [[None] * count for _ in model.contract.outputs]
         for group, places in self._parts(model, batch, ends_s):
             columns = model.tensors(group)
             if len(places) == len(found[0]) and isinstance(places, range):  # the usual case

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, NotFound, NotReady
+from idunno.base.errors import Conflict, IdunnoError, NotFound, NotReady
 from idunno.gateway.core import oip
 from idunno.gateway.core.application_plans import Plan
 from idunno.gateway.core.application_runs import Applications
@@ -134,16 +134,12 @@ class HttpPrediction(Prediction):
         values: bool = True,
         within_s: float = DEADLINE_S,
     ) -> None:
-        now = models.clock()
-        super().__init__(
-            known.route.model,
-            content,
-            client=request.connection,
-            deadline=now + within_s,
-            version=version,
-            values=values,
-        )
-        self._models, self._started, self.known, self.request = models, now, known, request
+        now = self._started = models.clock()
+        self._models, self.known, self.request = models, known, request
+        # Not by Prediction.__init__: that call would be a twentieth of a small request's time.
+        self.model, self.content, self.version, self.values = known.route.model, content, version, values
+        self.client, self.deadline = request.connection, now + within_s
+        self.deaths, self.over, self.trip = 0, False, None
 
     def submit(self) -> None:
         """Raises NotReady for a model that keeps failing."""
@@ -163,37 +159,55 @@ class HttpPrediction(Prediction):
 
     def done(self, answer: Outputs) -> None:
         models, known, content = self._models, self.known, self.content
-        now, number = models.clock(), self._number()
-        rows = len(answer.values) or (content.rows if isinstance(content, Packed) else 1)
-        known.figures.add(rows, now - self._started, now)
+        now, history = models.clock(), models.history
+        number = history.number = history.number + 1
+        self.request.id_header = history.header % number
+        rows = len(answer.values) or (content.rows if type(content) is Packed else 1)
+        known.figures.add(rows, self._started, now, self.trip)
         known.breaker.worked()
         self.answer(answer)
-        self._record(number, answer.version, rows, now, None)
+        self._record(number, answer.version, 200, "", rows, now)
 
     def failed(self, error: IdunnoError) -> None:
-        now, number = self._models.clock(), self._number()
+        try:
+            if isinstance(error, Conflict) and self._is_asked_anew():
+                return
+        except IdunnoError as anew:
+            error = anew
+        now, history = self._models.clock(), self._models.history
+        number = history.number = history.number + 1
+        self.request.id_header = history.header % number
         self.known.figures.add_failure(now - self._started, error.code)
         if self.known.breaker.failed(error, now - self._started, now):
             log.warning("model keeps failing, and is asked less", extra={"model": self.model, "error": str(error)})
         self.request.refuse(error)
-        self._record(number, self.version or self.known.route.version, 0, now, error)
+        version, text = self.version or self.known.route.version, str(error)[:ERROR_CHARACTERS_MAX]
+        self._record(number, version, error.http_status, text, 0, now)
 
-    def _number(self) -> int:
-        """Give the request the id that its answer names."""
-        history = self._models.history
-        number = history.number = history.number + 1
-        self.request.id_header = history.header % number
-        return number
+    def packed_anew(self, known: Known) -> Packed | Body | None:
+        """The content for another version, which has replaced the one that it was packed for.
+        None: the client must send it again. Raises IdunnoError."""
+        return self.content if isinstance(self.content, Packed) and self.content.digest == known.route.digest else None
 
-    def _record(self, number: int, version: int, rows: int, now: float, error: IdunnoError | None) -> None:
-        request, history = self.request, self._models.history
-        status, text = (200, "") if error is None else (error.http_status, str(error)[:ERROR_CHARACTERS_MAX])
-        client, written = request.user or request.connection.client, self._models.clock()
-        began, queued = request.began, self._started
-        entry = (number, self.model, version, client, status, text, rows, began, queued, self.trip, now, written)
-        (history.answered if error is None else history.failed).append(entry)
+    def _is_asked_anew(self) -> bool:
+        """Raises IdunnoError."""
+        if self.version or self.known.plan is not None:
+            return False
+        known = self._models.known(self.model)
+        content = self.packed_anew(known) if known.route.version != self.known.route.version else None
+        if content is not None:
+            self.known, self.content, self.over = known, content, False
+            self.submit()
+        return content is not None
+
+    def _record(self, number: int, version: int, status: int, error: str, rows: int, now: float) -> None:
+        request, models = self.request, self._models
+        client = request.user or request.connection.client
+        began, queued, written = request.began, self._started, models.clock()
+        entry = (number, self.model, version, client, status, error, rows, began, queued, self.trip, now, written)
+        (models.history.answered if status == 200 else models.history.failed).append(entry)
         if b"traceparent" in request.headers:
-            history.trace(entry, request.headers[b"traceparent"])
+            models.history.trace(entry, request.headers[b"traceparent"])
 
     def answer(self, answer: Outputs) -> None:
         raise NotImplementedError

@@ -6,6 +6,7 @@
 #         take 204 for a failure.
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -16,7 +17,7 @@ from idunno.base.version import VERSION
 from idunno.gateway.api.models import HttpPrediction, Known, Models, check_serves, when_contract_is_here
 from idunno.gateway.api.router import Route
 from idunno.gateway.core import oip, prediction
-from idunno.gateway.core.prediction import DEADLINE_S, Body, Outputs, Packed
+from idunno.gateway.core.prediction import Body, Outputs, Packed
 from idunno.gateway.http import encodings
 from idunno.gateway.http.errors import NotImplementedYet
 from idunno.gateway.http.request import JSON, Request
@@ -26,7 +27,10 @@ EXTENSIONS: Final = ["binary_tensor_data", "model_repository", "parameters", "st
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 """Numbers in JSON hold up all requests here while they are read: 5 ms a megabyte."""
 _JSON_SIZE: Final = b"inference-header-content-length"
+TIMEOUT_US_MAX: Final = 3_600_000_000
+"""An hour. What takes longer is work for a job."""
 _NS: Final = 1_000_000_000
+_UNREAD: Final = Body(b"")
 
 
 class Oip:
@@ -79,16 +83,15 @@ class Oip:
 
     def infer(self, request: Request, model: str, version: str = "") -> None:
         number = _version(model, version) if version else 0
-        known, body = self._models.known(model, number), request.body
+        known = self._models.known(model, number)
         if known.route.contract_comes:
             return when_contract_is_here(request, lambda request: self.infer(request, model, version))
-        json_size = _size(request.headers[_JSON_SIZE]) if _JSON_SIZE in request.headers else None
-        if (len(body) if json_size is None else json_size) > JSON_BYTES_MAX:
-            raise TooLarge(
-                f"more than {JSON_BYTES_MAX >> 20} MiB of JSON are not read at once: send tensors as binary data"
-            )
-        asked, content = known.reader.read(body, json_size)
-        return _Tensors(self._models, request, known, asked, content, number).submit()
+        tensors = _Tensors(self._models, request, known, _UNREAD, version=number, values=False)
+        try:
+            tensors.content = tensors.packed_anew(known)
+        except IdunnoError as error:
+            return tensors.failed(error)
+        return tensors.submit()
 
     def _serving(self, model: str, version: str) -> prediction.Route:
         """Raises NotFound for a version that does not serve."""
@@ -108,10 +111,14 @@ class Oip:
         return {
             "name": route.model,
             "version": str(route.version),
+            "last_inference": int((time.time() - self._models.clock() + found.last) * 1000) if found.answered else 0,
             "inference_count": found.rows,
+            "execution_count": self._models.predictions.load(route.model).batches,
             "inference_stats": {
                 "success": {"count": found.answered, "ns": int(found.answered_s * _NS)},
                 "fail": {"count": found.failed, "ns": int(found.failed_s * _NS)},
+                "queue": {"count": found.answered, "ns": int(found.waited_s * _NS)},
+                "compute_infer": {"count": found.answered, "ns": int(found.computed_s * _NS)},
             },
         }
 
@@ -135,25 +142,27 @@ class _Wanted(msgspec.Struct):
 class _Tensors(HttpPrediction):
     __slots__ = ("_asked",)
 
-    def __init__(
-        self,
-        models: Models,
-        request: Request,
-        known: Known,
-        asked: oip.Asked,
-        content: Packed | Body,
-        version: int,
-    ) -> None:
-        within_s = DEADLINE_S
-        if asked.parameters is not None:
-            timeout_us = asked.parameters.get("timeout")
-            within_s = timeout_us / 1e6 if isinstance(timeout_us, int) and timeout_us > 0 else DEADLINE_S
-        super().__init__(models, request, known, content, version=version, values=False, within_s=within_s)
-        self._asked = asked
+    def packed_anew(self, known: Known) -> Packed | Body:
+        body, headers = self.request.body, self.request.headers
+        json_size = _size(headers[_JSON_SIZE]) if _JSON_SIZE in headers else None
+        if (len(body) if json_size is None else json_size) > JSON_BYTES_MAX:
+            raise TooLarge(
+                f"more than {JSON_BYTES_MAX >> 20} MiB of JSON are not read at once: send tensors as binary data"
+            )
+        self._asked, content = known.reader.read(body, json_size)
+        if self._asked.parameters is not None:
+            timeout_us = self._asked.parameters.get("timeout")
+            if isinstance(timeout_us, int) and timeout_us > 0:
+                self.deadline = self._started + min(timeout_us, TIMEOUT_US_MAX) / 1e6
+        return content
 
     def answer(self, answer: Outputs) -> None:
         try:
-            body, json_size = self.known.writer.write(self._asked, answer)
+            known = self.known
+            if answer.version != known.route.version:  # it has rolled meanwhile, or is on trial
+                serving = self._models.known(self.model)
+                known = serving.others.get(answer.version, serving)
+            body, json_size = known.writer.write(self._asked, answer)
         except IdunnoError as error:
             return self.request.refuse(error)
         if json_size is None:

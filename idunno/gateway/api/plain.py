@@ -9,11 +9,11 @@ import msgspec
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.version import VERSION
 from idunno.gateway.api.bodies import body_of, lost_lines
-from idunno.gateway.api.models import HttpPrediction, Models, when_contract_is_here
+from idunno.gateway.api.models import HttpPrediction, Known, Models, when_contract_is_here
 from idunno.gateway.api.router import Route
 from idunno.gateway.core import metrics, prediction
 from idunno.gateway.core.application_runs import Answer
-from idunno.gateway.core.prediction import Outputs
+from idunno.gateway.core.prediction import Body, Outputs, Packed
 from idunno.gateway.http.request import Request
 from idunno.wire.calls import Role
 
@@ -107,6 +107,9 @@ class _Values(HttpPrediction):
             b'{"model":%b,"version":%d,"outputs":[%b]%b}'
             % (self.known.name, answer.version, b",".join(answer.values), note)
         )
+
+    def packed_anew(self, known: Known) -> Packed | Body:
+        return body_of(self.request)
 
     def failed(self, error: IdunnoError) -> None:
         if isinstance(error, InvalidArgument) and (hint := lost_lines(self.request)):

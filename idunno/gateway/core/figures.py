@@ -6,6 +6,8 @@ from typing import Final
 
 import msgspec
 
+from idunno.gateway.core.prediction import Trip
+
 BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """Of the classes by which the times of answers are counted."""
 
@@ -20,6 +22,10 @@ class Figures(msgspec.Struct):
     failed_s: float = 0.0
     classes: list[int] = msgspec.field(default_factory=lambda: [0] * (len(BOUNDS_S) + 1))
     """Answered requests by their time."""
+    waited_s: float = 0.0
+    """Of `answered_s`, in the queue."""
+    computed_s: float = 0.0
+    """Of `answered_s`, in a process. Each request of a batch counts all its time."""
     rows: int = 0
     last: float = 0.0
     """When a request was answered, by the loop's clock."""
@@ -28,7 +34,11 @@ class Figures(msgspec.Struct):
     def failed(self) -> int:
         return sum(self.failures.values())
 
-    def add(self, rows: int, seconds: float, now: float) -> None:
+    def add(self, rows: int, queued: float, now: float, trip: Trip | None = None) -> None:
+        seconds = now - queued
+        if trip is not None and trip.left >= queued:  # else it has joined an equal request
+            self.waited_s += trip.left - queued
+            self.computed_s += trip.compute_s
         self.answered += 1
         self.answered_s += seconds
         self.classes[bisect_left(BOUNDS_S, seconds)] += 1

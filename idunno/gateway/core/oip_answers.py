@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Sequence
-from functools import lru_cache
+from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -40,51 +39,42 @@ class Writer:
         self._axes = {port.name: port.batch_axis for port in outputs if port.batch_axis}
         self._one = route.contract is not None and answers_one(route.contract)
         self._start = b'{"model_name":%b,"model_version":"' % _encode(route.model)
-        self._heads: dict[tuple[str, tuple[int, ...]], bytes] = {}
+        self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
 
     def write(self, request: Asked, outputs: Outputs) -> tuple[bytes, int | None]:
         """The body, and how much of it is JSON if tensors follow. Raises InvalidArgument."""
-        tensors: Sequence[Tensor] = outputs.tensors
         every = request.parameters is not None and request.parameters.get("binary_data_output") is True
-        binary: set[str] = {tensor.name for tensor in tensors} if every else set()
-        if request.outputs:
-            tensors = [self._wanted(one, tensors, binary) for one in request.outputs]
         listed, parts = [], []
-        for tensor in tensors:
+        for wanted in request.outputs or outputs.tensors:
+            for tensor in outputs.tensors:
+                if tensor.name == wanted.name:
+                    break
+            else:
+                raise no_output(wanted.name, [tensor.name for tensor in outputs.tensors])
+            is_binary = every
+            if type(wanted) is WantedOutput and wanted.parameters is not None:  # it overrules what is said of all
+                is_binary = wanted.parameters.get("binary_data", every) is True
             if self._one:
                 tensor = Tensor(tensor.name, tensor.type, tensor.shape[1:], tensor.data)
             elif self._axes:
                 tensor = _as_in_model(tensor, self._axes.get(tensor.name, 0))
-            if tensor.name in binary:
-                part = _binary(tensor)
-                listed.append(b'%b"parameters":{"binary_data_size":%d}}' % (self._head(tensor), len(part)))
-                parts.append(part)
+            head, items = self._heads.get((tensor.name, tensor.type, tensor.shape)) or self._head(tensor)
+            if is_binary:
+                parts.append(_binary(tensor))
+                listed.append(b'%b"parameters":{"binary_data_size":%d}}' % (head, len(parts[-1])))
             else:
-                listed.append(b'%b"data":%b}' % (self._head(tensor), _encode(_items(tensor))))
+                listed.append(b'%b"data":%b}' % (head, _encode(items(tensor.data))))
         id_ = b"" if request.id is None else b'"id":%b,' % _encode(request.id)
         json = b'%b%d",%b"outputs":[%b]}' % (self._start, outputs.version, id_, b",".join(listed))
         return (b"".join([json, *parts]), len(json)) if parts else (json, None)
 
-    def _wanted(self, one: WantedOutput, tensors: Sequence[Tensor], binary: set[str]) -> Tensor:
-        """The output that is asked for. What is said of it alone overrules what is said of all."""
-        if one.parameters is not None and "binary_data" in one.parameters:
-            (binary.add if one.parameters["binary_data"] is True else binary.discard)(one.name)
-        for tensor in tensors:
-            if tensor.name == one.name:
-                return tensor
-        raise no_output(one.name, [tensor.name for tensor in tensors])
-
-    def _head(self, tensor: Tensor) -> bytes:
-        """The tensor without its values. Most answers have the same few."""
-        key = tensor.name, tensor.shape
-        head = self._heads.get(key)
-        if head is None:
-            said = {"name": tensor.name, "datatype": datatype(tensor.type), "shape": tensor.shape}
-            head = _encode(said)[:-1] + b","
-            if len(self._heads) >= _HEADS_MAX:
-                self._heads.clear()
-            self._heads[key] = head
-        return head
+    def _head(self, tensor: Tensor) -> tuple[bytes, Callable[[bytes], object]]:
+        """The tensor without its values, and what reads these. Most answers have the same few."""
+        said = {"name": tensor.name, "datatype": datatype(tensor.type), "shape": tensor.shape}
+        if len(self._heads) >= _HEADS_MAX:
+            self._heads.clear()
+        made = self._heads[tensor.name, tensor.type, tensor.shape] = _encode(said)[:-1] + b",", _reader(tensor)
+        return made
 
 
 def _as_in_model(tensor: Tensor, axis: int) -> Tensor:
@@ -97,21 +87,18 @@ def _as_in_model(tensor: Tensor, axis: int) -> Tensor:
     return Tensor(tensor.name, tensor.type, (*rest[:axis], rows, *rest[axis:]), data)
 
 
-@lru_cache(1000)
-def _unpacker(type_: str, size: int) -> struct.Struct:
-    return struct.Struct(f"<{size // ITEM_BYTES[type_]}{ITEM_CODES[type_]}")
-
-
-def _items(tensor: Tensor) -> Sequence[Any]:
-    """The values one after the other. JSON has no NaN and no infinities: they become null."""
+def _reader(tensor: Tensor) -> Callable[[bytes], Sequence[Any]]:
+    """For the values of such a tensor, one after the other. JSON has no NaN and no infinities: they
+    become null."""
     if tensor.type in ITEM_CODES:
-        return _unpacker(tensor.type, len(tensor.data)).unpack(tensor.data)
-    items: list[Any] = msgspec.json.decode(tensor.data)
-    return items if tensor.type == TEXT else [msgspec.json.encode(item).decode() for item in items]
+        return struct.Struct(f"<{len(tensor.data) // ITEM_BYTES[tensor.type]}{ITEM_CODES[tensor.type]}").unpack
+    if tensor.type == TEXT:
+        return msgspec.json.decode
+    return lambda data: [_encode(item).decode() for item in msgspec.json.decode(data)]
 
 
 def _binary(tensor: Tensor) -> bytes:
     if tensor.type in ITEM_CODES:
         return tensor.data
-    texts = [str(item).encode() for item in _items(tensor)]
+    texts = [str(item).encode() for item in _reader(tensor)(tensor.data)]
     return b"".join(chain.from_iterable((LENGTH.pack(len(text)), text) for text in texts))

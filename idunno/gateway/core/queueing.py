@@ -63,10 +63,11 @@ class Queue:
 
     def put(self, prediction: Prediction) -> None:
         """Raises Exhausted."""
-        content, rows = prediction.content, _rows(prediction)
+        content = prediction.content
         if isinstance(content, Packed):
-            key = prediction.values, content.digest
+            key, rows = (prediction.values, content.digest), content.rows
         else:
+            rows = _rows(prediction)
             key = prediction.values, f"file {content.kind}" if isinstance(content, Body) else RELAYED
         if self._rows + rows > WAITING_MAX:
             raise Exhausted(f"{self._rows} rows wait for model {prediction.model} already: try again later")
@@ -134,9 +135,10 @@ class Queue:
             most = min(most, max(line.speed.rows(SHARED_S), -(-self._rows // idle)))
         rows = size = 0
         while clients and rows < most and size < BATCH_BYTES:
-            client, waiting = clients.popitem(last=False)
+            client, waiting = clients.popitem(False)
             prediction = waiting.popleft()
-            count = _rows(prediction)
+            content = prediction.content
+            count = content.rows if type(content) is Packed else _rows(prediction)
             if batch and rows + count > most and not prediction.over:
                 waiting.appendleft(prediction)
                 clients[client] = waiting
@@ -147,10 +149,13 @@ class Queue:
             self._rows -= count
             if not prediction.over and (not isinstance(prediction, Part) or prediction.is_wanted):
                 batch.append(prediction)
-                if isinstance(prediction.content, Relayed):  # it is a batch already
+                if isinstance(content, Packed):
+                    size += sum(map(len, content.inputs))
+                elif isinstance(content, Body):
+                    size += len(content.content)
+                else:  # it is a batch already
                     break
                 rows += count
-                size += _size(prediction.content)
         return batch
 
     def _each(self) -> Iterator[Prediction]:
@@ -165,7 +170,3 @@ def _rows(prediction: Prediction) -> int:
     if isinstance(content, Packed):
         return content.rows
     return len(content.question.sizes) if isinstance(content, Relayed) else 1
-
-
-def _size(content: Packed | Body) -> int:
-    return sum(map(len, content.inputs)) if isinstance(content, Packed) else len(content.content)

@@ -1,6 +1,7 @@
 # idunno/worker/runtimes/tensors.py: a model's outputs as bytes, for clients that want tensors.
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -20,6 +21,12 @@ def _kind(part: Any) -> object:
     return (part.shape, part.dtype) if isinstance(part, np.ndarray | np.generic) else None
 
 
+@cache
+def _sent_as(kind: np.dtype[Any]) -> tuple[str, np.dtype[Any]]:
+    """The name and the little-endian form of a type. numpy takes microseconds for each."""
+    return kind.name, kind.newbyteorder("<")
+
+
 def written(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
     """An output from its part for each row. What has no one shape and type becomes JSON."""
     if not isinstance(column, np.ndarray):
@@ -30,7 +37,8 @@ def written(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
         column = np.array(list(map(str, column)), object) if alike == {str} else np.stack(column)
     shape = list(column.shape[1:])
     if column.dtype.kind in "biuf":
-        content = column.astype(column.dtype.newbyteorder("<"), copy=False).tobytes()
-        return Output(name, column.dtype.name, shape, len(content)), content
+        kind, little = _sent_as(column.dtype)
+        content = column.astype(little, copy=False).tobytes()
+        return Output(name, kind, shape, len(content)), content
     content = _lines([np.asarray(part, object).reshape(-1).tolist() for part in column])
     return Output(name, "text", shape, len(content)), content

@@ -9,7 +9,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from idunno.base.errors import Exhausted, InvalidArgument, NotReady
+from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotReady
 from idunno.gateway.api.access import Access
 from idunno.gateway.api.guard import Guard
 from idunno.gateway.api.models import Models
@@ -17,7 +17,7 @@ from idunno.gateway.api.openapi import SUMMARIES
 from idunno.gateway.api.plain import PACKED_BYTES_MAX
 from idunno.gateway.api.router import Router
 from idunno.gateway.core.access import Keys
-from idunno.gateway.core.prediction import Body, Packed
+from idunno.gateway.core.prediction import Body, Packed, Trip
 from idunno.gateway.http.connection import Site
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.server import own_routes
@@ -388,6 +388,7 @@ def test_statistics_count_what_was_answered() -> None:
         world.send("POST", "/v2/models/digits/infer", INFER)
     world.now += 0.25
     first, second = world.predictions.asked
+    first.trip = Trip(left=world.now - 0.125, compute_s=0.0625)
     world.predictions.go(first)
     second.failed(InvalidArgument("no"))
     _, found = world.ask("GET", "/v2/models/digits/stats")
@@ -396,6 +397,8 @@ def test_statistics_count_what_was_answered() -> None:
     assert digits["inference_stats"] == {
         "success": {"count": 1, "ns": 250_000_000},
         "fail": {"count": 1, "ns": 250_000_000},
+        "queue": {"count": 1, "ns": 125_000_000},
+        "compute_infer": {"count": 1, "ns": 62_500_000},
     }
 
 
@@ -405,3 +408,20 @@ def test_an_unloaded_model_answers_from_no_cache() -> None:
     world.predictions.routes["digits"] = msgspec.structs.replace(world.predictions.routes["digits"], is_unloaded=True)
     world.predictions.error = NotReady("somebody has unloaded it")
     assert world.ask("POST", "/models/digits", b"[1, 2, 3, 4]", cache_control="max-age=60")[0] == 503
+
+
+@pytest.mark.parametrize(("path", "body"), [("/models/digits", b"[1, 2, 3, 4]"), ("/v2/models/digits/infer", INFER)])
+def test_rows_that_were_packed_for_the_version_before_are_packed_anew_once(path: str, body: bytes) -> None:
+    world = World(holds=True)
+    routes = world.predictions.routes
+    for failures, status in ((1, 200), (2, 409)):
+        world.client.transport.written.clear()
+        world.send("POST", path, body)
+        old = routes["digits"]
+        routes["digits"] = msgspec.structs.replace(old, version=old.version + 1, digest=f"{old.digest}+")
+        for _ in range(failures):
+            world.predictions.asked[-1].failed(Conflict("the model was just replaced"))
+        if status == 200:
+            assert getattr(world.predictions.asked[-1].content, "digest", "") != old.digest
+            world.predictions.go(world.predictions.asked[-1])
+        assert [answer[0] for answer in world.client.answers()] == [status]
