@@ -94,6 +94,7 @@ from idunno.wire.peers import PeerPool
 from idunno.wire.sealed_datagrams import Opener, Sealer
 from idunno.wire.server import Server
 from idunno.worker.agent import Agent, WorkerConfig
+from idunno.worker.core.cores import cores_of
 
 log = logging.getLogger("idunno.node")
 
@@ -250,6 +251,7 @@ class Node:
             standstill.view,
             SchedulerConfig(scheduler_works=config.scheduler_works),
         )
+        self._cores = cores_of(config.cores or platform.cores, config.slots, config.threads)
         self.agent = Agent(
             me,
             self.boot,
@@ -259,8 +261,8 @@ class Node:
             platform.spawn_runner,
             rng=rng,
             config=WorkerConfig(
-                slots=config.slots,
-                threads=config.threads or max(1, platform.cores // config.slots),
+                slots=self._cores.slots,
+                threads=self._cores.threads,
                 cache_bytes=config.cache_bytes,
                 memory_bytes=(
                     parse_size("model_memory", config.model_memory)
@@ -284,6 +286,7 @@ class Node:
                 doors=platform.doors,
                 spawn=platform.spawn_gateway,
                 wake=self.agent.wake,
+                heard=self.agent.heard,
                 rng=rng,
                 certificate=platform.certificate_paths,
                 store=FileClient(lambda: self.local, offload=platform.offload, rng=rng),
@@ -652,7 +655,7 @@ class Node:
             await self.vouching.proved.wait()
         await catch_up(self.driver, self.coordinator)
         config = self.config
-        command = UpdateNode(self.me, config.address, self.boot, config.slots, config.zone, VERSION)
+        command = UpdateNode(self.me, config.address, self.boot, self._cores.slots, config.zone, VERSION)
         try:
             await introduce(command, self.coordinator)
         except REFUSALS as error:

@@ -19,13 +19,14 @@ from idunno.coordinator.machine.ledger import ATTEMPTS_ALLOWED, FINISHED
 from idunno.coordinator.machine.records import JobRecord, may_work
 from idunno.coordinator.ports import Cluster
 from idunno.membership.core.events import Changed, MemberView
+from idunno.scheduler.autoscaler import Autoscaler
 from idunno.scheduler.core.assignments import Assigned, Rank
 from idunno.scheduler.core.config import SchedulerConfig
 from idunno.scheduler.core.decisions import Decisions
 from idunno.scheduler.core.dispatch import Dispatch
 from idunno.scheduler.core.health import was_lost
 from idunno.scheduler.core.leases import EndAttempt, Output, Polled
-from idunno.scheduler.core.messages import Poll, PollAnswer
+from idunno.scheduler.core.messages import Demands, Poll, PollAnswer
 from idunno.scheduler.core.presence import Presence
 from idunno.scheduler.core.queues import PLAN, JobHead
 from idunno.scheduler.core.recall import Recall
@@ -33,6 +34,7 @@ from idunno.scheduler.ledger_tasks import LedgerReady
 from idunno.scheduler.model_holders import ModelHolders
 from idunno.scheduler.open_polls import OpenPolls
 from idunno.scheduler.proposals import Proposals
+from idunno.scheduler.request_counts import RequestCounts
 
 log = logging.getLogger("idunno.scheduler")
 
@@ -76,6 +78,8 @@ class Leading:
         self.holders = ModelHolders(
             cluster, me, config, self.dispatch, self.assigned, self.proposals, now_ms=self._now, again=self._soon_again
         )
+        self.autoscaler = Autoscaler(cluster, self.dispatch, self.holders, self._now)
+        self.counts = RequestCounts(cluster, self.proposals)
         self._polls = OpenPolls(cluster, term, self.dispatch, self.assigned)
         self._present = {record.node: (record.presence, record.boot) for record in cluster.machine.roster.nodes()}
         self._stopped = False
@@ -117,8 +121,10 @@ class Leading:
         else:
             self.dispatch.queues.drop_model(model)
             self.dispatch.turns.model_gone(model)
+            self.counts.model_gone(model)
         self.assigned.changed(model, self._cluster.machine.registry.versions(model))
         self.holders.model_changed(model)
+        self.autoscaler.model_changed(model)
         self._retell = True
         self._soon_again()
 
@@ -150,6 +156,10 @@ class Leading:
     def look_at_members(self) -> None:
         self._rejudge = True
         self._soon_again()
+
+    def demand_heard(self, told: Demands) -> None:
+        self.autoscaler.demand.heard(told.node, told.demands, self._now())
+        self.counts.heard(told.demands)
 
     def job_changed(self, job: str, task: int | None = None) -> None:
         """`task`: the task of which an attempt ended. A completion is also reported to
@@ -257,6 +267,7 @@ class Leading:
                 tuple(request.loaded) if request.loaded is not None else None,
                 request.memory,
                 request.room,
+                tuple(request.kept),
             )
             self._carry_out(self.dispatch.poll(polled, self._now()))
             return await self._polls.answer(poll, min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2))
@@ -349,6 +360,8 @@ class Leading:
         for key, end in list(self._ends.items()):
             self.proposals.begin(("end", *key), self._end(end))
         self.holders.tick()
+        self.counts.tick(self._now())
+        self._retell |= self.autoscaler.tick()
         self._rejudge = True
         self._look()
 

@@ -13,9 +13,9 @@ from idunno.scheduler.core.load_costs import in_words
 NAMES_SHOWN = 8
 
 
-def waits_for_memory(dispatch: Dispatch, model: str, version: int) -> str:
+def waits_for_memory(dispatch: Dispatch, model: str, version: int, spread: float = 0.0) -> str:
     """Why workers that serve the version do not work for it now: they load it, or other models have
-    their memory. "" when neither is so, or when it has no work."""
+    their memory. "" when neither is so, or when it has no work. `spread`: of the rates, if known."""
     if not dispatch.queues.ready_of_model(model):
         return ""
     loaded, loading = list[str](), list[str]()
@@ -43,8 +43,9 @@ def waits_for_memory(dispatch: Dispatch, model: str, version: int) -> str:
     works |= dict(list(others.items())[:NAMES_SHOWN])
     now = ", ".join(f"{_listed(names)} for {name}" for name, names in works.items())
     memory = " and ".join(in_words(limit) for limit in sorted(limits))
+    apart = f", and their rates are {spread:.0%} apart" if spread else ""
     return (
-        f"models take turns, because they do not fit together into {memory} (now at work: {now}); more memory "
+        f"models take turns, because they do not fit together into {memory} (now at work: {now}){apart}; more memory "
         "(model_memory in node.toml) or another worker would help"
     )
 

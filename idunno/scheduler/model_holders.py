@@ -21,6 +21,7 @@ from idunno.scheduler.core.assignments import Assigned
 from idunno.scheduler.core.config import SchedulerConfig
 from idunno.scheduler.core.dispatch import Dispatch
 from idunno.scheduler.core.failed_setups import FailedSetups
+from idunno.scheduler.core.placement import Move
 from idunno.scheduler.proposals import Proposals
 from idunno.scheduler.unconfined import Unconfined
 
@@ -49,13 +50,19 @@ class ModelHolders:
         self._failed_setups, self.unconfined = FailedSetups(), Unconfined()
         # Workers that may try again to set up a version that they failed to set up.
         self._may_retry: dict[tuple[str, int], set[NodeId]] = {}
+        self._moves_from: dict[tuple[str, int], NodeId] = {}  # the worker that each version last left
         self.due: dict[str, None] = {}  # the models to look at now
         self.later: set[str] = set()  # and at the next tick
         for record in cluster.machine.registry.models():
             self.model_changed(record.model)
 
     def model_changed(self, model: str) -> None:
-        self._failed_setups.changed(model, self._cluster.machine.registry.versions(model), self._now_ms())
+        versions = self._cluster.machine.registry.versions(model)
+        self._failed_setups.changed(model, versions, self._now_ms())
+        held = {(one.version, worker.node) for one in versions for worker in one.workers}
+        self._moves_from = {
+            key: node for key, node in self._moves_from.items() if key[0] != model or (key[1], node) in held
+        }
         self.look_at(model)
 
     def look_at(self, model: str) -> None:
@@ -70,6 +77,11 @@ class ModelHolders:
         self._may_retry = self._failed_setups.due(self._now_ms())
         self.due.update(dict.fromkeys(sorted(self.later | {model for model, _ in self._may_retry})))
         self.later.clear()
+
+    def move(self, move: Move) -> None:
+        """The version gets one worker too many, and loses the old one when the new one is ready."""
+        self._moves_from[move.key] = move.source
+        self._propose(Assign(*move.key, move.node, move.why))
 
     def eligible(self) -> list[NodeId]:
         return model_placement.eligible(self._cluster.machine.roster.nodes(), self._me, self._config.scheduler_works)
@@ -118,7 +130,8 @@ class ModelHolders:
                 return model_placement.unload(record, f"{why}, and no job needs version {version}")
             if record.state == "failed":
                 return model_placement.retry(record, [node for node in able if node not in paused], retried)
-        return model_placement.changes(record, able, present, load, machine.roster.name, retried, paused)
+        source = self._moves_from.get((model, version))
+        return model_placement.changes(record, able, present, load, machine.roster.name, retried, paused, source)
 
     def _propose(self, command: Assign | Unassign) -> None:
         subject = "deploy", command.model, command.version, command.node

@@ -1,7 +1,7 @@
 # idunno/scheduler/open_polls.py: the polls of workers that wait at the scheduler, and their answers.
 #
 # Rule 1: A node has one open poll. An older one came over a broken connection or from an older process.
-# Rule 2: A poll is answered as soon as the worker is to hold other models than it knows.
+# Rule 2: A poll is answered as soon as the worker is to hold or keep other models than it knows.
 from __future__ import annotations
 
 import asyncio
@@ -89,7 +89,8 @@ class OpenPolls:
     # -- inside ------------------------------------------------------------------------------------
 
     def _has_news(self, request: Poll) -> bool:
-        return self._assigned.of(request.node)[0] != request.assignments_seen
+        mark, _ = self._assigned.of(request.node)
+        return mark != request.assignments_seen or self._dispatch.kept.of(request.node) != request.kept
 
     def _cut_short(self, node: NodeId) -> None:
         poll = self._open.pop(node, None)
@@ -100,7 +101,9 @@ class OpenPolls:
     def _answer(self, request: Poll, answer: Answer) -> PollAnswer:
         mark, assignments = self._assigned.of(request.node)
         told = assignments if mark != request.assignments_seen else None
-        left_bytes = ANSWER_BYTES_MAX - len(msgspec.msgpack.encode(told))
+        # A worker that was just lost keeps what it has, which its next poll tells again.
+        keep = self._dispatch.kept.of(request.node) if request.node in self._dispatch.workers else request.kept
+        left_bytes = ANSWER_BYTES_MAX - len(msgspec.msgpack.encode((told, keep)))
         leases: list[LeaseMessage] = []
         for lease, version in answer.leases:
             message = self._message(lease, version)
@@ -113,7 +116,7 @@ class OpenPolls:
                 break
             leases.append(message)
         return PollAnswer(
-            term=self._term, leases=leases, assignments_mark=mark, assignments=told, drop=list(answer.drop)
+            term=self._term, leases=leases, assignments_mark=mark, assignments=told, drop=list(answer.drop), keep=keep
         )
 
     def _message(self, lease: Lease, version: int) -> LeaseMessage | None:

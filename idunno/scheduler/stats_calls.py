@@ -37,7 +37,7 @@ from idunno.scheduler.job_calls import job_ids, visible
 from idunno.scheduler.leader import Leading
 from idunno.scheduler.loaded_models import loaded_on, waits_for_memory
 from idunno.scheduler.views import Work, coming_says, job_waits_for, model_info, model_waits_for, pause_says
-from idunno.wire.calls import Actor, Call, Empty, Registrar, Role, left_s
+from idunno.wire.calls import Actor, Call, Empty, Registrar, Role
 
 
 class StatsCalls:
@@ -57,35 +57,45 @@ class StatsCalls:
         registrar.register(EXPLAIN, self.explain)
 
     async def rates(self, call: Call[Empty]) -> Rates:
-        machine = await self._cluster.read(left_s(call))
-        rates = self._window.rates(self._clock_ms())
-        rows = [
-            ModelRate(
-                model=record.model,
-                rate=rates.get(record.model, 0.0),
-                queries_done=machine.registry.queries_done(record.model),
-                workers=sum(1 for worker in model_info(machine, record).workers if worker.state == "ready"),
-                waiting=machine.ledger.unanswered(record.model),
-            )
-            for record in machine.registry.models()
-        ]
+        async def here(timeout_s: float) -> Rates:
+            machine = await self._cluster.read(timeout_s)
+            leading, now_ms = self._lead(), self._clock_ms()
+            of_jobs, demand = self._window.rates(now_ms), leading.autoscaler.demand
+            of_requests, queued = demand.rates(now_ms), demand.waiting(now_ms)
+            rows = [
+                ModelRate(
+                    model=record.model,
+                    rate=of_jobs.get(record.model, 0.0) + of_requests.get(record.model, 0.0),
+                    queries_done=leading.counts.queries_done(record.model),
+                    workers=sum(1 for worker in model_info(machine, record).workers if worker.state == "ready"),
+                    waiting=machine.ledger.unanswered(record.model) + queued[record.model],
+                )
+                for record in machine.registry.models()
+            ]
+            return Rates(rows, self._spread(machine))
+
+        return await at_leader(self._cluster, self._leading() is not None, RATES, call, here)
+
+    def _spread(self, machine: Machine) -> float:
         weights = {record.model: record.weight for record in machine.registry.models()}
-        return Rates(rows, self._window.spread(weights, self._clock_ms()))
+        return self._window.spread(weights, self._clock_ms())
 
     async def times(self, call: Call[ByModel]) -> Times:
-        machine = await self._cluster.read(left_s(call))
-        record = machine.registry.get(call.request.model)
-        timing = machine.registry.timing(record.model)
-        return Times(
-            model=record.model,
-            count=timing.count,
-            mean=mean_s(timing),
-            std=std_s(timing),
-            median=percentile_s(timing, 500),
-            p90=percentile_s(timing, 900),
-            p95=percentile_s(timing, 950),
-            p99=percentile_s(timing, 990),
-        )
+        async def here(timeout_s: float) -> Times:
+            model = (await self._cluster.read(timeout_s)).registry.get(call.request.model).model
+            timing = self._lead().counts.timing(model)
+            return Times(
+                model=model,
+                count=timing.count,
+                mean=mean_s(timing),
+                std=std_s(timing),
+                median=percentile_s(timing, 500),
+                p90=percentile_s(timing, 900),
+                p95=percentile_s(timing, 950),
+                p99=percentile_s(timing, 990),
+            )
+
+        return await at_leader(self._cluster, self._leading() is not None, TIMES, call, here)
 
     async def assignments(self, call: Call[ListAssignments]) -> Assignments:
         after = call.request.after
@@ -126,7 +136,7 @@ class StatsCalls:
         async def here(timeout_s: float) -> Explanation:
             machine = await self._cluster.read(timeout_s)
             leading = self._lead()
-            key, waits_for = subject(machine, leading.dispatch, what, actor)
+            key, waits_for = subject(machine, leading.dispatch, what, actor, self._spread(machine))
             # Whoever may see a job may see its errors. Those about a node or model may be of others.
             errors = actor.may(Role.ADMIN) or machine.ledger.find(key) is not None
             rows = [
@@ -154,7 +164,7 @@ def _name(machine: Machine, key: str) -> str:
     return machine.roster.name(NodeId(key))
 
 
-def subject(machine: Machine, dispatch: Dispatch, what: str, actor: Actor) -> tuple[str, str]:
+def subject(machine: Machine, dispatch: Dispatch, what: str, actor: Actor, spread: float = 0.0) -> tuple[str, str]:
     """The key of decisions about a job, model or node, and what it waits for.
 
     Raises NotFound, PermissionDenied, InvalidArgument when several ids begin with `what`.
@@ -166,7 +176,7 @@ def subject(machine: Machine, dispatch: Dispatch, what: str, actor: Actor) -> tu
         )
     model = machine.registry.find(what)
     if model is not None:
-        why = model_waits_for(machine, model, dispatch) or waits_for_memory(dispatch, what, model.version)
+        why = model_waits_for(machine, model, dispatch) or waits_for_memory(dispatch, what, model.version, spread)
         return what, why or coming_says(machine, model)
     try:
         node = machine.roster.resolve(what)

@@ -20,6 +20,7 @@ from idunno.coordinator.ports import Cluster
 from idunno.scheduler.core.leases import EndAttempt
 from idunno.scheduler.core.messages import (
     ATTEMPT_FAILED,
+    DEMAND,
     MODEL_FILES,
     PLAN_DONE,
     POLL,
@@ -27,6 +28,7 @@ from idunno.scheduler.core.messages import (
     WORKER_REPORT,
     AskFiles,
     AttemptFailed,
+    Demands,
     ModelFiles,
     PlanDone,
     Poll,
@@ -53,6 +55,7 @@ class WorkerCalls:
         registrar.register(TASK_DONE, self.task_done)
         registrar.register(ATTEMPT_FAILED, self.attempt_failed)
         registrar.register(WORKER_REPORT, self.worker_report)
+        registrar.register(DEMAND, self.demand)
 
     async def poll(self, call: Call[Poll]) -> PollAnswer:
         leading = self._leader_for(call, call.request.node)
@@ -154,6 +157,10 @@ class WorkerCalls:
             return Empty()
         command = ReportWorker(request.model, request.version, request.node, request.error)
         await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+        return Empty()
+
+    async def demand(self, call: Call[Demands]) -> Empty:
+        self._leader_for(call, call.request.node).demand_heard(call.request)
         return Empty()
 
     def _is_known(self, report: WorkerReport) -> bool:

@@ -33,11 +33,14 @@ from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, 
 from idunno.base.ids import NodeId, Term
 from idunno.coordinator.machine.records import ModelFile
 from idunno.scheduler.core.messages import (
+    DEMAND,
     MODEL_FILES,
     POLL,
     WORKER_REPORT,
     AskFiles,
     Assignment,
+    Demand,
+    Demands,
     Held,
     Lease,
     LoadedModel,
@@ -49,15 +52,19 @@ from idunno.wire.attempts import Attempts, pause_s
 from idunno.wire.calls import Method
 from idunno.worker.cache import BYTES_MAX, Cache
 from idunno.worker.code_of_models import CodeOfModels
+from idunno.worker.core.cores import Cores
 from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.core.task_stock import HELD_PER_SLOT, TaskStock
 from idunno.worker.core.task_times import TASKS_KEPT, TaskTimes
-from idunno.worker.model_host import Host, WarmRunners
+from idunno.worker.demand_sender import DemandSender
+from idunno.worker.keeper import Keeper
+from idunno.worker.model_host import Host
 from idunno.worker.model_loads import ModelLoads
 from idunno.worker.model_process import RunnerFactory
 from idunno.worker.protocol import one_line
 from idunno.worker.slots import Slots
 from idunno.worker.task import Files, Work, Workplace
+from idunno.worker.warm_runners import WarmRunners
 
 log = logging.getLogger("idunno.worker")
 
@@ -69,6 +76,8 @@ BUSY_POLL_S: Final = 2.0
 POLL_MARGIN_S: Final = 5.0
 """For the answer of a poll to arrive."""
 REPORT_S: Final = 10.0
+DEMAND_S: Final = 2.0
+"""Figures that are older are of no use."""
 GOODBYE_S: Final = 1.0
 """For the last poll, because the whole node has 10 s to stop. Without it the scheduler finds out a
 little later."""
@@ -100,8 +109,7 @@ class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
     slots: int = 1
     """Tasks that compute at once."""
     threads: int = 1
-    """Of the runtime, for each task: cores / slots, so that all slots together use each core
-    once."""
+    """Of each process; 0: as measured (core/cores.py)."""
     cache_bytes: int = BYTES_MAX
     memory_bytes: int = UNLIMITED
     """For the processes of all models."""
@@ -154,6 +162,8 @@ class Agent:
             ailing=self._ailing,
         )
         self._hosts: dict[tuple[str, int], Host] = {}
+        self._keeper = Keeper(self._hosts, self._loads)
+        self._demand = DemandSender(lambda demands: self._call(DEMAND, Demands(me, demands), timeout_s=DEMAND_S))
         self._asking = asyncio.Semaphore(ASKED_AT_ONCE)
         self._works: dict[tuple[str, int], Work] = {}
         self._ended: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
@@ -178,6 +188,7 @@ class Agent:
             if entry.name.startswith("out-"):
                 await self._disk.remove(f"{TEMPORARY}/{entry.name}")
         self._warm.warm()
+        self._keeper.start()
         self._polling = asyncio.create_task(self._poll_for_ever(), name="worker poll")
         self._polling.add_done_callback(_look)
 
@@ -189,6 +200,8 @@ class Agent:
         self._stopping = True
         if self._well_again is not None:
             self._well_again.cancel()
+        await self._keeper.close()
+        await self._demand.close()
         await _cancel([self._polling] if self._polling is not None else [])
         works = [work.task for work in self._works.values() if work.task is not None]
         if works:
@@ -229,6 +242,15 @@ class Agent:
         async with host.awake():
             return
 
+    def heard(self, demands: list[Demand]) -> None:
+        """This node's gateway has counted these requests."""
+
+        def with_limit(demand: Demand) -> Demand:
+            host = self._hosts.get((demand.model, demand.version))
+            return demand if host is None else msgspec.structs.replace(demand, processes_max=host.processes_max)
+
+        self._demand.heard([with_limit(demand) for demand in demands])
+
     @property
     def running(self) -> list[Held]:
         """The tasks that this worker holds, for the node's status."""
@@ -263,6 +285,9 @@ class Agent:
     def _free(self) -> int:
         if self._stopping or self._well_again is not None:
             return 0
+        if not self._config.threads:  # else each model can use all slots
+            hosts = (self._hosts.get(key) for key in {work.model for work in self._works.values()})
+            self._stock.slots = max(1, min(self._config.slots, sum(host.processes_max for host in hosts if host)))
         return self._stock.free(self._unfinished_us(), len(self._works))
 
     def _unfinished_us(self) -> list[int]:
@@ -296,6 +321,7 @@ class Agent:
             self._config.memory_bytes,
             self._loads.room(),
             unconfined=self._code.unconfined,
+            kept=self._keeper.kept,
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
         news = asyncio.create_task(self._poll_news.wait())
@@ -331,6 +357,7 @@ class Agent:
         if answer.assignments is not None:
             self._mark = answer.assignments_mark
             self._assign(answer.assignments)
+        self._keeper.keep(answer.keep)
         for held in answer.drop:
             work = self._works.get((held.job, held.task))
             if work is not None and work.held.attempt == held.attempt:
@@ -363,7 +390,7 @@ class Agent:
         if self._works.get(key) is work:
             del self._works[key]
         work.times.running = False
-        if task.cancelled():
+        if task.cancelled() and (not work.times.stages or work.times.stages[-1][0] != "reporting"):
             work.times.error = work.times.error or "dropped"
         if work.times.stages:
             self._ended.append(work.times)
@@ -404,8 +431,7 @@ class Agent:
             self._cache,
             self._warm,
             self._loads,
-            slots=self._config.slots,
-            threads=self._config.threads,
+            cores=Cores(self._config.slots, self._config.threads),
             local_path=self._disk.local_path,
             files_of=self._files_of,
             changed=self._host_changed,

@@ -4,9 +4,9 @@
 # Rule 1: the first worker that loads a version stores its contract. After that the model is ready
 #         on the others, too, although they have not loaded it: it is *asleep*. All processes work by
 #         the contract.
-# Rule 2: a task wakes the model. It gets more processes, up to the worker's slots, when tasks need
-#         them and there is memory. When other models need the memory, it falls asleep again
-#         (model_loads.py). The scheduler is not told of either: its tasks wake the model anyway.
+# Rule 2: a task wakes the model. It gets more processes (core/cores.py) when tasks need them or the
+#         scheduler wants them kept (keeper.py), and there is memory. When other models need the
+#         memory, it falls asleep again (model_loads.py). Only polls tell the scheduler of that.
 # Rule 3: a process that dies, at work or idle, is replaced with back-off. While there is none the model is not ready,
 #         and tasks for it are given back: they wait at the scheduler, where every worker can take
 #         them. A model that finds no memory is not ready for a while, either.
@@ -29,8 +29,10 @@ from idunno.scheduler.kinds import check_kind
 from idunno.worker.cache import Cache, Part, Pin
 from idunno.worker.code_of_models import CodeOfModels
 from idunno.worker.contracts import Store, StoredContract
+from idunno.worker.core.cores import Cores
 from idunno.worker.model_loads import ModelLoads
-from idunno.worker.model_process import Runner, RunnerFactory
+from idunno.worker.model_process import Runner
+from idunno.worker.warm_runners import WarmRunners
 
 log = logging.getLogger("idunno.worker")
 
@@ -62,66 +64,6 @@ SERVES: Final = ("ready", "asleep", "waking")
 """The states in which tasks are taken."""
 
 
-REPLACED_S: Final = 1.0
-"""After a process was taken for a model, the next one is started so much later: that takes half a
-second of a core, which the model's first answers need."""
-
-
-class WarmRunners:
-    """Starts processes for models. With `keep_one`, one always waits with its runtime imported."""
-
-    def __init__(self, spawn: RunnerFactory, *, keep_one: bool) -> None:
-        self._spawn, self._keep_one = spawn, keep_one
-        self._next: asyncio.Task[Runner] | None = None
-        self._needed = asyncio.Event()
-
-    def warm(self, after_s: float = 0.0) -> None:
-        if self._keep_one and self._next is None:
-            self._needed = asyncio.Event()
-            self._next = asyncio.create_task(self._start_soon(self._needed, after_s), name="warm runner")
-
-    async def take(self, environment: str = "") -> Runner:
-        """A process without a model; the caller closes it. Raises ModelFailed when none can be
-        started."""
-        if environment:  # the process that waits has imported the node's own numpy
-            return await self._spawn(environment)
-        warm, self._next = self._next, None
-        self._needed.set()
-        try:
-            if warm is not None:
-                runner = await warm
-                if runner.alive:
-                    return runner
-                await runner.close()
-            return await self._start()
-        finally:
-            self.warm(REPLACED_S)
-
-    async def close(self) -> None:
-        warm, self._next, self._keep_one = self._next, None, False
-        if warm is not None:
-            warm.cancel()
-            await asyncio.wait([warm])
-            if not warm.cancelled() and warm.exception() is None:
-                await warm.result().close()
-
-    async def _start_soon(self, needed: asyncio.Event, after_s: float) -> Runner:
-        """Start a process when it is needed, or after so long."""
-        try:
-            async with asyncio.timeout(after_s):
-                await needed.wait()
-        except TimeoutError:
-            log.debug("next process for models is started")
-        return await self._start()
-
-    async def _start(self) -> Runner:
-        try:
-            return await self._spawn()
-        except ModelFailed as error:
-            log.error("process for models did not start", extra={"error": str(error)})
-            raise
-
-
 class Host:
     """One version of a model on this worker. `changed` is called after every change of `state`
     between those that serve and others."""
@@ -133,8 +75,7 @@ class Host:
         runners: WarmRunners,
         loads: ModelLoads,
         *,
-        slots: int,
-        threads: int,
+        cores: Cores,
         local_path: Callable[[str], str],
         files_of: Callable[[Assignment], Awaitable[Sequence[ModelFile]]],
         changed: Callable[[Host], None],
@@ -142,7 +83,9 @@ class Host:
         code: CodeOfModels,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
-        self._cache, self._runners, self._slots, self._threads = cache, runners, slots, threads
+        self._cache, self._runners, self._cores = cache, runners, cores
+        self._first: Runner | None = None  # the process that may use all cores
+        self._cores_used = 0.0  # by that one
         self._local_path, self._files_of, self._changed = local_path, files_of, changed
         self._store, self._loads = store, loads
         self._code, self._environment, self._held = code, "", AsyncExitStack()
@@ -155,13 +98,14 @@ class Host:
         self._count = 0  # processes, busy and starting ones included
         self._crashes = 0  # in a row, without a task done in between
         self._timed = self._timed_us = 0.0  # queries of the last tasks, and their time
-        self._measured_ms = 0  # when the memory of a process was looked at
+        self._measured_ms = self._cores_ms = 0  # when the memory and the cores of a process were looked at
         self._load_ms = 0  # how long the last load took
         self._rests = 0  # how often in a row there was no memory for the model
         self._may_load = asyncio.Event()
         if assignment.load:
             self._may_load.set()
         self._waking: asyncio.Task[None] | None = None
+        self._growing: asyncio.Task[None] | None = None
         self._preparing: asyncio.Task[None] | None = None
         self._none_left = asyncio.Event()
         self._burials: set[asyncio.Task[None]] = set()
@@ -180,6 +124,15 @@ class Host:
     def serves(self) -> bool:
         """Whether tasks are taken."""
         return self.state in SERVES
+
+    @property
+    def processes_max(self) -> int:
+        """As many as fill the cores."""
+        if not self._cores.threads and self._first is not None and self._count == 1 and self._first.alive:
+            now_ms = self._loads.now_ms()
+            if not self._cores_used or now_ms >= self._cores_ms + MEASURE_MS:
+                self._cores_used, self._cores_ms = self._first.cores_used or self._cores_used, now_ms
+        return self._cores.processes(self._cores_used)
 
     def may_load(self) -> None:
         """It is this worker's turn to load a version that nobody has loaded yet."""
@@ -223,7 +176,7 @@ class Host:
                 await self._bury(runner, crashed=True)
                 if self.state != "ready":
                     raise NotReady(f"model {self.assignment.model} died here and is started again")
-            if self._count < self._slots and self._loads.add(self.key):
+            if self._count < self.processes_max and self._loads.add(self.key):
                 return await self._load_more()
             await self._loads.change()  # another task ends
 
@@ -263,10 +216,7 @@ class Host:
                 raise NotReady(f"model {self.assignment.model} is {self.state} here")
             return await self._load()
         except BaseException:
-            if self._count == 0 and self.state == "ready":
-                self._lost("died")
-            elif self.state == "ready":
-                self._loads.give_up(self.key)
+            self._one_less()
             raise
 
     async def release(self, runner: Runner, *, done: bool) -> None:
@@ -293,17 +243,25 @@ class Host:
         """When a person last asked the model directly; 0: never."""
         return int(max((runner.asked_s for runner in self._told), default=0.0) * 1000)
 
+    def grow(self, count: int) -> None:
+        """Start so many more processes in the background, as far as there is unused memory."""
+        if self._growing is None or self._growing.done():
+            self._growing = asyncio.create_task(self._grow(count), name=f"processes of model {self.assignment.model}")
+            self._growing.add_done_callback(self._ended)
+
     async def end_spare(self) -> bool:
         """End a process that has nothing to do, if there is another."""
         if self._count < 2 or not self._idle:
             return False
-        await self._bury(self._idle.pop(0), crashed=False)
+        runner = min(self._idle, key=lambda one: one is self._first)
+        self._idle.remove(runner)
+        await self._bury(runner, crashed=False)
         return True
 
     async def close(self) -> None:
         """End the model's processes and release its files. Tasks that run on it must have ended."""
         self._step("closed")
-        tasks = [task for task in (self._life, self._preparing, self._waking) if task is not None]
+        tasks = [task for task in (self._life, self._preparing, self._growing, self._waking) if task is not None]
         for task in tasks:
             task.cancel()
         if tasks:
@@ -397,6 +355,22 @@ class Host:
         except IdunnoError as error:  # a task that needs the model will see whether this lasts
             log.info("model not prepared", extra={"model": self.assignment.model, "error": str(error)})
 
+    async def _grow(self, count: int) -> None:
+        async def add() -> None:
+            if await self._loads.clear_for(self.key) and self._count < self.processes_max and self._loads.add(self.key):
+                await self.release(await self._load_more(), done=False)
+
+        is_loaded = self.state != "asleep"
+        if is_loaded or await self._loads.clear_for(self.key):
+            async with self.awake():
+                added = await asyncio.gather(*(add() for _ in range(count - (not is_loaded))), return_exceptions=True)
+            for error in filter(None, added):
+                if not isinstance(error, IdunnoError):
+                    raise error
+                log.warning("no further process", extra={"model": self.assignment.model, "error": str(error)})
+            if any(added):
+                await asyncio.sleep(BACKOFF_MAX_S)
+
     async def _begin_to_wake(self) -> None:
         """Load the model again, or wait until that is done. Raises NotReady."""
         if self._waking is None or self._waking.done():
@@ -473,7 +447,7 @@ class Host:
         try:
             return await self._load()
         except BaseException:
-            self._loads.give_up(self.key)
+            self._one_less()
             raise
 
     async def _end_all(self) -> None:
@@ -517,11 +491,13 @@ class Host:
 
     async def _load_into(self, runner: Runner, *, prove: bool) -> None:
         assert self._pin is not None
+        if self._count == 1:
+            self._first = runner
         loaded = await runner.load(
             self.assignment.model,
             self._local_path(self._pin.folder),
             self.assignment.runtime,
-            threads=self._threads,
+            threads=self._cores.threads_of_next(self._cores_used, is_first=runner is self._first),
             timeout_s=LOAD_S,
             contract=self._contract,
             prove=prove,
@@ -559,13 +535,17 @@ class Host:
             burial.add_done_callback(self._burials.discard)
             burial.add_done_callback(self._ended)
 
-    async def _bury(self, runner: Runner, *, crashed: bool) -> None:
-        self._count -= 1
-        self._crashes += crashed
+    def _one_less(self) -> None:
+        """A process has ended, or did not come up."""
         if self._count == 0 and self.state == "ready":
             self._lost("died")  # its memory is kept for the process that takes its place
         elif self.state == "ready":
             self._loads.give_up(self.key)
+
+    async def _bury(self, runner: Runner, *, crashed: bool) -> None:
+        self._count -= 1
+        self._crashes += crashed
+        self._one_less()
         self._told.pop(runner, None)
         await runner.close()
 

@@ -185,6 +185,17 @@ class ModelLoads:
         self.memory.reserve(key)
         return True
 
+    async def clear_for(self, key: Key) -> bool:
+        """Unload unused models if a kept one needs their memory. Returns whether there is room for one more
+        process of it."""
+        if self._turn.locked():
+            return False
+        self._note_requests()
+        async with self._turn:
+            in_the_way = self.memory.in_the_way(key, self.now_ms(), self._available())
+            await asyncio.gather(*(self._sleepers[other].sleep() for other in in_the_way))
+        return self.memory.fits(key, self._available())
+
     async def in_spare_time(self, key: Key, load: Callable[[], Awaitable[None]]) -> None:
         """Wait until the worker has nothing to do, and call `load` if there is free memory for the model
         then."""

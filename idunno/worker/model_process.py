@@ -24,6 +24,7 @@ from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFa
 from idunno.base.os_errors import reason
 from idunno.models.contract import Contract
 from idunno.worker import protocol
+from idunno.worker.core_use import CoreUse
 from idunno.worker.doors import Door, Doors
 from idunno.worker.given_files import GivenFiles
 from idunno.worker.last_lines import LastLines
@@ -104,6 +105,11 @@ class Runner(Protocol):
     @property
     def memory_bytes(self) -> int:
         """What the process has allocated. 0: unknown."""
+        ...
+
+    @property
+    def cores_used(self) -> float:
+        """How many cores the process keeps busy while it computes. 0: unknown."""
         ...
 
     @property
@@ -225,6 +231,7 @@ class ChildRunner:
         self._hung: asyncio.TimerHandle | None = None
         self._head = b""  # of an answer whose rest has not been read yet
         self._lines = LastLines()
+        self._use: CoreUse | None = None
         self._tasks = [asyncio.create_task(self._lines.read(self._stderr)), asyncio.create_task(self._end_group())]
 
     @property
@@ -244,6 +251,10 @@ class ChildRunner:
     @property
     def asked_s(self) -> float:
         return 0.0 if self._door is None else self._door.activity.last_s
+
+    @property
+    def cores_used(self) -> float:
+        return self._use.cores(0.0 if self._door is None else self._door.activity.requests_s) if self._use else 0.0
 
     @property
     def pid(self) -> int:
@@ -277,6 +288,7 @@ class ChildRunner:
         self._model, self._ended = model, ended
         folder = await self._files.model(folder) if self.alive else folder
         loaded = await self._ask(Load(folder, runtime, threads, contract, prove), Loaded, "load", timeout_s)
+        self._use = CoreUse(self.pid)
         if self._door is not None:
             self._door.model, self._door.version = model, version
             self._hung = asyncio.get_running_loop().call_later(LOOK_S, self._look)
@@ -342,7 +354,10 @@ class ChildRunner:
         except (BrokenPipeError, ConnectionResetError):
             await self._bury()
             raise self._died() from None
+        began_s = asyncio.get_running_loop().time()
         answer = await self._answer(what, timeout_s, stoppable=isinstance(request, Run))
+        if self._use is not None:
+            self._use.tasks_s += asyncio.get_running_loop().time() - began_s
         self._step("answered")
         if isinstance(answer, Refused):
             code = answer.code if answer.code in REFUSALS else ModelFailed.code

@@ -95,7 +95,9 @@ class Machine:
         self.host = Host(network, self.address, self.certificate)
         self.disk = SimDisk(random.Random(f"{seed} disk {number}"), trace, self.name)
         self.disk.capacity_bytes = DISK_BYTES
-        self.config = NodeConfig(name=self.name, listen=f"{self.address}:{PORT}", snapshot_entries=SNAPSHOT_ENTRIES)
+        self.config = NodeConfig(
+            name=self.name, listen=f"{self.address}:{PORT}", slots=1, snapshot_entries=SNAPSHOT_ENTRIES
+        )
         self.cost, self.counts = Cost(), Counter[str]()
         self.supports = MACHINE_VERSION
         """The newest machine version that the release installed here knows; it counts from the next

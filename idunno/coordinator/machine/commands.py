@@ -287,6 +287,12 @@ class ReportWorker(Record, frozen=True, tag="report-worker"):
     error: str = ""  # "" means ready
 
 
+class CountQueries(Record, frozen=True, tag="count-queries"):
+    """These models have answered requests, whose queries took so long."""
+
+    timings: tuple[tuple[str, Timing], ...]
+
+
 class SetBatchSize(Record, frozen=True, tag="set-batch-size"):
     model: str
     batch_size: int
@@ -404,6 +410,7 @@ Command: TypeAlias = (
     | Assign
     | Unassign
     | ReportWorker
+    | CountQueries
     | SetBatchSize
     | Promote
     | Configure
@@ -433,6 +440,7 @@ SINCE: Final[dict[type[Any], int]] = {
     SetLoaded: 5,
     Promote: 5,
     Configure: 5,
+    CountQueries: 5,
     SetApplication: 5,
     RemoveApplication: 5,
 }

@@ -554,6 +554,13 @@ class Machine:
         )
         return self._told(done, e.ModelChanged(command.model))
 
+    def _count_queries(self, command: c.CountQueries, asked: _Asked) -> Done:
+        for _, timing in command.timings:
+            check_timing(timing)
+        for model, timing in command.timings:
+            self.registry.count_queries(model, timing.count, timing)
+        return Done()
+
     def _set_batch_size(self, command: c.SetBatchSize, asked: _Asked) -> Done:
         model = command.model
         return self._once(
@@ -779,6 +786,7 @@ _APPLY: Final[dict[type[Any], Callable[[Machine, Any, _Asked], msgspec.Struct]]]
     c.Assign: Machine._assign,
     c.Unassign: Machine._unassign,
     c.ReportWorker: Machine._report_worker,
+    c.CountQueries: Machine._count_queries,
     c.SetBatchSize: Machine._set_batch_size,
     c.Promote: Machine._promote,
     c.Configure: Machine._configure,

@@ -218,6 +218,7 @@ RULES: Final[dict[type[Any], tuple[Role, Owns | None]]] = {
     c.Assign: (Role.NODE, None),
     c.Unassign: (Role.NODE, None),
     c.ReportWorker: (Role.NODE, None),
+    c.CountQueries: (Role.NODE, None),
     c.SetBatchSize: (Role.USER, _model),
     c.Promote: (Role.USER, _model),
     c.Configure: (Role.USER, _model),

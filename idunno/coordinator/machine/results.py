@@ -127,6 +127,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     commands.Assign: Done,
     commands.Unassign: Done,
     commands.ReportWorker: ModelResult,
+    commands.CountQueries: Done,
     commands.SetBatchSize: Done,
     commands.Promote: Done,
     commands.Configure: Done,

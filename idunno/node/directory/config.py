@@ -28,12 +28,13 @@ class NodeConfig:
     advertise: str = ""
     """HOST:PORT at which others reach the node; "" means `listen`. Set it behind NAT or port
     mapping."""
-    slots: int = 1
-    """The number of tasks that run at once. One fills a small machine, because onnxruntime uses all
-    its cores."""
+    cores: int = 0
+    """How many models may use. 0: all that the node may use."""
+    slots: int = 0
+    """The number of tasks that run at once. 0: as many as fill the cores."""
     threads: int = 0
-    """The runtime's threads for each task. 0: cores / slots, so that all slots together use each
-    core once."""
+    """Of each process of a model. 0: cores / slots; or, if slots is 0 too, as many as are measured
+    to pay."""
     zone: str = ""
     """The room or rack of the node, whose machines may fail together. Copies go to different zones
     first."""
@@ -98,12 +99,20 @@ class NodeConfig:
                 f"{self.listen} means every address of this machine: say at which one others "
                 f"reach it (`--advertise HOST:PORT`, or `advertise` in {CONFIG_FILE})"
             )
-        for field in ("slots", "task_limit_s", "snapshot_entries", "voter_silent_s"):
+        for field in ("task_limit_s", "snapshot_entries", "voter_silent_s"):
             if getattr(self, field) < 1:
                 raise InvalidArgument(f"{field}={getattr(self, field)} in {CONFIG_FILE} must be at least 1")
         if not 1 <= self.repair_link_percent <= 100:
             raise InvalidArgument(f"repair_link_percent={self.repair_link_percent} in {CONFIG_FILE} must be 1 to 100")
-        for field in ("disk_reserve_bytes", "cache_bytes", "threads", "scrub_bytes_per_s", "stopped_wait_s"):
+        for field in (
+            "disk_reserve_bytes",
+            "cache_bytes",
+            "cores",
+            "slots",
+            "threads",
+            "scrub_bytes_per_s",
+            "stopped_wait_s",
+        ):
             if getattr(self, field) < 0:
                 raise InvalidArgument(f"{field}={getattr(self, field)} in {CONFIG_FILE} must not be negative")
         if self.model_memory:

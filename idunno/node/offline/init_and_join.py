@@ -77,7 +77,7 @@ def make_cluster(directories: list[Path], configs: list[NodeConfig]) -> dict[str
             address=config.address,
             fingerprint=fingerprint(certificate_pem),
             voter=place < voters,
-            slots=config.slots,
+            slots=config.slots or 1,  # the node says how many when it starts
             zone=config.zone,
             software=VERSION,
             since_ms=now_ms,
@@ -248,7 +248,7 @@ async def _enroll(
                 name=config.name,
                 node=newcomer.node,
                 address=config.address,
-                slots=config.slots,
+                slots=config.slots or 1,  # the node says how many when it starts
                 zone=config.zone,
                 software=VERSION,
             )

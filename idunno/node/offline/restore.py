@@ -204,7 +204,7 @@ def _record(config: NodeConfig) -> NodeRecord:
         address=config.address,
         fingerprint=bytes(32),
         voter=True,
-        slots=config.slots,
+        slots=config.slots or 1,  # the node says how many when it starts
         zone=config.zone,
         software=VERSION,
     )

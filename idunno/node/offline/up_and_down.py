@@ -170,12 +170,12 @@ def _make(directory: Path, nodes: int, port: int, http: int | None) -> list[Path
         raise InvalidArgument(f"--http {http}: {nodes} ports from there must be at most 65535")
     # These nodes share one machine, so each computes with its part of the cores, and many keep no
     # warm processes.
-    threads = max(1, usable_cores() // nodes)
+    cores = max(1, usable_cores() // nodes)
     configs = [
         NodeConfig(
             name=f"n{i + 1}",
             listen=f"127.0.0.1:{port + i}",
-            threads=threads,
+            cores=cores,
             warm_runner=nodes <= WARM_NODES_MAX,
             http=_http(http, i),
         )

@@ -28,6 +28,7 @@ from idunno.scheduler.core.deadly_queries import DeadlyQueries
 from idunno.scheduler.core.decisions import Decisions
 from idunno.scheduler.core.fairness import WEIGHT_ONE
 from idunno.scheduler.core.health import Health
+from idunno.scheduler.core.kept_models import KeptModels
 from idunno.scheduler.core.leases import Answer, EndAttempt, Lease, Output, Polled, Worker
 from idunno.scheduler.core.messages import Held
 from idunno.scheduler.core.model_turns import ModelTurns
@@ -55,6 +56,7 @@ class Dispatch:
     def __init__(self, now_ms: int, awaited: Iterable[NodeId], decisions: Decisions, ready: Ready) -> None:
         self.queues = Queues(ready)
         self.turns = ModelTurns(self.queues.clock, self.queues.ready_of_model, ready.file_bytes)
+        self.kept = KeptModels(self.turns.need, self.turns.memory)
         self._ready = ready
         self.workers: dict[NodeId, Worker] = {}
         self.leases: dict[tuple[str, int], Lease] = {}
@@ -173,6 +175,7 @@ class Dispatch:
             worker = None
         if worker is None:
             worker = self.workers[polled.node] = Worker(polled.node, polled.name, polled.boot, polled.slots, now_ms)
+            self.kept.take_over(polled.node, polled.kept)
         worker.heard_ms, worker.slots, worker.name = now_ms, max(1, polled.slots), polled.name
         self.health.polled(polled.node, polled.boot)
         ready: dict[str, set[int]] = {}
@@ -208,6 +211,7 @@ class Dispatch:
         worker = self.workers.pop(node, None)
         outputs: list[Output] = []
         self.turns.lost(node)
+        self.kept.lost(node)
         self.copies.lost(node)
         if worker is not None:
             self._holds(worker, {})
@@ -286,13 +290,15 @@ class Dispatch:
         order = self.turns.late.first(self.queues.order())
         busy_with = {lease.head.model for lease in worker.leases.values()}
         choices = self.turns.loaded if only_loaded else self.turns.choices
-        for model, versions, only_failed in choices(worker.node, worker.ready, order, now_ms):
+        for model, versions, is_far in choices(worker.node, worker.ready, order, now_ms):
             holders = self._holders[model]
             if not self.health.may_take(worker.node, model, holders, busy_with, now_ms):
                 continue
             if len(worker.leases) >= worker.slots and self._scarce(model):
                 # A busy worker's stock must not take tasks that another worker could start now.
                 continue
+
+            only_failed = is_far or self.kept.keeps_out(worker.node, (model, max(versions)), holders)
 
             def may_retry(tried: Tried, model: str = model) -> bool:
                 holders = self._holders_of(model, tried.version)

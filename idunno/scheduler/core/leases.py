@@ -7,7 +7,7 @@ from typing import TypeAlias
 import msgspec
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.messages import Held, LoadedModel
+from idunno.scheduler.core.messages import Held, Kept, LoadedModel
 from idunno.scheduler.core.queues import JobHead
 
 
@@ -55,6 +55,7 @@ class Polled(msgspec.Struct, frozen=True):  # input
     loaded: tuple[LoadedModel, ...] | None = None
     memory: int = 0
     room: int = 0
+    kept: tuple[Kept, ...] = ()
 
 
 class Answer(msgspec.Struct, frozen=True):  # output

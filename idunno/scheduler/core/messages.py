@@ -72,6 +72,14 @@ class LoadedModel(msgspec.Struct, frozen=True):
     is_gone: bool = False  # it was loaded since the last poll, but is not any more
 
 
+class Kept(msgspec.Struct, frozen=True):
+    """A version that a worker keeps loaded for requests."""
+
+    model: str
+    version: int
+    processes: int
+
+
 class Poll(msgspec.Struct, frozen=True):
     """A worker asks for tasks, and says what it has. The answer comes when there is something to
     say, or after `wait_s`."""
@@ -88,6 +96,7 @@ class Poll(msgspec.Struct, frozen=True):
     memory: int = 0  # bytes that it may use for models; 0: unknown
     room: int = 0  # bytes of that which are free
     unconfined: str = ""  # why it has no sandbox; "": it has one
+    kept: list[Kept] = []  # `keep` of the last answer
 
 
 class PollAnswer(msgspec.Struct, frozen=True):
@@ -96,6 +105,7 @@ class PollAnswer(msgspec.Struct, frozen=True):
     assignments_mark: int
     assignments: list[Assignment] | None = None  # None: unchanged
     drop: list[Held] = []  # held leases that are void: cancelled, or done by another worker
+    keep: list[Kept] = []
 
 
 class PlanDone(msgspec.Struct, frozen=True):
@@ -148,6 +158,12 @@ class Demand(msgspec.Struct, frozen=True):
     waited_us: int = 0  # by all rows together, in its queue
     waiting: int = 0  # rows that are in its queue now
     passed: int = 0  # rows that it gave to other nodes
+    processes_max: int = 1  # that would fill the cores of its node; the worker there adds this
+
+
+class Demands(msgspec.Struct, frozen=True):
+    node: NodeId
+    demands: list[Demand]
 
 
 POLL: Final = Method("worker.poll", Poll, PollAnswer, Role.NODE)
@@ -156,3 +172,4 @@ PLAN_DONE: Final = Method("worker.plan-done", PlanDone, Empty, Role.NODE)
 TASK_DONE: Final = Method("worker.task-done", TaskDone, Empty, Role.NODE)
 ATTEMPT_FAILED: Final = Method("worker.attempt-failed", AttemptFailed, Empty, Role.NODE)
 WORKER_REPORT: Final = Method("worker.report", WorkerReport, Empty, Role.NODE)
+DEMAND: Final = Method("worker.demand", Demands, Empty, Role.NODE)

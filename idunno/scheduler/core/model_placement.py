@@ -1,4 +1,5 @@
-# idunno/scheduler/core/model_placement.py: decides which workers hold which model.
+# idunno/scheduler/core/model_placement.py: decides which workers may load which model. What they
+# keep loaded is decided in placement.py.
 #
 # Rule 1: All present nodes except the scheduler are eligible. With fewer than FEW_NODES present,
 #         the scheduler is too.
@@ -12,7 +13,8 @@
 #         and a pause has passed (failed_setups.py).
 # Rule 5: A paused worker keeps the models that it has, so that it serves at once when it is resumed.
 #         It gets no others, and nobody takes its place.
-# Rule 6: Commands are proposed one round at a time, and decided anew after each round. Every
+# Rule 6: A model that has more workers than it is to have loses some when the others are ready.
+# Rule 7: Commands are proposed one round at a time, and decided anew after each round. Every
 #         command is right on its own.
 from __future__ import annotations
 
@@ -94,6 +96,7 @@ def changes(
     name: Callable[[NodeId], str],
     retried: Collection[NodeId] = (),
     paused: Collection[NodeId] = (),
+    moves_from: NodeId | None = None,
 ) -> list[Assign | Unassign]:
     """The changes to make now to the workers that hold the model, with reasons; [] when all is well
     or nothing can be done.
@@ -101,7 +104,7 @@ def changes(
     `able`: the eligible nodes (`eligible`). `present`: all present nodes.
     `load`: the number of models on each node. `name`: returns a node's name, for the reasons.
     `retried`: workers that failed to set the model up and may try again.
-    `paused`: nodes that get no work.
+    `paused`: nodes that get no work. `moves_from`: the first to go if there are too many.
     """
     if record.state == "failed":
         return []
@@ -150,6 +153,12 @@ def changes(
     if works and ready >= min(wanted, have):
         for worker in workers.leaving:
             unassign(worker, f"{name(worker.node)} is the scheduler now, and {ready} workers are ready without it")
+    if ready == have > wanted:
+        first_to_go = sorted(
+            workers.active, key=lambda one: (one.node not in paused, one.node != moves_from, -load.get(one.node, 0))
+        )
+        for worker in first_to_go[: have - wanted]:
+            unassign(worker, f"{wanted} workers are wanted, and {have - 1} are ready without {name(worker.node)}")
     return commands
 
 

@@ -163,8 +163,8 @@ class ModelTurns:
             load_ms = self._load_ms(key[0], key[1:])
             cost_ms = load_ms + stay_ms(load_ms)
             worker.rested_ms = max(worker.rested_ms, now_ms - max(SAVED_MS, 2 * cost_ms)) + cost_ms
-            if self._memory(key) <= self._spare(worker, now_ms):
-                worker.room -= self._memory(key)
+            if self.need(key) <= self._spare(worker, now_ms):
+                worker.room -= self.need(key)
             else:
                 worker.changed_ms = now_ms
                 worker.going.add(key)
@@ -192,6 +192,16 @@ class ModelTurns:
         known = self._known.get((model, version))
         return known.query_us if known is not None else 0
 
+    def need(self, key: Key) -> int:
+        """The bytes of one process."""
+        known = self._known.get(key)
+        return known.memory if known is not None else guessed_memory(self._file_bytes(*key))
+
+    def memory(self, node: NodeId) -> int:
+        """The worker's bytes for models; 0 if it does not say that."""
+        worker = self._workers.get(node)
+        return worker.memory if worker is not None else 0
+
     def loaded_on(self, model: str) -> Set[NodeId]:
         """The workers that have some version of the model loaded, or are loading it. Those of old
         releases are not among them."""
@@ -202,7 +212,7 @@ class ModelTurns:
         worker = self._workers.get(node)
         if worker is None:
             return None
-        used = sum(self._memory(key) for key in worker.said)
+        used = sum(self.need(key) for key in worker.said)
         return Loaded(frozenset(worker.said), frozenset(worker.used_ms.keys() - worker.said), used, worker.memory)
 
     def load_ms(self, model: str, version: int) -> int | None:
@@ -217,7 +227,7 @@ class ModelTurns:
     def has_room(self, node: NodeId, model: str, version: int) -> bool:
         """Whether the worker can load the version without unloading others."""
         worker = self._workers.get(node)
-        return worker is None or self._memory((model, version)) <= worker.room
+        return worker is None or self.need((model, version)) <= worker.room
 
     def loaded(
         self, node: NodeId, ready: Mapping[str, Collection[int]], order: list[str], now_ms: int
@@ -241,7 +251,7 @@ class ModelTurns:
         spare = self._spare(worker, now_ms)
 
         def is_near(model: str, version: int) -> bool:
-            return (model, version) in worker.used_ms or self._memory((model, version)) <= spare
+            return (model, version) in worker.used_ms or self.need((model, version)) <= spare
 
         def far() -> dict[str, list[int]]:
             """What the worker has no room for now, the model that has waited longest first."""
@@ -351,16 +361,12 @@ class ModelTurns:
         """The memory that another model can have without unloading one that has work, or had some a
         moment ago."""
         return worker.room + sum(
-            self._memory(key)
+            self.need(key)
             for key, used_ms in worker.used_ms.items()
             if key not in worker.held
             and not self._clock.is_active(key[0])
             and now_ms >= used_ms + self._load_ms(key[0], key[1:])
         )
-
-    def _memory(self, key: Key) -> int:
-        known = self._known.get(key)
-        return known.memory if known is not None else guessed_memory(self._file_bytes(*key))
 
     def _load_ms(self, model: str, versions: Iterable[int]) -> int:
         """How long the slowest of these versions takes to load."""

@@ -11,6 +11,8 @@
 #         than the limit that the user set.
 # Rule 4: The memory of a model is reserved from before it is loaded until it is unloaded. A process
 #         that takes the place of a dead one needs no new reservation, so it never waits.
+# Rule 5: A model that the scheduler wants kept goes last, one process after another. It comes back
+#         only into memory that nobody else uses, so it and a task never push each other out.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -37,6 +39,9 @@ class Model(msgspec.Struct):
     is_news: bool = False  # it was loaded since others were told of it
     leaving: bool = False  # it is unloaded as soon as its present tasks are done
     tasks: int = 0  # that need it now
+    task_ms: int = -ONLINE_MS  # when a task last needed it
+    kept: int = 0  # processes that the scheduler wants
+    is_dismissed: bool = False  # it was kept, and is not any more
     load_ms: int = 0  # how long the last load took
     loaded_ms: int = 0  # when it was loaded
     used_ms: int = 0  # when it was needed last
@@ -84,7 +89,7 @@ class ModelMemory:
         """A task needs the model. Returns False if it has to be loaded first: call this again after
         that."""
         model = self.models[key]
-        model.used_ms = now_ms
+        model.used_ms = model.task_ms = now_ms
         if not model.is_loaded or model.leaving:
             return False
         model.tasks += 1
@@ -94,13 +99,18 @@ class ModelMemory:
         """A task that had begun does not need the model any more."""
         model = self.models[key]
         model.tasks -= 1
-        model.used_ms = now_ms
+        model.used_ms = model.task_ms = now_ms
 
     def online(self, key: Key, asked_ms: int) -> None:
         """The model last answered a request of a person then."""
         model = self.models.get(key)
         if model is not None:
             model.online_ms, model.used_ms = asked_ms, max(model.used_ms, asked_ms)
+
+    def keep(self, key: Key, processes: int) -> None:
+        model = self.models[key]
+        model.is_dismissed = not processes and model.is_loaded and (model.is_dismissed or model.kept > 0)
+        model.kept = processes
 
     # -- loading ------------------------------------------------------------------------------------------------------
 
@@ -114,6 +124,18 @@ class ModelMemory:
         step = self._unload(key, self._free(available) - model.need, now_ms)
         # Without a step there is room, or nothing else can be unloaded.
         return step or self._reserve(model)
+
+    def in_the_way(self, key: Key, now_ms: int, available: int) -> tuple[Key, ...]:
+        """The unused models that have to go so that a kept one has a process more. There are none if it
+        fits, or if that would not be enough."""
+        left, goes = self._free(available) - self.models[key].need, list[Key]()
+        for other, _ in self._to_unload(key, now_ms):
+            one = self.models[other]
+            has_tasks = one.tasks > 0 or now_ms - one.task_ms < ONLINE_MS
+            if left < 0 and not has_tasks and (one.is_dismissed or not self._is_busy(other, now_ms)):
+                goes.append(other)
+                left += one.reserved
+        return tuple(goes) if left >= 0 else ()
 
     @property
     def is_over(self) -> bool:
@@ -132,7 +154,7 @@ class ModelMemory:
             return None
         spare: list[Key] = []
         for other, one in self.models.items():
-            if left < 0 and one.processes > max(1, one.tasks):
+            if left < 0 and one.processes > max(1, one.tasks, one.kept):
                 spare.append(other)
                 left += one.need
         if spare:
@@ -141,6 +163,10 @@ class ModelMemory:
         for other, since_ms in self._to_unload(key, now_ms):
             if left >= 0:
                 break
+            if self.models[other].processes > max(1, self.models[other].tasks):
+                if goes:
+                    break
+                return Step(spare=(other,))
             if since_ms > now_ms:
                 return Step(again_ms=since_ms)
             goes.append(other)
@@ -167,7 +193,7 @@ class ModelMemory:
 
     def loaded(self, key: Key, now_ms: int, load_ms: int) -> None:
         model = self.models[key]
-        model.loading, model.is_news = False, True
+        model.loading, model.is_news, model.is_dismissed = False, True, False
         model.load_ms, model.loaded_ms, model.used_ms = max(1, load_ms), now_ms, now_ms
 
     def measured(self, key: Key, size: int) -> None:
@@ -235,7 +261,7 @@ class ModelMemory:
 
     def _is_busy(self, key: Key, now_ms: int) -> bool:
         one = self.models[key]
-        return one.tasks > 0 or now_ms - one.online_ms < ONLINE_MS
+        return one.tasks > 0 or one.kept > 0 or now_ms - one.online_ms < ONLINE_MS
 
     def _to_unload(self, key: Key, now_ms: int) -> Iterator[tuple[Key, int]]:
         """The loaded models, the first to go first, each with the time from which it may."""
@@ -247,6 +273,6 @@ class ModelMemory:
                 found.append((0, one.used_ms, now_ms, other))
             else:
                 until_ms = one.loaded_ms + stay_ms(one.load_ms)
-                found.append((1, until_ms, until_ms, other))
+                found.append((2 if one.kept else 1, until_ms, until_ms, other))
         for _, _, since_ms, other in sorted(found):
             yield other, since_ms

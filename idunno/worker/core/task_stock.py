@@ -29,28 +29,29 @@ class TaskStock:
     slot. `held`: the number of all tasks, those whose output is being stored or reported too."""
 
     def __init__(self, slots: int) -> None:
-        self._slots, self._last_us = slots, 0
+        self.slots = slots  # that the models with tasks can use
+        self._last_us = 0
 
     def free(self, unfinished_us: Collection[int], held: int) -> int:
         """How many more tasks to ask for now."""
         room = self._room(unfinished_us, held)
         # Half of a stock of short tasks is used up before the next request.
-        return room if len(unfinished_us) <= self._slots or room >= len(unfinished_us) else 0
+        return room if len(unfinished_us) <= self.slots or room >= len(unfinished_us) else 0
 
     def take(self, cost_us: int, unfinished_us: Collection[int], held: int, *, fetches: int) -> bool:
         """Whether there is room for this task, which the scheduler has sent. `fetches`: the bytes of
         its input, if that is not here yet."""
         # One more than was asked for: the scheduler may know of an end before this worker does.
-        if len(unfinished_us) > self._slots + AHEAD and fetches > INPUT_BYTES:
+        if len(unfinished_us) > self.slots + AHEAD and fetches > INPUT_BYTES:
             self._last_us = 0  # until a task is taken, ask for no more of such
             return False
         self._last_us = cost_us
-        return len(unfinished_us) <= self._slots + AHEAD or self._room(unfinished_us, held) > 0
+        return len(unfinished_us) <= self.slots + AHEAD or self._room(unfinished_us, held) > 0
 
     def _room(self, unfinished_us: Collection[int], held: int) -> int:
-        usual = min(self._slots + AHEAD - len(unfinished_us), HELD_PER_SLOT * self._slots - held)
+        usual = min(self.slots + AHEAD - len(unfinished_us), HELD_PER_SLOT * self.slots - held)
         short = 0
         if 0 < self._last_us * HELD_PER_SLOT <= STOCK_US and all(unfinished_us):
-            left_us = STOCK_US * self._slots - sum(unfinished_us)
+            left_us = STOCK_US * self.slots - sum(unfinished_us)
             short = min(left_us // self._last_us, HELD_MAX - held)
         return max(0, usual, short)

@@ -130,7 +130,7 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
         (c.Assign(model, current, who, "more"), SYSTEM),
         (c.Unassign(model, current if at % 5 == 0 else 99, who, "less"), SYSTEM),
         *[(c.ReportWorker(model, current, n, rng.choice(["", "", "no"])), SYSTEM) for n in nodes[:3]],
-        (c.SetBatchSize(model, i), person),
+        (c.SetBatchSize(model, i), person) if at % 3 else (c.CountQueries(((model, timing(i + 1)),)), SYSTEM),
         (c.Deploy(model, "onnx", files, 0, i, 1_000, 0, 0, (who,), trial=10 * (at % 3)), person),
         (c.Promote(model, 50 * (at % 3)), person),
         (c.Configure(model, current, i, i, 1_000, 0, 0), person),

@@ -31,6 +31,7 @@ from tests.unit.coordinator.world import (
     genesis,
     key,
     node,
+    timing,
     token,
     user,
 )
@@ -68,6 +69,7 @@ COMMANDS: list[c.Command] = [
     c.Assign("digits", 1, N1, ""),
     c.Unassign("digits", 1, N1, ""),
     c.ReportWorker("digits", 1, N1),
+    c.CountQueries((("digits", timing(3)),)),
     c.SetBatchSize("digits", 5),
     c.Promote("digits", 100),
     c.Configure("digits", 1, 2, 0, 1_000, 0, 0),

@@ -27,7 +27,7 @@ def test_what_is_saved_is_loaded(tmp_path: Path) -> None:
         ("name = 'n1'", "listen must be set"),
         ("name = 'n1'\nlisten = '127.0.0.1:1'\ncolour = 'red'", "unknown field 'colour'"),
         ("name = 'n1'\nlisten = '127.0.0.1:1'\nslots = 'two'", "slots must be int"),
-        ("name = 'n1'\nlisten = '127.0.0.1:1'\nslots = 0", "slots=0"),
+        ("name = 'n1'\nlisten = '127.0.0.1:1'\nslots = -1", "slots=-1"),
         ("name = 'n1'\nlisten = '127.0.0.1'", "is not an address"),
         ("name = 'n/1'\nlisten = '127.0.0.1:1'", "cannot name a node"),
         ("name = 'n1'\nlisten = '0.0.0.0:1'", "say at which one others reach it (`--advertise HOST:PORT`"),

@@ -113,6 +113,8 @@ TABLE = [
     ("and while that one loads", model("0r 1a", wanted=1), [1], [0, 1], ""),
     ("and then goes", model("0r 1r", wanted=1), [1], [0, 1], "-0"),
     ("at its maximum", model("1r 2r", workers_max=2), [1, 2, 3], [0, 1, 2, 3], ""),
+    ("one too many", model("1r 2r 3r", wanted=2), [1, 2, 3], [0, 1, 2, 3], "-1"),
+    ("one too many, but it still loads", model("1r 2a", wanted=1), [1, 2], [0, 1, 2], ""),
     ("no eligible node at all", model(""), [], [0], ""),
 ]
 

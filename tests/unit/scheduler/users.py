@@ -53,8 +53,10 @@ async def submitted(
     return info
 
 
-async def planned(world: World, queries: int, job: str = "j1", batch: int = 10, actor: Actor = ANN) -> None:
-    await submitted(world, job, actor, batch=batch)
+async def planned(
+    world: World, queries: int, job: str = "j1", batch: int = 10, actor: Actor = ANN, model: str = "digits"
+) -> None:
+    await submitted(world, job, actor, model, batch=batch)
     world.do(c.PlanJob(job, queries, batch), world.node)
 
 

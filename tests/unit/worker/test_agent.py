@@ -22,6 +22,7 @@ from idunno.scheduler.core.messages import (
     Assignment,
     AttemptFailed,
     Held,
+    Kept,
     Lease,
     ModelFiles,
     PlanDone,
@@ -49,6 +50,7 @@ class Scheduler:
         self.assignments: list[Assignment] = []
         self.leases: list[Lease] = []
         self.drop: list[Held] = []
+        self.kept: list[Kept] = []
         self.polls: list[Poll] = []
         self.reports: list[WorkerReport] = []
         self.files: dict[str, ModelFiles] = {}  # of the models that are assigned without
@@ -65,6 +67,10 @@ class Scheduler:
 
     def lend(self, *leases: Lease) -> None:
         self.leases += leases
+        self.news.set()
+
+    def keep(self, *kept: Kept) -> None:
+        self.kept = list(kept)
         self.news.set()
 
     def void(self, *held: Held) -> None:
@@ -100,13 +106,19 @@ class Scheduler:
             while True:
                 self.news.clear()
                 lent = [lease for lease in self.leases if lease.model in ready][: poll.free]
-                if lent or self.drop or poll.assignments_seen != self.mark or poll.wait_s == 0:
+                if (
+                    lent
+                    or self.drop
+                    or poll.assignments_seen != self.mark
+                    or poll.kept != self.kept
+                    or poll.wait_s == 0
+                ):
                     break
                 await self.news.wait()
         self.leases = [lease for lease in self.leases if lease not in lent]
         drop, self.drop = self.drop, []
         new = self.assignments if poll.assignments_seen != self.mark else None
-        return PollAnswer(self.term, lent, self.mark, new, drop)
+        return PollAnswer(self.term, lent, self.mark, new, drop, self.kept)
 
 
 class FakeRunner:
@@ -114,7 +126,7 @@ class FakeRunner:
 
     def __init__(self, world: Processes) -> None:
         self.world, self.alive = world, True
-        self.asked_s = 0.0
+        self.asked_s, self.cores_used = 0.0, world.cores_used
         self.ending: asyncio.Future[Ran] | None = None
 
     @property
@@ -123,6 +135,7 @@ class FakeRunner:
 
     async def load(self, model: str, folder: str, runtime: str, **more: Any) -> Loaded:
         self.world.loads.append(model)
+        self.world.threads.append(more["threads"])
         self.world.idle = self
         self.ended: Callable[[bool], None] = more["ended"]
         if more["prove"] and self.world.made_up_kills:
@@ -182,6 +195,8 @@ class FakeRunner:
 class Processes:
     def __init__(self) -> None:
         self.loads: list[str] = []
+        self.threads: list[int] = []  # of each load
+        self.cores_used = 0.0
         self.load_errors: list[IdunnoError] = []
         self.count_error: IdunnoError | None = None
         self.contract: Contract | None = None  # of the models that are loaded without one

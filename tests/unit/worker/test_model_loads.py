@@ -164,9 +164,12 @@ async def test_a_task_that_is_dropped_while_its_model_is_loaded_does_not_disturb
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=1) as w:
         leases: list[Lease] = [w.lease(task, model="b") for task in range(2)]
+        processes.automatic = False
         w.scheduler.lend(*leases)
         await until(lambda: len(w.agent.running) == 2)
         w.scheduler.void(w.agent.running[0])
+        await until(lambda: processes.running == [(10, 20)])
+        processes.finish(processes.runners[-1], 10)
         await until(lambda: len(w.scheduler.done) >= 1)
         assert w.scheduler.done[-1][0].task == 1
 

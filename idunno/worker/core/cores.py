@@ -1,0 +1,33 @@
+# idunno/worker/core/cores.py: how a model uses the cores of its worker: by threads or by processes.
+#
+# Rule 1: The first process may use all cores, and it is measured how many it keeps busy. Until that is
+#         known it stays the only one.
+# Rule 2: Further processes get as many threads as it used, and there are as many as fill the cores. So a
+#         small model gets a process for each core, and one for which threads pay keeps its only one.
+# Rule 3: Where node.toml says `slots` or `threads`, nothing is measured.
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Cores(NamedTuple):
+    """`used`, in all methods: the cores that the model's first process keeps busy; 0: not known."""
+
+    slots: int
+    threads: int = 0  # of every process; 0: as measured, and each slot is a core
+
+    def processes(self, used: float) -> int:
+        """The most that the model has."""
+        if self.threads:
+            return self.slots
+        return max(1, round(self.slots / max(1.0, used))) if used else 1
+
+    def threads_of_next(self, used: float, *, is_first: bool) -> int:
+        return self.threads or (self.slots if is_first else max(1, round(used)))
+
+
+def cores_of(usable: int, slots: int, threads: int) -> Cores:
+    """`slots`, `threads`: as in node.toml, where 0 leaves them open."""
+    if not slots and not threads:
+        return Cores(usable)
+    return Cores(slots or max(1, usable // threads), threads or max(1, usable // slots))
