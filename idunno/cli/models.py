@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 @click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Never fewer workers than this.")
 @click.option("--max-workers", type=Count(min=1), metavar="N", help="Never more workers than this.")
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
+@click.option("--canary", type=click.IntRange(1, 99), metavar="PERCENT", help="Try it on so many of the requests.")
+@click.option("--shadow", is_flag=True, help="Try it on all requests, but answer with the version that serves.")
 def deploy(
     name: str,
     path: str,
@@ -43,6 +45,8 @@ def deploy(
     min_workers: int,
     max_workers: int | None,
     api: str,
+    canary: int | None,
+    shadow: bool,
 ) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 
@@ -52,6 +56,8 @@ def deploy(
     """
     if max_workers and max(workers or 0, min_workers) > max_workers:
         raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers asked for")
+    if canary and shadow:
+        raise usage("a canary answers, a shadow does not: give --canary or --shadow")
     began = time.monotonic()
     shown: dict[str, str] = {}
 
@@ -77,6 +83,8 @@ def deploy(
                 workers_min=min_workers,
                 workers_max=max_workers or 0,
                 api=api,
+                canary=canary or 0,
+                shadow=shadow,
                 sent=sent,
                 progress=progress,
                 told=note,
@@ -93,10 +101,15 @@ def deploy(
     if workers is not None and len(info.workers) < workers:
         nodes = render.counted(len(info.workers), "node")
         note(f"{workers} workers were asked for, but only {nodes} can hold {info.model} now")
-    _say_deployed(info, began)
+    if canary or shadow:
+        note(
+            f"version {info.version} is on trial: `idunno app show {name}` compares it, `idunno promote {name}` lets it "
+            f"serve, `idunno rollback {name}` gives it up"
+        )
+    say_deployed(info, began)
 
 
-def _say_deployed(info: ModelInfo, began: float) -> None:
+def say_deployed(info: ModelInfo, began: float) -> None:
     ready = [worker.node for worker in info.workers if worker.state == "ready"]
     document = {
         "model": info.model,
@@ -118,7 +131,7 @@ def rollback(name: str, to: int | None) -> None:
     """
     began = time.monotonic()
     info = work(lambda cluster: cluster.rollback(name, to))
-    _say_deployed(info, began)
+    say_deployed(info, began)
 
 
 @command("undeploy", example="idunno undeploy digits")

@@ -63,8 +63,12 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
     "Models and jobs": {
         "deploy": "serve a model",
         "rollback": "go a version back",
+        "promote": "let a canary serve",
         "undeploy": "stop serving it",
         "models": "models and workers",
+        "app": "pipelines and splits",
+        "apply": "make it as a file says",
+        "export": "write that file",
         "predict": "ask one, at once",
         "infer": "run data through one",
         "jobs": "your jobs",

@@ -17,7 +17,7 @@ from idunno.cli.running import note, result, seconds_since, usage, work
 @click.argument("model", type=MODEL)
 @click.argument("data", nargs=-1, required=True, metavar="VALUE|FILE...")
 def predict(model: str, data: tuple[str, ...]) -> None:
-    """Have MODEL answer at once, and print an answer a line.
+    """Have MODEL, or an application, answer at once, and print an answer a line.
 
     VALUE is JSON: a row such as '[5.1, 3.5, 1.4, 0.2]', or a list of rows; other text is a text.
     FILE is a picture, a table or an array. For many rows use `idunno infer`.
@@ -27,6 +27,8 @@ def predict(model: str, data: tuple[str, ...]) -> None:
     found = work(lambda cluster: cluster.predict(model, given))
     if found.note:
         note(found.note)
+    if found.default:
+        note(f"this is the default: {found.default}")
     document = {
         "model": found.model,
         "version": found.version,
@@ -34,6 +36,8 @@ def predict(model: str, data: tuple[str, ...]) -> None:
         "seconds": seconds_since(began),
         "note": found.note,
     }
+    document |= {"variants": found.variants} if found.variants else {}
+    document |= {"default": True, "why": found.default} if found.default else {}
     result(document, lambda: click.echo("\n".join(json.dumps(output, ensure_ascii=False) for output in found.outputs)))
 
 

@@ -8,6 +8,7 @@ import click
 from idunno import __version__
 from idunno.base.os_errors import naming
 from idunno.cli import (
+    applications,
     files,
     jobs,
     local_nodes,
@@ -63,6 +64,7 @@ def _fill(root: Group) -> None:
         *files.COMMANDS,
         *upkeep.COMMANDS,
         *models.COMMANDS,
+        *applications.COMMANDS,
         *predictions.COMMANDS,
         *jobs.COMMANDS,
         *recovery.COMMANDS,

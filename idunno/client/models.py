@@ -62,6 +62,8 @@ class Models(ModelFiles):
         workers_min: int = 0,
         workers_max: int = 0,
         api: str = "",
+        canary: int = 0,
+        shadow: bool = False,
         sent: Callable[[int, int], None] | None = None,
         progress: Callable[[ModelInfo], None] | None = None,
         told: Callable[[str], None] | None = None,
@@ -71,7 +73,9 @@ class Models(ModelFiles):
         An earlier version serves until then, and goes on if the new one cannot be set up.
         `path` is a model's file, which is sent with the files that it names and the .toml file of
         the same name, or its folder (docs/models.md). `api` names the entry point of a model that
-        has several. If a number is zero, the scheduler chooses it.
+        has several. If a number is zero, the scheduler chooses it. With `canary` the earlier
+        version goes on serving, and this one answers so many percent of the requests; as a `shadow`
+        it is only compared. `promote` or `rollback` ends that trial (docs/applications.md).
         `sent(done, total)` is called with the bytes that were sent, `progress` at every change
         of state, and `told` with what the user should know about the model; by default that goes
         to the log. Raises InvalidArgument, OSError, ModelFailed (with each worker's reason),
@@ -81,6 +85,8 @@ class Models(ModelFiles):
         """
         deadline = self._deadline(DEPLOY_S)
         check_label("model", model)
+        if canary and shadow:
+            raise InvalidArgument("a version is a canary, which answers, or a shadow, which does not: choose one")
         found = await asyncio.to_thread(find_model, Path(path), api)
         tell = told or log.warning
         for text in found.notes:
@@ -102,6 +108,7 @@ class Models(ModelFiles):
                     weight=weight,
                     workers_min=workers_min,
                     workers_max=workers_max,
+                    trial=canary if canary or shadow else None,
                 ),
                 deadline,
             )

@@ -8,12 +8,13 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, InvalidArgument, TooLarge
+from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, TooLarge
 from idunno.base.structs import AsDataclass
+from idunno.client.applications import Applications
 from idunno.client.base import Deadline
-from idunno.client.contracts import Contracts
 from idunno.client.job_input import stored_name
 from idunno.client.python_input import open_path, open_value
+from idunno.models.contract import Contract
 from idunno.scheduler.core.api import GET_MODEL, PREDICT, GetModel, PredictFile
 from idunno.wire.attempts import Attempts, may_pass
 from idunno.wire.calls import BODY_BYTES_MAX
@@ -31,11 +32,15 @@ class Prediction(msgspec.Struct, AsDataclass, frozen=True):
     """One for each row, as in the results of a job."""
     note: str = ""
     """What had to be guessed to read the rows, if anything had."""
+    variants: list[str] = []
+    """Of an application or a trial: the models that have answered, each as NAME@VERSION."""
+    default: str = ""
+    """Why the outputs are an application's default. "": they are not."""
 
 
-class Predictions(Contracts):
+class Predictions(Applications):
     async def predict(self, model: str, data: Any, *, version: int = 0) -> Prediction:
-        """Have the model answer `data` at once, without a job.
+        """Have the model or application answer `data` at once, without a job.
 
         `data` is one row or a list of rows (numbers, text, lists, dicts), or what `infer` takes:
         the path of a picture or another file, an array, a table, a picture, a list of pictures.
@@ -68,7 +73,7 @@ class Predictions(Contracts):
                 answer += item.body
             done = await stream.answer()
         outputs = [msgspec.json.decode(line) for line in answer.splitlines()]
-        return Prediction(done.model, done.version, outputs, done.note)
+        return Prediction(done.model, done.version, outputs, done.note, done.variants, done.default)
 
     async def _content(self, model: str, data: Any, deadline: Deadline) -> tuple[bytes, str]:
         """`data` as a file, and its kind."""
@@ -83,10 +88,21 @@ class Predictions(Contracts):
                 return await asyncio.to_thread(_read, Path(data), any_files=True)
         if _is_json(data):
             return msgspec.json.encode(data), "json"
-        contract = await self._stored_contract(await self._ask(GET_MODEL, GetModel(model), deadline), deadline)
+        contract = await self._first_contract(model, deadline)
         file, kind = await asyncio.to_thread(open_value, data, contract)
         with file:
             return await asyncio.to_thread(file.read), kind
+
+    async def _first_contract(self, name: str, deadline: Deadline) -> Contract | None:
+        """Of the model, or of the first one that the application asks."""
+        try:
+            info = await self._ask(GET_MODEL, GetModel(name), deadline)
+        except NotFound:
+            variants = [variant for found in await self.applications(name) for variant in found.variants()]
+            if not variants:
+                raise
+            info = await self._ask(GET_MODEL, GetModel(variants[0].model), deadline)
+        return await self._stored_contract(info, deadline)
 
 
 def _read(path: Path, *, any_files: bool = False) -> tuple[bytes, str]:

@@ -32,6 +32,7 @@ from idunno.client.api import Cluster as AsyncCluster
 from idunno.client.api import connect_async
 from idunno.client.backups import Snapshot
 from idunno.client.contracts import ModelContract
+from idunno.client.declarations import Change
 from idunno.client.dumps import DumpMade
 from idunno.client.failures import Failure, FinishedJob
 from idunno.client.folders import FolderDeleted, FolderGot, FolderPut, FolderRestored
@@ -71,6 +72,14 @@ from idunno.scheduler.core.api import (
     Times,
     WorkerRow,
 )
+from idunno.scheduler.core.application_api import (
+    Application,
+    ApplicationFigures,
+    ModelSettings,
+    Stage,
+    Variant,
+    VariantFigures,
+)
 from idunno.sdfs.core.api import (
     BlockCopies,
     DeleteAnswer,
@@ -92,11 +101,14 @@ from idunno.sdfs.core.api import (
 )
 
 __all__ = [
+    "Application",
+    "ApplicationFigures",
     "AsyncCluster",
     "AsyncJob",
     "Attention",
     "BlockCopies",
     "Cancelled",
+    "Change",
     "ClockAnswer",
     "Cluster",
     "Conflict",
@@ -136,6 +148,7 @@ __all__ = [
     "ModelFailed",
     "ModelInfo",
     "ModelRate",
+    "ModelSettings",
     "ModelWorker",
     "NewHttpKeyAnswer",
     "NewTokenAnswer",
@@ -156,6 +169,7 @@ __all__ = [
     "RetainRow",
     "ScrubAnswer",
     "Snapshot",
+    "Stage",
     "StatusAnswer",
     "StoreAnswer",
     "StoreNode",
@@ -171,6 +185,8 @@ __all__ = [
     "UpgradeAnswer",
     "UpgradeNode",
     "UserRow",
+    "Variant",
+    "VariantFigures",
     "VersionRow",
     "WhereAnswer",
     "WhereBlock",

@@ -158,6 +158,9 @@ class Cluster(_Mirror[api.Cluster]):
     # models
     deploy = _waits(api.Cluster.deploy)
     rollback = _waits(api.Cluster.rollback)
+    promote = _waits(api.Cluster.promote)
+    model_settings = _waits(api.Cluster.model_settings)
+    configure = _waits(api.Cluster.configure)
     undeploy = _waits(api.Cluster.undeploy)
     models = _waits(api.Cluster.models)
     model = _waits(api.Cluster.model)
@@ -168,6 +171,16 @@ class Cluster(_Mirror[api.Cluster]):
     times = _waits(api.Cluster.times)
     assignments = _waits(api.Cluster.assignments)
     explain = _waits(api.Cluster.explain)
+
+    # applications
+    set_application = _waits(api.Cluster.set_application)
+    put_application = _waits(api.Cluster.put_application)
+    applications = _waits(api.Cluster.applications)
+    application = _waits(api.Cluster.application)
+    application_figures = _waits(api.Cluster.application_figures)
+    remove_application = _waits(api.Cluster.remove_application)
+    apply = _waits(api.Cluster.apply)
+    export = _waits(api.Cluster.export)
 
     # jobs
     infer = _submits(api.Cluster.infer)

@@ -91,7 +91,7 @@ class ApplicationCalls:
         record = registry.version(model, version or registry.get(model).version)
         if record is None:
             raise NotFound(f"model {model[:80]!r} has no version {version}; see `idunno models`")
-        limits = record.workers_min, record.workers_max
+        limits = record.workers_min, record.workers_max, sum(worker.state == "ready" for worker in record.workers)
         return StoredModel(
             ModelSettings(
                 model, record.version, record.workers_wanted, record.batch_size, record.weight / 1e3, *limits

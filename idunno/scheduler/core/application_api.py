@@ -151,7 +151,7 @@ class ByVersion(msgspec.Struct, frozen=True):
     version: int = 0  # 0: the one that serves
 
 
-class ModelSettings(msgspec.Struct, frozen=True):
+class ModelSettings(msgspec.Struct, AsDataclass, frozen=True):
     """What a version was deployed with, or was given since."""
 
     model: str
@@ -161,6 +161,8 @@ class ModelSettings(msgspec.Struct, frozen=True):
     weight: float = 1.0
     workers_min: int = 0
     workers_max: int = 0
+    workers_ready: int = 0
+    """The cluster fills this in."""
 
 
 class StoredModel(msgspec.Struct, frozen=True):
