@@ -23,6 +23,7 @@ import msgspec
 
 from idunno.base.errors import Corrupt, DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady
 from idunno.client.base import JOB_S, POLL_PAUSE_S, TRANSFER_S, Deadline, new_request
+from idunno.client.diagnosis import join_trace
 from idunno.client.failures import FinishedJob, by_reason, errors_in
 from idunno.client.job_input import kind_of_stored, stored_name
 from idunno.client.models import Models, shortened
@@ -213,6 +214,7 @@ class Jobs(Models):
             if stored is None:
                 await self._discard(name, error)
             raise
+        await join_trace(self.session, job)
         return Job(self, info)
 
     async def _check_deployed(self, model: str, deadline: Deadline) -> ModelInfo:

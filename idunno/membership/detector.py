@@ -139,6 +139,8 @@ class Membership:
         self._rates = SourceRates()
         self._talks = Talks(tcp_probe, exchange)
         self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self.overhear: Callable[[bytes], None] | None = None
+        """It gets the datagrams without a member's seal, such as those of a test of links."""
         self._subscribers: list[Callable[[Changed], None]] = []
         self._loop: asyncio.AbstractEventLoop | None = None
         self._transport: asyncio.DatagramTransport | None = None
@@ -377,6 +379,8 @@ class Membership:
             sender, boot, payload = self._open(datagram)
         except DecodeError:
             self._counts["dropped-not-opened"] += 1
+            if self.overhear is not None:
+                self.overhear(datagram)
             return
         try:
             message = decode(payload)

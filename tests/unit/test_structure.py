@@ -21,6 +21,7 @@ LEFT = {
     "coordinator": {"base", "wire", "consensus", "membership"},
     "sdfs": {"base", "models", "wire", "consensus", "membership", "coordinator"},
     "scheduler": {"base", "models", "wire", "consensus", "membership", "coordinator", "sdfs"},
+    "diagnosis": {"base", "wire", "membership"},
     "grep": {"base", "wire", "membership", "coordinator", "sdfs"},
     "worker": {"base", "models", "wire", "consensus", "membership", "coordinator", "sdfs", "scheduler"},
     # The gateway's process has nothing of a node: it knows models, the processes that hold them,
@@ -37,6 +38,8 @@ LEFT = {
     "cli": {"base", "models", "wire", "coordinator", "sdfs", "scheduler", "grep", "node", "client"},
 }
 """What each package may import besides itself (architecture.md)."""
+for _package in ("node", "client", "cli"):
+    LEFT[_package].add("diagnosis")
 
 PURE_FOLDERS = {"core", "machine", "tables"}
 """What lies in them takes time, chance and messages as inputs, and does nothing itself

@@ -208,6 +208,13 @@ def _http(first: int | None, node: int) -> str:
 
 def _check_port(config: NodeConfig) -> None:
     """Raises Conflict if the node could not listen where it must."""
+    if (problem := port_problem(config)) is not None:
+        text, option = problem
+        raise Conflict(f"{text}; stop the program that uses it, or choose other ports with {option} and another --dir")
+
+
+def port_problem(config: NodeConfig) -> tuple[str, str] | None:
+    """Why the node could not listen where it must, and the option of `up` that chose that port."""
     kinds = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
     wanted = [(*parse_address(config.listen), kind, "--port") for kind in kinds]
     chosen = [one for one in http_addresses(config.http) if not one.or_next]
@@ -219,11 +226,8 @@ def _check_port(config: NodeConfig) -> None:
                 probe.bind((host, port))
             except OSError as error:
                 where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-                raise Conflict(
-                    f"{where} cannot be used for node {config.name}: {error.strerror}; "
-                    f"stop the program that uses it, or choose other ports with {option} and another "
-                    "--dir"
-                ) from None
+                return f"{where} cannot be used for node {config.name}: {error.strerror}", option
+    return None
 
 
 def down(directory: Path, purge: bool = False) -> dict[str, Any]:

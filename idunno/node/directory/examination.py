@@ -1,0 +1,114 @@
+# idunno/node/directory/examination.py: measures a node's machine for `idunno doctor`. It blocks, so
+# a node runs it in a thread. The node need not run.
+#
+# Rule: the test of the disk writes about TEST_BYTES to a file without a name, so nothing stays
+#       behind, and ends early on a slow disk.
+from __future__ import annotations
+
+import os
+import resource
+import shlex
+import statistics
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import serialization
+
+from idunno.base.open_files import shortage
+from idunno.base.os_errors import reason
+from idunno.base.version import VERSION
+from idunno.coordinator.machine.records import MACHINE_VERSION
+from idunno.diagnosis.core.findings import Facts
+from idunno.node.directory.config import NodeConfig
+
+TEST_BYTES: Final = 8 * 1024 * 1024
+PIECE_BYTES: Final = 2 * 1024 * 1024
+SYNCS: Final = 9
+PART_S: Final = 1.0
+"""After this time each half of the test takes no further step."""
+
+
+def examine(directory: Path, config: NodeConfig) -> Facts:
+    space = os.statvfs(directory)
+    facts = Facts(
+        node=config.name,
+        software=VERSION,
+        machine_version=MACHINE_VERSION,
+        free_bytes=space.f_bavail * space.f_frsize,
+        total_bytes=space.f_blocks * space.f_frsize,
+        reserve_bytes=config.disk_reserve_bytes,
+        files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
+        shortage=shortage(),
+        key_faults=list(_key_faults(directory)),
+    )
+    try:
+        facts.sync_ms, facts.write_mb_per_s = _test_disk(directory, is_full=facts.free_bytes < 16 * TEST_BYTES)
+    except OSError as error:
+        facts.disk_error = reason(error)
+    if config.http_certificate:
+        try:
+            ends = _certificate_of(Path(config.http_certificate), Path(config.http_key)).not_valid_after_utc
+            facts.http_certificate_days = (ends.timestamp() - time.time()) / 86_400
+        except ValueError as error:
+            facts.key_faults.append((str(error), "correct `http_certificate` and `http_key` in node.toml"))
+    return facts
+
+
+def _test_disk(directory: Path, *, is_full: bool) -> tuple[float, float]:
+    """The milliseconds of a small synced write, and the MB/s of large ones. Raises OSError."""
+    if is_full:
+        raise OSError("the disk is too full for it")
+    with tempfile.TemporaryFile(dir=directory) as file:
+
+        def seconds(piece: bytes, times: int) -> float:
+            taken: list[float] = []
+            while len(taken) < times and sum(taken) < PART_S:
+                began_s = time.perf_counter()
+                file.write(piece)
+                file.flush()
+                os.fdatasync(file.fileno())
+                taken.append(time.perf_counter() - began_s)
+            return statistics.median(taken)
+
+        sync_s = seconds(os.urandom(4096), SYNCS)
+        return sync_s * 1000, PIECE_BYTES / 1e6 / seconds(os.urandom(PIECE_BYTES), TEST_BYTES // PIECE_BYTES)
+
+
+def _key_faults(directory: Path) -> Iterator[tuple[str, str]]:
+    restore = "restore the file, or `idunno remove` the node and join it again with an empty directory"
+    try:
+        own = _certificate_of(directory / "node.pem", directory / "node.key")
+        authority = _certificate_of(directory / "ca.pem", None)
+    except ValueError as error:
+        yield str(error), restore
+    else:
+        try:
+            own.verify_directly_issued_by(authority)
+        except (ValueError, TypeError, InvalidSignature):
+            yield f"{directory / 'node.pem'} was not signed by the CA of ca.pem", restore
+    keys = [directory / name for name in ("node.key", "cluster.key", "ca.key")]
+    if open_keys := [str(key) for key in keys if key.exists() and key.stat().st_mode & 0o077]:
+        yield "its keys are not private to their owner", f"run `chmod 600 {shlex.join(open_keys)}`"
+
+
+def _certificate_of(path: Path, key: Path | None) -> x509.Certificate:
+    """Raises ValueError, which names the file, also if `key` is not the certificate's."""
+    reading = path
+    try:
+        certificate = x509.load_pem_x509_certificate(path.read_bytes())
+        if key is None:
+            return certificate
+        reading = key
+        public = serialization.load_pem_private_key(key.read_bytes(), None).public_key()
+    except OSError as error:
+        raise ValueError(f"{reading} cannot be read: {reason(error)}") from None
+    except (ValueError, TypeError):
+        raise ValueError(f"{reading} is damaged, or needs a password") from None
+    if public != certificate.public_key():
+        raise ValueError(f"{key} is not the key of {path}")
+    return certificate
