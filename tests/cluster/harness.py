@@ -17,6 +17,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -33,6 +34,10 @@ TOP = Path(__file__).parents[2]
 DIGITS = TOP / "examples" / "digits"
 COMMAND_TIMEOUT_S = 60.0
 LOOKS: Final = {"assignments", "jobs", "ls", "members", "models", "rates", "repair", "status", "versions", "where"}
+IN_PROCESS: Final = LOOKS | {"delete", "down", "get", "put", "retain", "scrub", "token", "trash", "up", "upgrade"}
+"""What `Cluster.json` runs without a process. `Cluster.command` always has one."""
+WARM_NODES_MAX: Final = 2
+"""Larger clusters of tests keep no processes ready for models, because most never get a model."""
 
 _NODE_AHEAD = """
 import runpy, sys, time
@@ -69,13 +74,14 @@ def listens(directory: Path) -> bool:
 
 def until(condition: Callable[[], T | None], what: str, *, timeout_s: float = 30.0) -> T:
     """The first true value of `condition`, asked again and again until then."""
-    end = time.monotonic() + timeout_s
+    began = time.monotonic()
+    end = began + timeout_s
     while True:
         found = condition()
         if found:
             return found
         assert time.monotonic() < end, f"after {timeout_s} s still waiting for {what}"
-        time.sleep(0.05)
+        time.sleep(0.05 if time.monotonic() - began < 2 else 0.2)  # each look takes time of the nodes
 
 
 class CommandFailed(Exception):
@@ -132,7 +138,8 @@ class Cluster:
 
     def json(self, *words: str, timeout_s: float = COMMAND_TIMEOUT_S, where: str | None = None) -> Any:
         asked = (*words, "--json", "--timeout", str(timeout_s))
-        if words[0] in LOOKS:
+        # Standard output is the whole process's, so only one thread may take it.
+        if words[0] in IN_PROCESS and threading.current_thread() is threading.main_thread():
             return json.loads(self.look(*asked, where=where))
         return json.loads(self.command(*asked, timeout_s=timeout_s, where=where))
 
@@ -162,7 +169,8 @@ class Cluster:
         )
 
     def up(self) -> Any:
-        return self.json("up", "--nodes", str(self.nodes), "--dir", str(self.directory), "--port", str(self.port))
+        with patch("idunno.node.offline.up_and_down.WARM_NODES_MAX", WARM_NODES_MAX):
+            return self.json("up", "--nodes", str(self.nodes), "--dir", str(self.directory), "--port", str(self.port))
 
     def down(self) -> Any:
         return self.json("down", "--dir", str(self.directory))

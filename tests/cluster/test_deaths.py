@@ -1,6 +1,8 @@
 # What a user would lose sleep over: machines die while jobs run and files are written.
 from __future__ import annotations
 
+import contextlib
+import itertools
 import json
 import random
 import threading
@@ -8,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import idunno
 from tests.cluster.answers import check_digits
 from tests.cluster.harness import DIGITS, Cluster, CommandFailed, until
 
@@ -17,28 +20,23 @@ pytestmark = pytest.mark.cluster
 class Writer(threading.Thread):
     """Puts files one after another until told to stop, and remembers what was acknowledged."""
 
-    def __init__(self, cluster: Cluster, directory: Path) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         super().__init__(name="writer")
-        self._cluster, self._directory = cluster, directory
+        self._where = str(cluster.directory)
         self._rng = random.Random(7)
         self._stopped = threading.Event()
         self.acknowledged: dict[str, bytes] = {}
-        self.refused: list[CommandFailed] = []
 
     def run(self) -> None:
-        number = 0
-        while not self._stopped.is_set():
-            number += 1
-            # Small ones ride in the log, larger ones travel as blocks.
-            content = self._rng.randbytes(self._rng.choice([100, 4096, 4097, 300_000]))
-            local = self._directory / f"out-{number}"
-            local.write_bytes(content)
-            try:
-                self._cluster.json("put", str(local), f"files/{number}", timeout_s=30.0)
-            except CommandFailed as failure:
-                self.refused.append(failure)
-            else:
-                self.acknowledged[f"files/{number}"] = content
+        with idunno.connect(self._where, timeout_s=30.0) as client:
+            for number in itertools.count():
+                # Small ones ride in the log, larger ones travel as blocks.
+                content = self._rng.randbytes(self._rng.choice([100, 4096, 4097, 300_000]))
+                with contextlib.suppress(idunno.IdunnoError):  # a refusal promises nothing
+                    client.put(content, f"files/{number}")
+                    self.acknowledged[f"files/{number}"] = content
+                if self._stopped.wait(0.1):
+                    return
 
     def stop(self) -> None:
         self._stopped.set()
@@ -46,14 +44,11 @@ class Writer(threading.Thread):
         assert not self.is_alive(), "a put did not end within its timeout"
 
     def check(self, cluster: Cluster, directory: Path) -> None:
-        """Everything acknowledged is there, byte for byte; what was refused was refused clearly."""
+        """Everything acknowledged is there, byte for byte."""
         assert self.acknowledged, "nothing was acknowledged: the test proves nothing"
         cluster.command("get", "files/", str(directory / "back"))
         for name, content in self.acknowledged.items():
             assert (directory / "back" / name.removeprefix("files/")).read_bytes() == content, name
-        for failure in self.refused:
-            assert failure.status in (1, 3)
-            assert failure.error.strip().splitlines()[-1].startswith("error: "), failure.error
 
 
 def progress(cluster: Cluster, job: str) -> float:
@@ -71,7 +66,7 @@ def finished(cluster: Cluster, job: str, *, timeout_s: float = 90.0) -> None:
 def test_one_node_of_five_is_killed_while_a_job_runs_and_files_are_put(victim: str, tmp_path: Path) -> None:
     with Cluster(5) as cluster:
         cluster.json("deploy", "digits", str(DIGITS / "digits.onnx"))
-        writer = Writer(cluster, tmp_path)
+        writer = Writer(cluster)
         writer.start()
         job = cluster.json("infer", "digits", str(DIGITS / "digits.zip"), "--batch-size", "4", "--no-wait")["job"]
         until(lambda: progress(cluster, job) >= 0.1, "a tenth of the job")
@@ -89,7 +84,7 @@ def test_one_node_of_five_is_killed_while_a_job_runs_and_files_are_put(victim: s
 def test_three_nodes_of_ten_are_killed_at_once(tmp_path: Path) -> None:
     with Cluster(10) as cluster:
         cluster.json("deploy", "digits", str(DIGITS / "digits.onnx"), "--workers", "4")
-        writer = Writer(cluster, tmp_path)
+        writer = Writer(cluster)
         writer.start()
         job = cluster.json("infer", "digits", str(DIGITS / "digits.zip"), "--batch-size", "4", "--no-wait")["job"]
         until(lambda: progress(cluster, job) >= 0.1, "a tenth of the job", timeout_s=60.0)
