@@ -4,10 +4,13 @@
 # parameter `loop` on the loop of that name.
 from __future__ import annotations
 
+import ctypes
+import gc
 import inspect
 import os
 import signal
 import sys
+from collections.abc import Iterator
 
 import pytest
 
@@ -20,6 +23,30 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # A shell has its background jobs ignore Ctrl-C, and processes inherit that. A test that interrupts
 # one would wait for ever.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
+_mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+
+
+def pytest_collection_finish() -> None:
+    """Modules and tests stay to the end, so no collection of garbage needs to look at them."""
+    gc.freeze()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _garbage() -> Iterator[None]:
+    """Nor at what outlives a file of tests."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
+def pytest_runtest_setup() -> None:
+    """Have glibc keep freed memory: disks in memory spend a third of their time on fresh pages.
+    It is said for each test, because commands that tests run in this process say the opposite."""
+    if _mallopt is not None:
+        _mallopt(_M_MMAP_THRESHOLD, 32 << 20)  # the most that it takes
+        _mallopt(_M_TRIM_THRESHOLD, 512 << 20)
 
 
 @pytest.hookimpl(tryfirst=True)

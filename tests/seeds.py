@@ -3,10 +3,23 @@
 from __future__ import annotations
 
 import os
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+T = TypeVar("T")
 
 SHARE: Final = 1.0 if os.environ.get("IDUNNO_LONG") else 0.2
 
 
 def seeds(count: int) -> range:
     return range(round(count * SHARE))
+
+
+def share(amount: int) -> int:
+    """Of a time for which nothing may go wrong."""
+    return round(amount * SHARE)
+
+
+def cases(usual: Sequence[T], long: Sequence[T]) -> list[T]:
+    """`long` are more of the same kind, which only the long search tries."""
+    return [*usual, *long] if SHARE == 1 else [*usual]

@@ -91,7 +91,10 @@ class Inode:
 def _put(content: bytearray, offset: int, data: bytes) -> None:
     if offset > len(content):
         content.extend(bytes(offset - len(content)))
-    content[offset : offset + len(data)] = data
+    if offset == len(content):
+        content += data  # a slice would take a copy first
+    else:
+        content[offset : offset + len(data)] = data
 
 
 @dataclass(slots=True)

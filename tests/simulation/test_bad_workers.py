@@ -6,10 +6,13 @@ import asyncio
 
 import pytest
 
-from idunno.scheduler.core.health import PAUSE_MAX_MS, SetAside
-from tests.seeds import SHARE
+from idunno.scheduler.core.health import SetAside
+from tests.seeds import cases
 from tests.simulation.scenario import Cluster, make
 from tests.simulation.world import World
+
+PAUSE_MAX_MS = 40_000
+"""Shorter than the product's, because the world has to wait for so long."""
 
 
 def set_aside(cluster: Cluster) -> list[SetAside]:
@@ -21,8 +24,9 @@ def set_aside(cluster: Cluster) -> list[SetAside]:
     return leading.dispatch.verdicts.set_aside()
 
 
-@pytest.mark.parametrize("bad", [1, 2] if SHARE == 1 else [2])
-def test_workers_that_fail_every_task_lose_no_query_and_come_back_when_they_are_mended(bad: int) -> None:
+@pytest.mark.parametrize("bad", cases([2], [1]))
+def test_workers_that_fail_every_task_lose_no_query_and_come_back_when_they_are_mended(bad: int, monkeypatch) -> None:
+    monkeypatch.setattr("idunno.scheduler.core.health.PAUSE_MAX_MS", PAUSE_MAX_MS)
     cluster = make(f"{bad} bad workers", 4, clients=1)
 
     async def story(world: World) -> None:

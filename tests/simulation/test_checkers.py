@@ -108,7 +108,8 @@ def test_a_version_that_is_lost_is_found() -> None:
         cluster.world.run(story)
 
 
-def test_a_task_that_spins_is_found() -> None:
+def test_a_task_that_spins_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.simulation.loop.STUCK_CALLBACKS", 20_000)
     scheduler = Scheduler()
     loop = new_loop(scheduler, "spinning")
 

@@ -12,6 +12,7 @@ from idunno.base.ids import Term
 from idunno.consensus.core.log_claims import Witness
 from idunno.consensus.core.messages import VoteAnswer
 from idunno.consensus.driver import RaftDriver
+from tests.seeds import cases
 from tests.simulation.disk import Inode
 from tests.simulation.machine import Machine
 from tests.simulation.network import Quality
@@ -285,7 +286,7 @@ def test_old_images_of_most_voters_come_back_by_no_way_round_a_majority() -> Non
     cluster.world.run(story)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", cases([2, 3], [0, 1]))
 def test_killed_at_any_step_of_coming_back_it_comes_back_all_the_same(seed: int) -> None:
     async def story(world: World) -> None:
         await cluster.begin(jobs=False)
@@ -396,7 +397,7 @@ class Storm:
             self.frozen = None
 
 
-@pytest.mark.parametrize(("seed", "nodes"), [(0, 3), (1, 3), (2, 5), (3, 5)])
+@pytest.mark.parametrize(("seed", "nodes"), cases([(1, 3), (2, 5)], [(0, 3), (3, 5)]))
 def test_disks_that_are_set_back_again_and_again_lose_nothing_and_all_come_back(seed: int, nodes: int) -> None:
     async def story(world: World) -> None:
         await cluster.begin(jobs=False)

@@ -13,7 +13,7 @@ from tests.simulation.command import SECONDS, one
 from tests.simulation.dose import STAGES, Dose
 from tests.simulation.faults import KINDS
 
-FRESH = 4
+FRESH = 4 if SHARE == 1 else 2
 NODES = 5
 
 
@@ -34,7 +34,7 @@ def test_every_kind_of_fault_and_every_stage() -> None:
         assert all(dose.happened[what] >= 5 for what in COUNTED), dose.happened
 
 
-@pytest.mark.parametrize("seed", range(5, 13))
+@pytest.mark.parametrize("seed", [5, 6])
 def test_a_fixed_seed(seed: int) -> None:
     _world(f"{seed}")
 

@@ -8,28 +8,27 @@ import sys
 import time
 from pathlib import Path
 
+from tests.seeds import share
 from tests.simulation.scenario import make, mixed
 from tests.simulation.world import World
 
 
-def test_ten_quiet_minutes_of_ten_nodes_have_one_leader_and_no_accusation() -> None:
+def test_quiet_minutes_of_ten_nodes_have_one_leader_and_no_accusation() -> None:
     cluster = make("quiet", nodes=10, clients=0)
 
     async def story(world: World) -> None:
         await cluster.begin(jobs=False)
-        await asyncio.sleep(600)
+        await asyncio.sleep(share(600))
         await cluster.world.until(cluster.one, "one cluster", 1.0)
 
     began = time.process_time()
     cluster.world.run(story, limit_s=1_000)
     took = time.process_time() - began
-    print(f"600 s in {took:.1f} s of the processor, {cluster.world.scheduler.steps} callbacks")  # noqa: T201
+    print(f"{share(600)} s in {took:.1f} s of the processor, {cluster.world.scheduler.steps} callbacks")  # noqa: T201
     assert cluster.checkers.elections == 1
     suspected = [line for line in cluster.world.trace.story if "suspicious" in line]
     assert suspected == []
-    assert (
-        took < 60
-    )  # 4 s on the machine where this was written; far more means that simulated time is not cheap any more
+    assert took < share(60)  # a tenth of it is usual; more means that simulated time is not cheap any more
 
 
 def test_clients_of_a_quiet_world_are_never_refused() -> None:

@@ -57,7 +57,10 @@ class _Inode:
 
 def _put(content: bytearray, offset: int, data: bytes) -> None:
     content.extend(bytes(max(0, offset - len(content))))
-    content[offset : offset + len(data)] = data
+    if offset == len(content):
+        content += data  # a slice would take a copy first
+    else:
+        content[offset : offset + len(data)] = data
 
 
 def _resize(content: bytearray, size: int) -> None:

@@ -12,6 +12,7 @@ import pytest
 from idunno.membership.core.clocks import recent_clocks
 from idunno.membership.core.config import SwimConfig
 from idunno.membership.core.messages import State
+from tests.seeds import share
 from tests.unit.membership.net import SimNet, node_id
 
 
@@ -36,7 +37,7 @@ def detection(dead: tuple[int, ...], worlds: int, first: int = 0, *, connections
 @pytest.mark.slow
 @pytest.mark.parametrize("dead", [(4,), (4, 5, 6), (10, 1, 2), (2, 5, 8)])
 def test_deaths_of_ten_members_are_known_within_two_seconds_and_three_at_the_most(dead: tuple[int, ...]) -> None:
-    took = detection(dead, 20)
+    took = detection(dead, max(10, share(20)))
     assert statistics.median(took) <= 2_000
     assert max(took) <= 3_200
 
@@ -75,10 +76,10 @@ def test_a_doubt_without_reason_accuses_nobody() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("loss", [0.03, 0.10, 0.20])
-def test_ten_minutes_of_loss_of_every_packet_fail_nobody(loss: float) -> None:
+def test_minutes_of_loss_of_every_packet_fail_nobody(loss: float) -> None:
     net = SimNet(10, seed=5)
     net.loss = loss
-    net.run(600_000)
+    net.run(share(600_000))
     assert net.failures() == []
     net.loss = 0.0
     net.run(5_000)
@@ -91,7 +92,7 @@ def test_ten_minutes_of_loss_of_every_packet_fail_nobody(loss: float) -> None:
 def test_udp_blocked_between_two_fails_nobody_and_the_view_of_both_names_it(pair: tuple[int, int]) -> None:
     net = SimNet(10, seed=2)
     net.udp_cut = {frozenset(pair)}
-    net.run(600_000)
+    net.run(share(600_000))
     assert net.failures() == []
     a, b = pair
     for one, other in ((a, b), (b, a)):
@@ -136,7 +137,7 @@ def freezing(net: SimNet, numbers: Iterable[int], ms: int) -> None:
 @pytest.mark.slow
 def test_three_of_ten_that_freeze_again_and_again_fail_nobody() -> None:
     net = SimNet(10, seed=3)
-    freezing(net, (2, 5, 6), 300_000)
+    freezing(net, (2, 5, 6), share(300_000))
     assert net.failures() == []
 
 

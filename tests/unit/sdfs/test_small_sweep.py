@@ -18,7 +18,7 @@ from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.small.segments import path_of
 from idunno.sdfs.small.store import SmallStore
 from idunno.sdfs.small.sweep_marks import Marks
-from tests.seeds import seeds
+from tests.seeds import seeds, share
 from tests.unit.sdfs.world import ToldDisk, ToldFile, inline, run
 
 SEGMENT_BYTES = 3_000
@@ -428,7 +428,7 @@ async def test_who_reads_a_segment_that_goes_reads_on_and_nothing_stays_open(tmp
         return rounds
 
     readers = [asyncio.create_task(read()) for _ in range(4)]
-    for _ in range(5):
+    for _ in range(max(2, share(5))):
         await snapshot(store, range(0, 200, 25))
         keep(store, range(200))
         await store.flush()

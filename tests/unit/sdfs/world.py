@@ -10,8 +10,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import lru_cache
 from typing import Any, TypeVar
 
 import msgspec
@@ -51,7 +53,10 @@ CONFIG = SdfsConfig(floor_bytes=0, floor_percent=0)
 
 def run(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run on virtual time."""
-    return loops.run(main(), "virtual")
+    try:
+        return loops.run(main(), "virtual")
+    finally:
+        gc.collect()  # a world is a few objects in a circle, whose disks hold hundreds of MB
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -489,5 +494,6 @@ async def read(client: FileClient, name: str, **more: Any) -> bytes:
     return bytes(got)
 
 
+@lru_cache(maxsize=4)  # a story is told once for each of its steps
 def content_of(size: int, seed: int = 0) -> bytes:
     return random.Random(seed).randbytes(size)

@@ -86,8 +86,9 @@ def add_one(path: Path, width: int = 2, *, batch: int | str = "N") -> Path:
     )
 
 
-def endless(path: Path) -> Path:
-    """A model that is right and never returns: a Loop of 2^62 rounds."""
+def endless(path: Path, *, always: bool = False) -> Path:
+    """A model that never returns for rows with a 2 in them: a Loop of 2^62 rounds. Unless it does so
+    `always`, its proof takes no time."""
     body = helper.make_graph(
         [helper.make_node("Identity", ["go"], ["go_on"]), helper.make_node("Sin", ["value"], ["next"])],
         "body",
@@ -103,12 +104,20 @@ def endless(path: Path) -> Path:
     )
     return save_model(
         path,
-        [helper.make_node("Loop", ["rounds", "yes", "x"], ["y"], body=body)],
+        [
+            helper.make_node("Equal", ["x", "two"], ["equal"]),
+            helper.make_node("Cast", ["equal"], ["ones"], to=TensorProto.FLOAT),
+            helper.make_node("ReduceMax", ["ones"], ["any"], keepdims=0),
+            helper.make_node("Cast", ["any"], ["found"], to=TensorProto.BOOL),
+            helper.make_node("Or", ["found", "always"], ["yes"]),
+            helper.make_node("Loop", ["rounds", "yes", "x"], ["y"], body=body),
+        ],
         {"x": (TensorProto.FLOAT, ["N", 2])},
         {"y": (TensorProto.FLOAT, ["N", 2])},
         [
             helper.make_tensor("rounds", TensorProto.INT64, [], [2**62]),
-            helper.make_tensor("yes", TensorProto.BOOL, [], [True]),
+            helper.make_tensor("two", TensorProto.FLOAT, [], [2.0]),
+            helper.make_tensor("always", TensorProto.BOOL, [], [always]),
         ],
     )
 

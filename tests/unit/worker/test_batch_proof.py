@@ -175,7 +175,7 @@ def test_answers_that_are_all_alike_decide_nothing(tmp_path: Path) -> None:
 
 def test_a_model_that_never_returns_is_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.worker.runtimes.batch_proof.PROOF_S", 0.2)
-    contract = load_model("onnx", str(endless(tmp_path)), 1).contract
+    contract = load_model("onnx", str(endless(tmp_path, always=True)), 1).contract
     assert contract.batched is None
     assert "they take too long" in contract.why
 

@@ -201,7 +201,8 @@ def test_nan_and_infinity_become_null(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_model_that_never_returns_is_killed_at_its_limit(tmp_path: Path) -> None:
+def test_a_model_that_never_returns_is_killed_at_its_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(model_process, "STOP_S", 0.1)
     (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
 
     async def work(runner: ChildRunner) -> None:
