@@ -13,6 +13,7 @@ import pytest
 import idunno
 from tests.cluster.answers import check_digits
 from tests.cluster.harness import DIGITS, Cluster, CommandFailed, until
+from tests.seeds import cases
 
 pytestmark = pytest.mark.cluster
 
@@ -62,7 +63,7 @@ def finished(cluster: Cluster, job: str, *, timeout_s: float = 90.0) -> None:
     assert row["state"] == "success", row
 
 
-@pytest.mark.parametrize("victim", ["scheduler", "worker"])
+@pytest.mark.parametrize("victim", cases(["scheduler"], ["worker"]))  # the next test kills workers too
 def test_one_node_of_five_is_killed_while_a_job_runs_and_files_are_put(victim: str, tmp_path: Path) -> None:
     with Cluster(5) as cluster:
         cluster.json("deploy", "digits", str(DIGITS / "digits.onnx"))
