@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady
@@ -21,7 +21,7 @@ from idunno.gateway.guests import Guests
 from idunno.gateway.links import Holds
 from idunno.gateway.neighbours import Neighbours
 from idunno.gateway.node_link import NodeLink
-from idunno.gateway.served import Served
+from idunno.gateway.served import LONE, Served
 from idunno.gateway.ways import Door, RelayedPrediction, Way, end
 from idunno.worker.packets import Packets
 
@@ -42,7 +42,7 @@ class Dispatcher:
         self.node = ""
         self.knows_all = False
         self._loop, self._link = loop, link
-        self._routes: dict[str, Route] = {}
+        self.routes: dict[str, Route] = {}
         self._served: dict[tuple[str, int], Served] = {}
         self._leaving: dict[int, Door] = {}  # doors that close when their question is answered
         self._batches: dict[str, int] = {}  # by model, of versions that nobody asks for any more
@@ -54,22 +54,20 @@ class Dispatcher:
 
     # -- what the routes use -----------------------------------------------------------------------
 
-    @property
-    def routes(self) -> Mapping[str, Route]:
-        return self._routes
-
     def submit(self, prediction: Prediction) -> None:
         try:
             if self._deadly:
                 self._check(prediction)
             served = self._find(prediction)
-            served.queue.put(prediction)
+            is_asked = served.lone >= LONE and served.ask_at_once(prediction, self._loop.time())
+            if not is_asked:
+                served.queue.put(prediction)
         except IdunnoError as error:
             end(prediction, error)
             return
         if self._timer is None:
             self._timer = self._loop.call_later(LOOK_S, self._look)
-        if not served.planned:
+        if not is_asked and not served.planned:
             served.planned = True
             self._loop.call_soon(self._flush_planned, served)  # after all that is read in this turn of the loop
 
@@ -86,9 +84,9 @@ class Dispatcher:
     def change_routes(self, changed: Iterable[Route], gone: Iterable[str], *, are_all: bool = True) -> None:
         self.knows_all = are_all
         for route in changed:
-            self._routes[route.model] = route
+            self.routes[route.model] = route
         for model in gone:
-            self._routes.pop(model, None)
+            self.routes.pop(model, None)
             self._batches.pop(model, None)
         for served in self._served.values():
             served.holders = self._holders(served.key)
@@ -176,7 +174,7 @@ class Dispatcher:
     def _find(self, prediction: Prediction) -> Served:
         """Where the prediction waits. Raises NotFound, NotReady."""
         model, version = prediction.model, prediction.version
-        route = self._routes.get(model)
+        route = self.routes.get(model)
         served = self._served.get((model, version or (route.version if route is not None else 0)))
         if served is not None and served.doors and not (route is not None and route.is_unloaded):
             return served
@@ -200,7 +198,7 @@ class Dispatcher:
         return served
 
     def _holders(self, key: tuple[str, int]) -> tuple[str, ...]:
-        route = self._routes.get(key[0])
+        route = self.routes.get(key[0])
         asked = None if route is None else route.of(key[1])
         return () if asked is None else asked.holders
 
@@ -279,7 +277,7 @@ class Dispatcher:
 
     def _check(self, prediction: Prediction) -> None:
         """Raises ModelFailed for a request that killed two processes of this version."""
-        route = self._routes.get(prediction.model)
+        route = self.routes.get(prediction.model)
         version = prediction.version or (route.version if route is not None else 0)
         if self._deadly.get(digest(prediction, version), 0.0) > self._loop.time():
             minutes = DEADLY_S / 60

@@ -14,7 +14,7 @@ from typing import Final
 
 from idunno.base.errors import DeadlineExceeded
 from idunno.gateway.core import routing
-from idunno.gateway.core.prediction import Prediction
+from idunno.gateway.core.prediction import Packed, Prediction
 from idunno.gateway.core.queueing import Queue
 from idunno.gateway.neighbours import Bridge, Neighbours, Replica
 from idunno.gateway.node_link import NodeLink, Passage
@@ -26,6 +26,8 @@ MEET_S: Final = 1.0
 """How often further replicas are looked for while they could help."""
 WAITED_S: Final = 0.01
 """A batch of less time than this is asked whatever the deadlines are: the clock is no finer."""
+LONE: Final = 8
+"""After so many requests that came alone the next one is expected to, and passes the queue by."""
 _RNG: Final = random.Random()
 
 
@@ -38,6 +40,7 @@ class Served:
         self.holders: tuple[str, ...] = ()  # other nodes that may have it
         self.planned = False  # a flush comes in this turn of the loop
         self.batches = 0
+        self.lone = 0  # batches in a row of one request that did not wait
         self._passages = [Passage(key, owner, link) for _ in range(PASSAGES)]  # those that are idle
         self._away: set[Way] = set()  # ways to other nodes that have a question
         self._is_flushing = False
@@ -52,6 +55,17 @@ class Served:
         self._away.discard(way)
         if isinstance(way, Passage):
             self._passages.append(way)
+
+    def ask_at_once(self, prediction: Prediction, now: float) -> bool:
+        """Returns whether a process has it. That saves a turn of the loop."""
+        content = prediction.content
+        if not self.idle or self.queue.rows or type(content) is not Packed or content.rows > 1:
+            return False
+        door = self._idle_door()
+        self.idle.remove(door)
+        self.batches += 1
+        door.ask([prediction], None, now)
+        return True
 
     def flush(self, now: float, *, has_waited: bool = False) -> int:
         """Ask as much as the ways take. Returns the rows that went to other nodes. `now`: the
@@ -69,6 +83,7 @@ class Served:
                 if batch:
                     is_here = self._take(way)
                     self.batches += 1
+                    self.lone = 0 if has_waited or len(batch) > 1 else self.lone + 1
                     way.ask(batch, line, now)
                     passed += 0 if is_here else way.rows
         finally:
@@ -85,7 +100,7 @@ class Served:
         self._away.add(way)
         return False
 
-    def _idle_door(self) -> Way:
+    def _idle_door(self) -> Door:
         """Of several the one that is not busy with a job."""
         if len(self.idle) == 1:
             return self.idle[0]

@@ -162,7 +162,8 @@ class Door(Way):
         try:
             packet = self._packets.receive()
             if packet is not None:
-                close_all(packet.descriptors)
+                if packet.descriptors:
+                    close_all(packet.descriptors)
                 answered = decode_answer(packet.head)
                 if answered.id == self._id and self.asked:  # else it is for a gateway that has ended
                     self._owner.has_computed(self, sum(answered.rows), answered.took_s)
@@ -212,6 +213,9 @@ def _question(number: int, batch: list[Prediction], now: float) -> tuple[Questio
     if isinstance(content, Body):
         files = list(map(_FILE, batch))
         return AskBody(number, content.kind, list(map(len, files)), not first.values, left_s), files
+    if len(batch) == 1:
+        sizes = list(map(len, content.inputs))
+        return Ask(number, content.digest, [content.rows], sizes, not first.values, left_s), content.inputs
     columns = list(zip(*map(_INPUTS, batch), strict=True))
     sizes = [sum(map(len, column)) for column in columns]
     asked = Ask(number, content.digest, list(map(_ROWS, batch)), sizes, not first.values, left_s)

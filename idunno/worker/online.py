@@ -113,7 +113,8 @@ class Online:
         packet = self._packets.receive()
         if packet is None:
             return False
-        close_all(packet.descriptors)
+        if packet.descriptors:
+            close_all(packet.descriptors)
         question = decode_question(packet.head)
         began_s = time.monotonic()
         self._activity.begin(began_s)
@@ -164,8 +165,8 @@ class Online:
         except ValueError as error:
             wrong = DecodeError(f"these bytes are no rows for the model: {error}")
             return Batch(question.rows, [], dict.fromkeys(range(len(question.rows)), wrong))
-        count = sum(question.rows)
-        return Batch(question.rows, [(Group(range(count), found, {}), range(count))], {})
+        places = range(sum(question.rows))
+        return Batch(question.rows, [(Group(places, found, {}), places)], {})
 
     def _arrays(self, question: Ask, data: memoryview) -> dict[str, Array]:
         """The values of each input. Raises ValueError."""

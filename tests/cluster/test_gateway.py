@@ -31,15 +31,19 @@ def children(cluster: Cluster, node: str, module: str) -> list[int]:
     return found
 
 
-def ask(address: str, row: list[float]) -> Any:
+def get(address: str, path: str, row: list[float] | None = None) -> Any:
     """What a client hears that waits and does not try again."""
     connection = http.client.HTTPConnection(address, timeout=20)
-    connection.request("POST", "/models/digits", json.dumps(row))
+    connection.request("GET" if row is None else "POST", path, row and json.dumps(row))
     answer = connection.getresponse()
     content = json.loads(answer.read())
     connection.close()
     assert answer.status == 200, content
-    return content["outputs"][0]["label"]
+    return content
+
+
+def ask(address: str, row: list[float]) -> Any:
+    return get(address, "/models/digits", row)["outputs"][0]["label"]
 
 
 def change(address: str, how: str) -> int:
@@ -61,6 +65,17 @@ def test_every_node_answers_over_http_whatever_process_dies(tmp_path: Path) -> N
         (label,) = (row["label"] for row in cluster.json("predict", "digits", str(picture))["outputs"])
         zeros = [0.0] * 64
         assert [ask(address, zeros) for address in addresses.values()] == [label, label]
+        described = [get(address, "/v2/models/digits") for address in addresses.values()]
+        assert described[0] == described[1]
+        assert described[0]["inputs"][0]["shape"] == [-1, 1, 8, 8]
+
+        rows = np.random.default_rng(0).integers(0, 17, (20, 64)).astype(np.float32)
+        np.save(tmp_path / "rows.npy", rows.reshape(20, 1, 8, 8))
+        lines = cluster.command("infer", "digits", str(tmp_path / "rows.npy"), "--output", "-").splitlines()
+        for row, line in zip(rows.tolist(), lines, strict=True):
+            (online,), of_job = get(addresses[other], "/models/digits", row)["outputs"], json.loads(line)["output"]
+            assert online["label"] == of_job["label"]
+            assert online["probabilities"] == pytest.approx(of_job["probabilities"], abs=1e-5)
 
         for node, module in ((holder, "idunno.gateway.process"), (holder, "idunno.worker.child")):
             before = children(cluster, node, module)
@@ -70,7 +85,6 @@ def test_every_node_answers_over_http_whatever_process_dies(tmp_path: Path) -> N
             assert [ask(address, zeros) for address in addresses.values()] == [label, label]
             until(lambda: set(children(cluster, node, module)) - set(before), f"another {module}")  # noqa: B023
 
-        cluster.command("infer", "digits", str(picture))  # jobs run in the same processes
         assert change(addresses[other], "unload") == 200  # this test runs as the nodes' user
         assert cluster.json("models")[0]["state"] == "undeployed"
         assert change(addresses[other], "load") == 200

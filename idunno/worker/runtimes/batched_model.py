@@ -99,7 +99,9 @@ class BatchedModel(ABC):
         step = (self.contract.batch or count) if self.contract.batched else 1
         parts: list[list[Array | list[Any]]] = []
         for first in range(0, count, step):
-            rows = {name: array[first : first + step] for name, array in group.rows.items()}
+            rows = group.rows
+            if step < count:
+                rows = {name: array[first : first + step] for name, array in rows.items()}
             last = min(step, count - first)
             results, ran = self._run(rows, group.whole, last), self.contract.batch or last
             ports = self.contract.outputs

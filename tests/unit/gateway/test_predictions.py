@@ -15,6 +15,7 @@ from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Ro
 from idunno.gateway.messages import DoorFree, Predict, Predicted, encode, from_gateway
 from idunno.gateway.node_link import NodeLink
 from idunno.gateway.predictions import Dispatcher
+from idunno.gateway.served import LONE
 from idunno.worker.door_protocol import Answered, Ask, AskBody, Output, Refusal, decode_question
 from idunno.worker.packets import Ended, Packet, Packets, pair
 from tests.unit.worker.helpers import until
@@ -408,3 +409,40 @@ def test_nothing_waits_for_a_batch_to_fill() -> None:
     for _ in range(3):
         dispatcher.submit(Prediction("m", Body(b"x"), client=1, deadline=1.0))
     assert len(calls) == 1  # in this turn of the loop, for all of them
+
+
+async def test_idle_processes_share_what_takes_long_and_what_cannot_be_in_time_does_not_run() -> None:
+    async with world() as w:
+        first, second = Process(w), Process(w)
+        request = w.submit()
+        await first.answer(took_s=0.002)
+        await request.ended()
+        requests = [w.submit() for _ in range(6)]
+        await until(lambda: w.dispatcher.load("m").batches == 3)
+        assert [await first.answer(), await second.answer()] == [3, 3]
+        await requests[-1].ended()
+    async with world() as w:
+        process = Process(w)
+        w.submit()
+        await until(lambda: w.dispatcher.load("m").batches == 1)
+        hurried, patient = w.submit(in_s=10), w.submit(content=b"time", in_s=100)
+        await process.answer(took_s=50.0)
+        assert (await process.question())[1] == b"time"
+        assert "until it was too late" in str(hurried.error)
+        assert not patient.over
+
+
+async def test_requests_that_come_one_by_one_pass_the_queue_by_and_the_node_hears_of_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(predictions, "LOOK_S", 0.01)
+    async with world() as w:
+        process = Process(w)
+        for _ in range(LONE):
+            request = w.submit()
+            await process.answer()
+            await request.ended()
+        w.submit()
+        assert w.dispatcher.load("m") == (LONE + 1, 0)
+        (demand,) = from_gateway((await next_of(w.node)).head).demands
+        assert (demand.model, demand.version) == ("m", 1)

@@ -1,0 +1,48 @@
+# Which replica answers soonest.
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import pytest
+
+from idunno.gateway.core.prediction import Trip
+from idunno.gateway.core.routing import Pace, better_of_two, last_answer_s
+
+
+def measured(way_s: float, compute_s: float = 0.01, processes: int = 1, at: float = 100.0) -> Pace:
+    pace = Pace(processes)
+    pace.left(at - way_s - compute_s)
+    pace.came(Trip(at - way_s - compute_s, at, compute_s), rows=1)
+    return pace
+
+
+def test_the_wait_is_the_way_and_the_rest_of_what_is_there() -> None:
+    pace = measured(way_s=0.002)
+    assert pace.answer_s(100.0) == pytest.approx(0.012)
+    pace.left(100.0)
+    assert pace.answer_s(100.004) == pytest.approx(0.018, rel=0.01)
+    assert pace.answer_s(101.0) > 0.9  # it is overdue, and may hang
+    two = measured(way_s=0.002, processes=2)
+    two.left(100.0)
+    assert two.answer_s(100.0) == pytest.approx(0.012)  # its second process is idle
+
+
+def test_waiting_rows_are_shared_by_the_processes() -> None:
+    assert last_answer_s([measured(0), measured(0)], 11, 100.0) == pytest.approx(0.06)
+
+
+def test_the_slowest_replica_gets_nothing_until_that_is_forgotten() -> None:
+    replicas, rng = [measured(0.001), measured(0.002), measured(0.5)], random.Random(1)
+    chosen = Counter(replicas.index(better_of_two(replicas, 100.0, rng)) for _ in range(300))
+    assert chosen[0] > chosen[1] > 50
+    assert chosen[2] == 0
+    assert better_of_two([measured(0.001, at=110.0), replicas[2]], 110.0, rng) is replicas[2]
+
+
+def test_a_replica_gets_one_question_more_than_it_has_processes() -> None:
+    pace, rng = Pace(2), random.Random(1)
+    for _ in range(3):
+        assert better_of_two([pace], 0.0, rng) is pace
+        pace.left(0.0)
+    assert better_of_two([pace], 0.0, rng) is None
