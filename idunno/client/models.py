@@ -45,6 +45,8 @@ from idunno.wire.calls import Empty
 
 REASON_CHARS: Final = 240
 """The most characters of a reason in an error, so that the error is readable as one line."""
+FAILURE_CHARS: Final = 900
+"""The same for a deploy, whose reason ends with the last lines of a model or an installer."""
 
 
 log = logging.getLogger("idunno.client")
@@ -134,9 +136,8 @@ class Models(ModelFiles):
             if info.state == "deployed":
                 return info
             if info.state == "failed":
-                raise ModelFailed(
-                    f"{info.model} version {version} failed: {shortened(_why(info))}; correct that and deploy it again"
-                )
+                why = shortened(_why(info), FAILURE_CHARS)
+                raise ModelFailed(f"{info.model} version {version} failed: {why}; correct that and deploy it again")
             new = await self._poll(GET_MODEL, _changed_since(info), deadline)
             if new is None:
                 raise DeadlineExceeded(
@@ -234,10 +235,10 @@ def _changed_since(seen: ModelInfo) -> Callable[[float], GetModel]:
     return lambda wait_s: GetModel(seen.model, wait_s, seen)
 
 
-def shortened(reason: str) -> str:
+def shortened(reason: str, most: int = REASON_CHARS) -> str:
     """A reason cut to fit one line. `idunno explain` shows all of it."""
     line = " ".join(reason.split())
-    return line if len(line) <= REASON_CHARS else line[:REASON_CHARS].rstrip() + " ..."
+    return line if len(line) <= most else line[:most].rstrip() + " ..."
 
 
 def _why(info: ModelInfo) -> str:

@@ -39,6 +39,7 @@ from idunno.worker.chunk_size import ChunkSize
 from idunno.worker.doors import inherited_socket
 from idunno.worker.inputs.opening import open_source
 from idunno.worker.inputs.rows import HEAD_ROWS, Bad, Budget, Chunk, QueryId, Source
+from idunno.worker.launcher import PACKAGES
 from idunno.worker.online import Online
 from idunno.worker.packets import Ended, Packets
 from idunno.worker.protocol import (
@@ -349,10 +350,11 @@ def main() -> None:
     os.dup2(2, 1)
     pipe = AgentPipe(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    import onnxruntime  # a warm process has its runtime imported before there is a model
+    if PACKAGES not in os.environ:
+        import onnxruntime  # a warm process has its runtime imported before there is a model
 
-    # Some builds do not know the variable that sandboxes.py sets.
-    onnxruntime.disable_telemetry_events()
+        # Some builds do not know the variable that sandboxes.py sets.
+        onnxruntime.disable_telemetry_events()
     # Pillow's are about EXIF and other things beside the pixels.
     warnings.filterwarnings("ignore", module="PIL")
     # Answers are millions of small values without cycles, which the collector would look through.

@@ -17,7 +17,7 @@ class CodeOfModels:
     """Why this worker has no sandbox; "": it has one."""
 
     def environment(
-        self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event | None = None
+        self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event
     ) -> AbstractAsyncContextManager[str]:
         """The folder with the model's packages, which stays for as long as the context does; "": it has the
         node's. `is_first` is set when this worker need not wait for another to resolve them.

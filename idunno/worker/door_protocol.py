@@ -73,6 +73,8 @@ class Answered(msgspec.Struct, frozen=True, gc=False):
     outputs: list[Output] = []
     notes: dict[int, str] = {}
     """By request: what its client must know of how its file was read."""
+    died: str = ""
+    """No answer, but the agent's last word: how the process died of a request, with its last lines."""
 
 
 Question: TypeAlias = Ask | AskBody

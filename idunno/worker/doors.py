@@ -10,12 +10,14 @@ import itertools
 import os
 import socket
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final, Protocol
 
 from idunno.base.memory_files import fix_size, memory_file
 from idunno.models.contract import Contract
 from idunno.worker import packets, sample_page
 from idunno.worker.activity import SIZE, Activity
+from idunno.worker.door_protocol import Answered, encode
 
 _NUMBERS: Final[Iterator[int]] = itertools.count(1)
 
@@ -38,11 +40,16 @@ class Door:
         return self._process.fileno(), self._page
 
     def inherited(self) -> None:
-        """The process has them: only it may hold its end, or nobody would notice that it ended."""
-        self._process.close()
+        """The process has them. Its end stays open here as well, for `tell_death`."""
         os.close(self._page)
 
+    def tell_death(self, how: str) -> None:
+        """Tell the gateway how the process has died. It learns that it has when the door is closed."""
+        with suppress(packets.Ended, OSError):
+            packets.Packets(self._process).send(encode(Answered(0, [], 0.0, died=how)))
+
     def close(self) -> None:
+        self._process.close()
         self.gateways.close()
         self.activity.close()
         self.sample.close()

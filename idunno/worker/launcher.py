@@ -13,7 +13,10 @@ import os
 import resource
 import site
 import sys
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+PACKAGES: Final = "IDUNNO_PACKAGES"
+"""The variable with the folder of a process's environment, if it has one."""
 
 
 class Plan(NamedTuple):
@@ -59,6 +62,7 @@ def launch() -> None:
     if plan.is_confined:
         confine(read=plan.read, listed=plan.listed, write=plan.write, network=plan.network)
     if plan.environment:
+        os.environ[PACKAGES] = plan.environment
         packages.use_environment(plan.environment, standard, plan.path)
     importlib.import_module(module).main()
 

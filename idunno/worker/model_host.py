@@ -26,6 +26,7 @@ from idunno.coordinator.machine.records import ModelFile, Timing
 from idunno.models.contract import Contract
 from idunno.scheduler.core.messages import Assignment
 from idunno.scheduler.kinds import check_kind
+from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.cache import Cache, Part, Pin
 from idunno.worker.code_of_models import CodeOfModels
 from idunno.worker.contracts import Store, StoredContract
@@ -297,8 +298,10 @@ class Host:
             check_kind(self.assignment.runtime)
             self._files = await self._files_of(self.assignment)
             self._environment = await self._held.enter_async_context(
-                self._code.environment(self.assignment, self._files)
+                self._code.environment(self.assignment, self._files, self._may_load)
             )
+            if self._environment:  # which has them already
+                self._files = [file for file in self._files if not is_wheel(file.path)]
             await self._loads.hold(self.key, sum(file.size for file in self._files), self)
             self._stored = StoredContract(self._store, *self.key, self._files)
             self._contract = await self._stored.read()

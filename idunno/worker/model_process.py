@@ -458,16 +458,19 @@ class ChildRunner:
         self._kill()
         if self._hung is not None:
             self._hung.cancel()
-        was_useful = False
-        if self._door is not None:
-            was_useful = self._door.activity.requests_s > 0
-            self._in_request = self._door.activity.request_since() is not None
-            self._doors.ended(self._door)
-            self._door.close()
-            self._door = None
+        door, was_useful = self._door, False
+        self._in_request = door is not None and door.activity.request_since() is not None
         if self._sandbox.passed or self._in_request:  # perhaps no task will tell of it
             await asyncio.wait(self._tasks[:1], timeout=LAST_LINES_S)
-            log.warning("model's process ended", extra={"model": self._model, "error": self._how() + self._last()})
+            # The last lines may hold a user's data, which does not belong into the log.
+            log.warning("model's process ended", extra={"model": self._model, "error": self._how()})
+        if door is not None:
+            was_useful = door.activity.requests_s > 0
+            if self._in_request:
+                door.tell_death(self._how() + self._last())
+            self._doors.ended(door)
+            door.close()
+            self._door = None
         self._ended(was_useful)
 
     def _opened(self, contract: Contract | None) -> None:

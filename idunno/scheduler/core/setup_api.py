@@ -19,4 +19,4 @@ class Setup(msgspec.Struct, frozen=True):
     steps: dict[str, str] = {}  # by the names of workers; those that install nothing now are missing
 
 
-SETUP: Final = Method("model.setup", AskSetup, Setup, Role.USER)
+SETUP: Final = Method("model.setup", AskSetup, Setup, Role.READER)

@@ -50,7 +50,7 @@ class Progress:
         self.step, self.lines = "", LastLines()
 
     def __str__(self) -> str:
-        said = self.lines.newest() if self.step == RESOLVING else ""
+        said = self.lines.newest().partition(" (from ")[0] if self.step == RESOLVING else ""
         return f"pip: {said}" if said else self.step
 
 
@@ -83,7 +83,7 @@ class Environments(CodeOfModels):
         return not self.unconfined or is_trusted(self._machine.roster, owner)
 
     def environment(
-        self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event | None = None
+        self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event
     ) -> AbstractAsyncContextManager[str]:
         if not kind(assignment.runtime).runs_code:
             return super().environment(assignment, files, is_first)

@@ -20,6 +20,7 @@ from idunno.worker.inputs.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, HEAD_R
 BATCH_ROWS: Final = 4096
 """So many rows are Python values at a time."""
 MISSING: Final = "this worker has no pyarrow, which reads Parquet, Feather and Arrow: install idunno[tables] there"
+UNFIT: Final = "the worker's pyarrow does not fit the model's packages: name one that does in requirements.txt"
 
 
 class Columnar:
@@ -31,7 +32,8 @@ class Columnar:
             import pyarrow.ipc
             import pyarrow.parquet
         except ImportError as error:
-            raise Unavailable(MISSING) from error
+            is_missing = error.name == "pyarrow" and isinstance(error, ModuleNotFoundError)
+            raise Unavailable(MISSING if is_missing else UNFIT) from error
         self._file = file
         self._errors = (pyarrow.ArrowException, OSError, ValueError)
         start = file.tell()

@@ -66,6 +66,8 @@ class Asker:
         while (packet := self.packets.receive()) is None:  # noqa: ASYNC110 - another process answers
             await asyncio.sleep(0.001)
         answered = decode_answer(packet.head)
+        if answered.died:
+            raise Ended(answered.died)
         assert answered.id == self.id
         return answered, bytes(packet.data)
 
@@ -225,7 +227,7 @@ async def test_a_process_in_which_a_request_hangs_is_killed(tmp_path: Path, monk
     monkeypatch.setattr(model_process, "LOOK_S", 0.05)
     monkeypatch.setattr(model_process, "REQUEST_S", 0.1)
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
-        with pytest.raises(Ended):
+        with pytest.raises(Ended, match=r"it did not answer a request within 0\.1 s"):
             await asker.files(b"[1, 2]", kind="json")
         await until(lambda: not runner.alive)
 
@@ -259,5 +261,5 @@ async def test_a_task_is_given_back_when_a_request_kills_its_process(tmp_path: P
         os.kill(runner.pid, signal.SIGSEGV)
         with pytest.raises(NotReady, match="died of a request, not of this task"):
             await task
-        with pytest.raises(Ended):
+        with pytest.raises(Ended, match="signal 11"):
             await asking
