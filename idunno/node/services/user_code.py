@@ -1,19 +1,28 @@
-# idunno/node/services/user_code.py: all by which a node runs the code of users: its sandboxes, and
-# the packages of models.
+# idunno/node/services/user_code.py: all by which a node runs the code of users: its sandboxes, the
+# packages of models, and trainings.
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Final
 
-from idunno.coordinator.machine.machine import Machine
+from idunno.base.ids import Index, NodeId
+from idunno.coordinator.applier import Applier
+from idunno.coordinator.machine.effects import Effect, RosterChanged, VersionMade
+from idunno.coordinator.ports import Coordination
 from idunno.node.directory.config import NodeConfig, parse_size
 from idunno.node.services.model_setups import ModelSetups
+from idunno.node.services.trainings import TrainingCalls
+from idunno.scheduler.core.model_placement import eligible
 from idunno.sdfs.client.file_client import FileClient
+from idunno.sdfs.core.training_names import TRAININGS
 from idunno.wire.calls import Peers, Registrar
 from idunno.worker.code_of_models import CodeOfModels
 from idunno.worker.environments.environments import Environments
 from idunno.worker.sandbox.limits import Limits
 from idunno.worker.sandboxes import Sandboxes
+from idunno.worker.training.attempt import Attempts
+from idunno.worker.training.records import Records
+from idunno.worker.training.trainer import Trainer
 
 MEMORY_PERCENT: Final = 80
 """Of what the node may use, for one process: a model that is tried alone must leave the node
@@ -35,15 +44,52 @@ class UserCode:
 
     def __init__(
         self,
+        me: NodeId,
+        boot: int,
         config: NodeConfig,
-        sandboxes: Sandboxes | None,
-        machine: Machine,
-        files: FileClient,
+        cluster: Coordination,
+        applier: Applier,
         peers: Peers,
         server: Registrar,
+        *,
+        sandboxes: Sandboxes | None,
+        files: FileClient,
+        cores: int,
     ) -> None:
+        machine = cluster.machine
+        self._config, self._cluster = config, cluster
         self.of_models = CodeOfModels()
+        self._trainer: Trainer | None = None
         if sandboxes is not None:
             bytes_max = parse_size("environments_disk", config.environments_disk)
-            self.of_models = Environments(sandboxes, files, machine, bytes_max=bytes_max)
+            self.of_models = environments = Environments(sandboxes, files, machine, bytes_max=bytes_max)
+            records, attempts = Records(files, machine), Attempts(sandboxes, environments, files, machine, cores=cores)
+            self._trainer = Trainer(
+                me,
+                boot,
+                cluster,
+                peers.to(me),
+                records,
+                attempts,
+                eligible=self._eligible,
+                takes=environments.takes_code_of,
+            )
+            TrainingCalls(cluster, records, peers, server, self._trainer.printout)
+            applier.subscribe(self._follow, VersionMade, RosterChanged)
         ModelSetups(config.name, machine, peers, server, self.of_models.progress)
+
+    def start(self) -> None:
+        if self._trainer is not None:
+            self._trainer.start()
+
+    async def stop(self) -> None:
+        if self._trainer is not None:
+            await self._trainer.stop()
+
+    def _eligible(self) -> list[NodeId]:
+        leader = self._cluster.driver.leader or NodeId("")
+        return eligible(self._cluster.machine.roster.nodes(), leader, self._config.scheduler_works)
+
+    def _follow(self, index: Index, effect: Effect) -> None:
+        if self._trainer is not None and (not isinstance(effect, VersionMade) or effect.name.startswith(TRAININGS)):
+            self._trainer.wake()

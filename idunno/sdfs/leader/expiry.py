@@ -34,6 +34,7 @@ from idunno.coordinator.ports import Coordination
 from idunno.models.contract import CONTRACTS
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.environment_names import ENVIRONMENTS, WHEEL_LISTS, environment_folder
+from idunno.sdfs.core.training_names import record_of
 from idunno.wire.calls import Actor, Role
 
 log = logging.getLogger("idunno.sdfs")
@@ -200,7 +201,9 @@ async def _orphans(machine: Machine, before_ms: int) -> AsyncIterator[RemoveOrph
             # An existing job holds everything below its name, up to a million outputs, so go on
             # after them.
             after = behind(job_directory(job)) if job is not None and not machine.is_orphan(name) else name
-            if current is not None and current.created_ms <= before_ms and machine.is_orphan(name):
+            is_old = current is not None and current.created_ms <= before_ms
+            is_of_training = machine.namespace.find(record_of(name)) is not None
+            if current is not None and is_old and machine.is_orphan(name) and not is_of_training:
                 yield RemoveOrphan(name, current.version)
             looks += 1
             if looks % NAMES_SLICE == 0:

@@ -31,6 +31,7 @@ from idunno.coordinator.machine.trash import RetentionRule, TrashEntry
 from idunno.models.contract import contract_name
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.core.config import SdfsConfig
+from idunno.sdfs.core.environment_names import environment_folder
 from idunno.sdfs.leader import expiry, repair
 from idunno.sdfs.leader.expiry import JOBS_S, Expiry
 from idunno.sdfs.node import trash_and_retention
@@ -116,6 +117,8 @@ async def test_what_was_put_for_a_job_or_a_model_that_never_came_goes_after_a_da
             return [row.name for row in await world.client().ls(".idunno/")]
 
         contracts = [contract_name("gone", 1), contract_name("m", 1), contract_name("m", 2), contract_name("m", 3)]
+        contracts.append(environment_folder([]) + "lists.json")  # of m, which has no requirements
+        contracts.insert(4, ".idunno/environments/0/lists.json")
         for name in contracts:
             world.apply(PutSmall(name, name, small_block(b"{}").block, b"{}"), SYSTEM)
         assert await left() == contracts + names
@@ -124,7 +127,7 @@ async def test_what_was_put_for_a_job_or_a_model_that_never_came_goes_after_a_da
         for _ in range(25):
             world.now_ms += 3_600_000
             world.machine.pass_to(world.now_ms)
-        assert await left() == [*contracts[1:3], names[1]]  # a rollback may need version 1
+        assert await left() == [*contracts[1:3], contracts[-1], names[1]]  # a rollback may need version 1
         assert not any(lost in node.blocks for node in world.living)
 
 
