@@ -48,7 +48,7 @@ class Port(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     type: str  # float32, int64, bool ... or text, json, bytes
     shape: tuple[int | None, ...] = ()  # all axes; None: any length
     batch_axis: int | None = None  # the axis with one row for each query; None: there is none
-    meaning: str = "numbers"  # numbers | text | picture; of json: values | columns; of bytes: picture | file
+    meaning: str = "numbers"  # numbers | text | picture | file; of json: values | columns | arguments | request
     columns: tuple[str, ...] = ()  # the names of a row's values, in their order
     missing: str | None = None  # the model's word for a missing text; None: it has none, and gets ""
     numbers: str = ""  # "1" | "1.0": how whole numbers are written that are categories; "": there are none

@@ -1,7 +1,57 @@
-# tests/models/conftest.py: prints below the tests how far answers are from those of other libraries.
+# tests/models/conftest.py: a cluster for the tests, and how far its answers are from other libraries'.
 from __future__ import annotations
 
+import itertools
+import os
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
 import pytest
+
+from tests.cluster.harness import Cluster
+
+CLOSE = 1e-4
+"""The largest difference of any value."""
+
+
+@pytest.fixture(scope="session")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(2) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def folder(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """An empty folder, and the cluster that commands and programs find."""
+    monkeypatch.chdir(tmp_path)
+    for name, value in cluster.environment().items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("PATH", os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]))
+    yield
+    for model in cluster.json("models"):  # the next one has the memory for itself
+        if model["state"] == "deployed":
+            cluster.command("undeploy", model["model"])
+
+
+def furthest(ours: Any, theirs: Any) -> float:
+    ours, theirs = np.asarray(ours, dtype="float64"), np.asarray(theirs, dtype="float64")
+    assert ours.shape == theirs.shape
+    return float(np.abs(ours - theirs).max())
+
+
+@pytest.fixture
+def compare(record_property: Callable[[str, object], None]):
+    """Compare the values of each query. What was found stands below the tests."""
+
+    def compared(what: str, ours: Any, theirs: Any) -> None:
+        difference = max(itertools.starmap(furthest, zip(ours, theirs, strict=True)))
+        record_property(what, f"{len(ours)} queries, largest difference {difference:.1e}")
+        assert difference < CLOSE
+
+    return compared
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

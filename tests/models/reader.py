@@ -1,4 +1,4 @@
-# tests/models/reader.py: somebody who follows docs/models.md, block by block.
+# tests/models/reader.py: somebody who follows a page of docs/, block by block.
 from __future__ import annotations
 
 import json
@@ -8,38 +8,41 @@ import textwrap
 from pathlib import Path
 from typing import Any
 
-PAGE = Path(__file__).parents[2] / "docs" / "models.md"
+DOCS = Path(__file__).parents[2] / "docs"
 COMMANDS_LIMIT_S = 300
 
 
-def blocks(section: str) -> list[str]:
+def blocks(page: str, section: str) -> list[str]:
     """The indented blocks below a heading of the page."""
-    text = re.search(rf"^## {re.escape(section)}\n(.*?)(?=^## |\Z)", PAGE.read_text("utf-8"), re.MULTILINE | re.DOTALL)
-    assert text is not None, f"{PAGE.name} has no section {section}"
+    text = re.search(
+        rf"^## {re.escape(section)}\n(.*?)(?=^## |\Z)", (DOCS / page).read_text("utf-8"), re.MULTILINE | re.DOTALL
+    )
+    assert text is not None, f"{page} has no section {section}"
     found = re.findall(r"(?:^ {4}.*\n(?:\n(?= {4}))?)+", text[1], re.MULTILINE)
     return [textwrap.dedent(block) for block in found]
 
 
-def sections() -> list[str]:
-    return re.findall(r"^## (.*)$", PAGE.read_text("utf-8"), re.MULTILINE)
+def sections(page: str) -> list[str]:
+    return re.findall(r"^## (.*)$", (DOCS / page).read_text("utf-8"), re.MULTILINE)
 
 
-def follow(section: str) -> dict[str, Any]:
+def follow(page: str, section: str) -> dict[str, Any]:
     """Do in the working directory what a section says, and return what its Python code has named.
 
-    A block of commands begins with `idunno`, and a file with its name in a comment; others are Python.
+    A block of commands begins with a known one, and a file with its name in a comment; others are Python.
     """
     names: dict[str, Any] = {}
-    for block in blocks(section):
-        if block.startswith("idunno "):
+    for block in blocks(page, section):
+        if block.startswith(("idunno ", "touch ", "torch-model-archiver ")):
             done = subprocess.run(
                 ["bash", "-ec", block], capture_output=True, text=True, timeout=COMMANDS_LIMIT_S, check=False
             )
             assert done.returncode == 0, f"{block}{done.stderr}"
-        elif file := re.match(r"# (\S+\.toml)\n", block):
-            Path(file[1]).write_text(block, encoding="utf-8")
+        elif file := re.match(r"# (\S+\.(toml|py|txt|json))\n", block):
+            Path(file[1]).parent.mkdir(parents=True, exist_ok=True)
+            Path(file[1]).write_text(block.removeprefix(file[0]), encoding="utf-8")
         else:
-            exec(compile(block, f"{PAGE.name}: {section}", "exec"), names)
+            exec(compile(block, f"{page}: {section}", "exec"), names)
     return names
 
 

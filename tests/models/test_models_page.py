@@ -1,221 +1,173 @@
-# docs/models.md as somebody would follow it, and its models' answers beside those of their own libraries.
+# The pages about models as somebody would follow them, and the answers beside those of the libraries.
 #
-# Run by `scripts/test --models`: torch is too large for every environment.
+# Run by `scripts/test --models`. The cluster installs what the pages say, from the package index.
 from __future__ import annotations
 
-import itertools
-import os
+import json
+import subprocess
 import sys
-from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeAlias
 
 import numpy as np
 import pytest
 
-from tests.cluster.harness import Cluster
+from tests.cluster.test_python_models import post, tensors
 from tests.models.reader import answers, follow, sections
+from tests.models.samples import from_hub, iris, passengers, photos
+from tests.unit.worker.python_models import write
 
-torch = pytest.importorskip("torch")
-pandas = pytest.importorskip("pandas")
-datasets = pytest.importorskip("sklearn.datasets")
-pytest.importorskip("onnxscript")
-
-CLOSE = 1e-4
-"""The largest difference of any value."""
-PHOTOS = 12
-
-Compare: TypeAlias = Callable[[str, Any, Any], None]
-
-
-@pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
-    with Cluster(2) as cluster:
-        yield cluster
-
-
-@pytest.fixture(autouse=True)
-def folder(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """An empty folder, and the cluster that commands and programs find."""
-    monkeypatch.chdir(tmp_path)
-    for name, value in cluster.environment().items():
-        monkeypatch.setenv(name, value)
-    monkeypatch.setenv("PATH", os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]))
-    yield
-    for model in cluster.json("models"):  # the next one has the memory for itself
-        if model["state"] == "deployed":
-            cluster.command("undeploy", model["model"])
-
-
-def from_hub(name: str, *files: str) -> None:
-    """Skip the test where a model of Hugging Face can neither be fetched nor is there already."""
-    hub = pytest.importorskip("huggingface_hub")
-    try:
-        hub.snapshot_download(name, allow_patterns=["*.json", "*.txt", *files])
-    except (OSError, hub.errors.HfHubHTTPError, hub.errors.LocalEntryNotFoundError) as error:
-        pytest.skip(f"{name} cannot be fetched from huggingface.co: {str(error).splitlines()[0]}")
-
-
-def furthest(ours: Any, theirs: Any) -> float:
-    ours, theirs = np.asarray(ours, dtype="float64"), np.asarray(theirs, dtype="float64")
-    assert ours.shape == theirs.shape
-    return float(np.abs(ours - theirs).max())
+pytestmark = pytest.mark.usefixtures("folder")
 
 
 @pytest.fixture
-def compare(record_property: Callable[[str, object], None]) -> Compare:
-    """Compare the values of each query. What was found stands below the tests."""
-
-    def compared(what: str, ours: Any, theirs: Any) -> None:
-        difference = max(itertools.starmap(furthest, zip(ours, theirs, strict=True)))
-        record_property(what, f"{len(ours)} queries, largest difference {difference:.1e}")
-        assert difference < CLOSE
-
-    return compared
+def address(cluster):
+    return cluster.json("members")[0]["http"]
 
 
-def passengers() -> Any:
-    """A table with gaps in numbers and words; the columns' order is another one than the model's."""
-    random = np.random.default_rng(7)
-    count = 500
-    table = pandas.DataFrame(
-        {
-            "name": [f"Passenger, No. {number}" for number in range(count)],
-            "port": random.choice(["Southampton", "Cherbourg", "Queenstown"], count),
-            "sex": random.choice(["male", "female"], count),
-            "age": random.uniform(1, 80, count).round(),
-            "fare": random.gamma(2, 20, count).round(2),
-        }
-    )
-    table["survived"] = np.where((table["sex"] == "female") | (table["age"] < 12), "yes", "no")
-    for column in ("age", "port"):
-        table.loc[random.random(count) < 0.15, column] = None
-    return table
-
-
-def photos(folder: str) -> list[Any]:
-    """Cuts of the photos that scikit-learn brings, in the order of the answers."""
-    image = pytest.importorskip("PIL.Image")
-    whole = [image.fromarray(photo) for photo in datasets.load_sample_images().images]
-    Path(folder).mkdir()
-    cuts = [photo.crop((left, top, 640 - 31 * top, 427)) for photo in whole for left in (0, 101) for top in (0, 3, 7)]
-    assert len(cuts) == PHOTOS
-    for number, cut in enumerate(cuts):
-        cut.save(f"{folder}/{number:02}.png")
-    return cuts
-
-
-def test_scikit_learn(compare: Compare) -> None:
+def test_scikit_learn(cluster, compare):
     passengers().to_csv("passengers.csv", index=False)
-    said = follow("scikit-learn")
-    model, columns, found = said["model"], said["columns"], answers()
-    assert [answer["output_label"] for answer in found] == model.predict(columns).tolist()
-    ours = [[answer["output_probability"][label] for label in model.classes_] for answer in found]
-    compare("scikit-learn", ours, model.predict_proba(columns))
+    said = follow("models.md", "scikit-learn")
+    model, table, found = said["model"], said["table"], answers()
+    assert [answer["label"] for answer in found] == model.predict(table).tolist()
+    compare("skops", [answer["probabilities"] for answer in found], model.predict_proba(table))
+    assert cluster.json("models", "survival")["batched"] is not False
 
 
-def iris() -> Any:
-    data = datasets.load_iris(as_frame=True)
-    table = data.data.set_axis(["sepal_length", "sepal_width", "petal_length", "petal_width"], axis=1)
-    table.insert(0, "species", data.target_names[data.target])
-    return table[table.columns[::-1]]
+def test_xgboost(compare):
+    iris().iloc[:, ::-1].to_csv("iris.csv", index=False)
+    said = follow("models.md", "XGBoost")
+    expected = said["model"].predict_proba(said["columns"])
+    assert [answer["label"] for answer in answers()] == expected.argmax(1).tolist()
+    compare("XGBoost's file", [answer["probabilities"][0]["score"] for answer in answers()], expected.max(1))
+    follow("models.md", "What a model takes and gives")
 
 
-def test_xgboost(compare: Compare) -> None:
-    pytest.importorskip("xgboost")
-    iris().to_csv("iris.csv", index=False)
-    said = follow("XGBoost, LightGBM")
-    expected = said["model"].predict_proba(said["columns"].to_numpy())
-    best = [answer["probabilities"][0] for answer in answers()]
-    assert [one["label"] for one in best] == said["kinds"].categories[expected.argmax(1)].tolist()
-    compare("XGBoost", [one["score"] for one in best], expected.max(1))
-    follow("What a model takes and gives")
+def test_lightgbm(compare):
+    passengers().to_csv("passengers.csv", index=False)
+    said = follow("models.md", "LightGBM")
+    compare("LightGBM's file", answers(), said["model"].predict(said["columns"]))
 
 
-def test_lightgbm(cluster: Cluster, compare: Compare) -> None:
-    lightgbm = pytest.importorskip("lightgbm")
-    tools = pytest.importorskip("onnxmltools")
-    types = pytest.importorskip("onnxmltools.convert.common.data_types")
-    wine = datasets.load_wine(as_frame=True)
-    wine.data.to_csv("wine.csv")  # with the column of numbers that pandas adds
-    model = lightgbm.LGBMClassifier(n_estimators=30, verbose=-1).fit(wine.data, wine.target)
-    onnx = tools.convert_lightgbm(model, initial_types=[("x", types.FloatTensorType([None, 13]))], zipmap=False)
-    Path("wine.onnx").write_bytes(onnx.SerializeToString())
-    cluster.command("deploy", "wine", "wine.onnx")
-    cluster.command("infer", "wine", "wine.csv", "--output", "answers.jsonl")
-    found = answers()
-    assert [answer["label"] for answer in found] == model.predict(wine.data).tolist()
-    compare("LightGBM", [answer["probabilities"] for answer in found], model.predict_proba(wine.data))
-
-
-def test_pytorch(compare: Compare) -> None:
+def test_pytorch(compare):
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
-    timm = pytest.importorskip("timm")
+    timm, torch = pytest.importorskip("timm"), pytest.importorskip("torch")
     pictures = photos("holiday")
-    model = follow("PyTorch")["model"]
+    model = follow("models.md", "PyTorch")["model"]
     prepare = timm.data.create_transform(**timm.data.resolve_model_data_config(model), is_training=False)
     with torch.inference_mode():
-        expected = model(torch.stack([prepare(picture) for picture in pictures])).numpy()
-    found = answers()
-    assert np.argmax(found, axis=1).tolist() == expected.argmax(1).tolist()
-    compare("ResNet-18 of timm", found, expected)
+        compare("exported ResNet-18", answers(), model(torch.stack(list(map(prepare, pictures)))).numpy())
 
 
-def test_hugging_face_pictures(compare: Compare) -> None:
-    name = "microsoft/resnet-50"
-    from_hub(name, "*.safetensors")
-    transformers = pytest.importorskip("transformers")
-    pictures = photos("holiday")
-    model = follow("Hugging Face: pictures")["model"]
-    prepare = transformers.AutoImageProcessor.from_pretrained(name, backend="pil")
-    with torch.inference_mode():
-        values, places = model(**prepare(pictures, return_tensors="pt")).logits.topk(3)
-    found = answers()
-    labels = [[model.config.id2label[place] for place in row] for row in places.tolist()]
-    assert [[one["label"] for one in answer] for answer in found] == labels
-    compare("ResNet-50 of Hugging Face", [[one["score"] for one in answer] for answer in found], values)
+def test_tensorflow(compare):
+    iris().to_csv("iris.csv", index=False)
+    write(Path(), {"iris.requirements.txt": "", "saved/requirements.txt": ""})  # 1.3 GB would be unpacked twice
+    said = follow("models.md", "TensorFlow, Keras")
+    expected = said["model"].predict(said["columns"])
+    compare("Keras", answers(), expected)
+    compare("SavedModel", answers("saved.jsonl"), expected)
 
 
-TEXTS = [
-    "Great film, I loved it",
-    "Much too long, and dull",
-    "It was fine.",
-    "",
-    "The plot is thin, yet the actors carry it through two hours that never drag",
-    "Grüße aus Köln: 10/10 😀",
-    "Not bad at all",
-    "I want my money back!",
-]
+def test_mlflow(compare):
+    said = follow("models.md", "MLflow")
+    compare("MLflow", answers(), said["model"].predict(said["columns"]))
 
 
-def test_hugging_face_text(compare: Compare) -> None:
+def test_hugging_face(cluster, compare):
     from_hub("distilbert/distilbert-base-uncased-finetuned-sst-2-english", "*.safetensors")
-    said = follow("Hugging Face: text")
-    model, tokenizer = said["model"], said["tokenizer"]
-    found = [row["output"] for row in said["cluster"].infer("mood", tokenizer(TEXTS)).results()]
+    model = follow("python-models.md", "A model of Hugging Face")["model"]
+    texts = ["Great film, I loved it", "Much too long, and dull", "It was fine.", "Grüße aus Köln: 10/10"]
+    found, expected = cluster.json("predict", "mood", *texts)["outputs"], model(texts)
+    assert [one["label"] for one in found] == [one["label"] for one in expected]
+    compare("a pipeline of transformers", [one["score"] for one in found], [one["score"] for one in expected])
+
+
+def test_mlserver(address, compare):
+    said = follow("other-servers.md", "MLServer")
+    model, rows = said["model"], said["rows"]
+    request = {"inputs": [{"name": "x", "datatype": "FP64", "shape": list(rows.shape), "data": rows.tolist()}]}
+    found = tensors(post(address, "/v2/models/iris/infer", request))
+    assert found["predict"] == ("INT64", [150, 1], model.predict(rows).tolist())
+    compare("a folder of MLServer", np.reshape(found["predict_proba"][2], (-1, 3)), model.predict_proba(rows))
+
+
+def test_a_runtime_of_mlserver(cluster, address):
+    runtime = """
+        import numpy as np
+        from mlserver import MLModel
+        from mlserver.codecs import decode_args
+        from mlserver.utils import get_model_uri
+
+        class Scaled(MLModel):
+            async def load(self):
+                self.factor = np.loadtxt(await get_model_uri(self.settings))
+                return True
+
+            @decode_args
+            async def predict(self, rows: np.ndarray) -> np.ndarray:
+                return rows.sum(axis=0) * self.factor
+    """
+    settings = {"implementation": "models.Scaled", "parameters": {"uri": "./factor.txt"}}
+    write(Path("scaled"), {"models.py": runtime, "model-settings.json": json.dumps(settings), "factor.txt": "10"})
+    cluster.command("deploy", "scaled", str(Path("scaled").resolve()), "--workers", "1")
+    request = {
+        "id": "7",
+        "inputs": [{"name": "rows", "datatype": "INT32", "shape": [3, 2], "data": [1, 2, 3, 4, 5, 6]}],
+    }
+    answer = post(address, "/v2/models/scaled/infer", request)
+    assert (answer["id"], answer["model_name"]) == ("7", "scaled")
+    assert tensors(answer) == {"output-0": ("FP64", [2, 1], [90, 120])}
+    assert post(address, "/models/scaled", {"rows": [1, 2]})["outputs"] == [[[10], [20]]]
+
+
+def test_torchserve(compare):
+    from_hub("timm/resnet18.a1_in1k", "*.safetensors")
+    torch, steps = pytest.importorskip("torch"), pytest.importorskip("torchvision.transforms")
+    pictures = photos("holiday")
+    model = follow("other-servers.md", "TorchServe")["model"]
+    normalize = steps.Normalize([0.485, 0.456, 0.406], [0.229, 0.224, 0.225])
+    prepare = steps.Compose([steps.Resize(256), steps.CenterCrop(224), steps.ToTensor(), normalize])
     with torch.inference_mode():
-        expected = [model(**tokenizer(text, return_tensors="pt")).logits[0].numpy() for text in TEXTS]
-    assert np.argmax(found, axis=1).tolist() == np.argmax(expected, axis=1).tolist()
-    compare("DistilBERT", found, expected)
-    said["cluster"].close()
+        scores, places = model(torch.stack(list(map(prepare, pictures)))).softmax(1).topk(5)
+    assert [list(map(int, answer)) for answer in answers()] == places.tolist()
+    compare("an archive of TorchServe", [list(answer.values()) for answer in answers()], scores)
 
 
-def test_hugging_face_embeddings(compare: Compare) -> None:
-    original = "sentence-transformers/all-MiniLM-L6-v2"
-    from_hub(original, "model.safetensors")
-    from_hub("Xenova/all-MiniLM-L6-v2", "onnx/model.onnx")
-    transformers = pytest.importorskip("transformers")
-    said = follow("Hugging Face: embeddings")
-    cat, kitten, shares = said["vectors"]
-    assert cat @ kitten > cat @ shares
-    tokenizer, model = said["tokenizer"], transformers.AutoModel.from_pretrained(original).eval()
-    found = [row["output"] for row in said["cluster"].infer("minilm", tokenizer(TEXTS)).results()]
-    with torch.inference_mode():
-        expected = [model(**tokenizer(text, return_tensors="pt")).last_hidden_state[0].numpy() for text in TEXTS]
-    compare("MiniLM", found, expected)
-    said["cluster"].close()
+def test_a_handler_of_torchserve(cluster, address):
+    handler = """
+        from ts.torch_handler.base_handler import BaseHandler
+
+        class Handler(BaseHandler):
+            def initialize(self, context):
+                self.factor = int(open(context.system_properties["model_dir"] + "/factor.txt").read())
+
+            def handle(self, data, context):
+                context.metrics.add_counter("Asked", 1)
+                return [{"product": data[0]["body"]["n"] * self.factor}]
+    """
+    write(
+        Path(),
+        {"handler.py": handler, "factor.txt": "3", "times.requirements.txt": "", "n.jsonl": '{"n":1}\n{}\n{"n":2}'},
+    )
+    how = ["--model-name", "times", "--version", "1", "--handler", "handler.py", "--extra-files", "factor.txt"]
+    subprocess.run([str(Path(sys.executable).with_name("torch-model-archiver")), *how], check=True)
+    cluster.command("deploy", "times", str(Path("times.mar").resolve()), "--workers", "1")
+    assert post(address, "/models/times", {"n": 5})["outputs"] == [{"product": 15}]
+    cluster.command("infer", "times", str(Path("n.jsonl").resolve()), "--output", str(Path("out").resolve()))
+    one, bad, two = map(json.loads, Path("out").read_text().splitlines())
+    assert (one["output"], two["output"], "KeyError" in bad["error"]) == ({"product": 3}, {"product": 6}, True)
 
 
-def test_each_section_of_the_page_is_followed() -> None:
+def test_bentoml(address, monkeypatch, tmp_path_factory):
+    monkeypatch.setenv("BENTOML_HOME", str(tmp_path_factory.mktemp("bentoml")))
+    monkeypatch.setenv("BENTOML_DO_NOT_TRACK", "true")
+    follow("other-servers.md", "BentoML")
+    assert post(address, "/models/greeter", [{"name": "Ann", "times": 2}, "Bo"])["outputs"] == [
+        "Hello, Ann! Hello, Ann! ",
+        "Hello, Bo! ",
+    ]
+
+
+@pytest.mark.parametrize("page", ["models.md", "other-servers.md"])
+def test_each_section_of_the_pages_is_followed(page):
     source = Path(__file__).read_text("utf-8")
-    assert [section for section in sections() if f'follow("{section}")' not in source] == []
+    assert [section for section in sections(page) if f'follow("{page}", "{section}")' not in source] == []

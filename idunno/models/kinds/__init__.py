@@ -25,10 +25,20 @@ from idunno.models.kinds.unknown import refusal
 
 GROUP: Final = "idunno.kinds"
 BUILT_IN: Final = {
+    "mlserver": "idunno.models.kinds.mlserver:KIND",
+    "mlflow": "idunno.models.kinds.mlflow:KIND",
+    "bentoml": "idunno.models.kinds.bentoml:KIND",
+    "torchserve": "idunno.models.kinds.torchserve:KIND",
     "python": "idunno.models.kinds.python:KIND",
     "onnx": "idunno.models.kinds.onnx:KIND",
+    "tensorflow": "idunno.models.kinds.tensorflow:SAVED_MODEL",
+    "keras": "idunno.models.kinds.tensorflow:KERAS",
+    "pytorch": "idunno.models.kinds.pytorch:KIND",
+    "xgboost": "idunno.models.kinds.boosters:XGBOOST",
+    "lightgbm": "idunno.models.kinds.boosters:LIGHTGBM",
+    "sklearn": "idunno.models.kinds.sklearn:KIND",
 }
-"""Kinds whose folders hold models of other kinds come first."""
+"""The first that recognises a path has it. Those whose folders hold other models come first."""
 ENTRY: Final = "idunno-entry.json"
 FILES_SHOWN: Final = 8
 

@@ -121,7 +121,7 @@ def _whole_rows(value: object, contract: Contract) -> list[object]:
         return _rows_of_object(value, contract)
     if not isinstance(value, list):
         return [value]
-    cells = {"columns": (int, float, str, type(None)), "file": (int, float)}.get(meaning, ())
+    cells = {"columns": (int, float, str, type(None)), "values": ()}.get(meaning, (int, float))
     return [value] if value and all(isinstance(item, cells) for item in value) else value
 
 

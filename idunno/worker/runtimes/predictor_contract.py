@@ -123,7 +123,8 @@ def _parts(ports: Sequence[Port], said: Parts) -> tuple[PortParts, ...]:
     parts = {part.name or (ports[0].name if len(ports) == 1 else ""): part for part in said.inputs}
     for port in ports:
         part = parts.get(port.name, PortParts())
-        axis = port.batch_axis if part.batch_axis is None else part.batch_axis
+        known = False if port.batch_axis is None else port.batch_axis
+        axis = known if part.batch_axis is None else part.batch_axis
         columns = part.columns or port.columns
         parts[port.name] = replace(part, name=port.name, batch_axis=axis, columns=columns, type="", shape=None)
     return tuple(parts.values())

@@ -29,12 +29,11 @@ PIXELS_KEPT: Final = 32_000_000
 def read(chunk: Chunk, contract: Contract) -> tuple[list[int], Array, dict[int, Bad]]:
     """The places of the queries that can be used, these queries, and the others by their places."""
     readers: dict[str, Callable[[object], object]] = {
-        "values": _value,
         "columns": partial(_record, wanted(contract)),
         "file": _file,
         "picture": _Pictures().read,
     }
-    reader = readers[contract.inputs[0].meaning]
+    reader = readers.get(contract.inputs[0].meaning, _value)
     good: dict[int, object] = {}
     bad: dict[int, Bad] = {}
     for place, row in enumerate(chunk.rows.rows if isinstance(chunk.rows, Table) else chunk.rows):

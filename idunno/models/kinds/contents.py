@@ -1,0 +1,81 @@
+# idunno/models/kinds/contents.py: looks into a model's files without their libraries.
+from __future__ import annotations
+
+import bz2
+import gzip
+import lzma
+import re
+import zipfile
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import IO, Any, Final
+
+from idunno.base.errors import InvalidArgument
+
+PIECE: Final = 1024 * 1024
+OVERLAP: Final = 256
+"""Of two pieces, so that a short text is whole in one of them."""
+MEMBER_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Of a description in an archive. No more of it is read."""
+DAMAGED: Final = (zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, lzma.LZMAError, EOFError)
+_PACKED: Final[dict[bytes, Callable[[Path], Any]]] = {b"\x1f\x8b": gzip.open, b"BZh": bz2.open, b"\xfd7zXZ": lzma.open}
+
+
+def head(path: Path, size: int = 4096) -> bytes:
+    with open(path, "rb") as file:
+        return file.read(size)
+
+
+def tail(path: Path, size: int = 4096) -> bytes:
+    with open(path, "rb") as file:
+        file.seek(max(0, path.stat().st_size - size))
+        return file.read()
+
+
+def pieces(path: Path) -> Iterator[bytes]:
+    """A file that may be packed as joblib does it, in pieces that overlap. Raises InvalidArgument."""
+    start, last = head(path, 8), b""
+    opened = next((how for magic, how in _PACKED.items() if start.startswith(magic)), None)
+    with readable(path), opened(path) if opened else open(path, "rb") as file:
+        for piece in _inflated(file) if start[:1] == b"\x78" else iter(lambda: file.read(PIECE), b""):
+            yield last + piece
+            last = piece[-OVERLAP:]
+
+
+def _inflated(file: IO[bytes]) -> Iterator[bytes]:
+    stream = zlib.decompressobj()
+    while not stream.eof and (packed := stream.unconsumed_tail or file.read(PIECE)):
+        yield stream.decompress(packed, PIECE)
+
+
+@contextmanager
+def readable(path: Path) -> Iterator[None]:
+    """What is raised for a damaged archive becomes an InvalidArgument."""
+    try:
+        yield
+    except DAMAGED as error:
+        raise InvalidArgument(f"{path} is cut off or damaged ({error}): save or copy it again") from error
+
+
+def members(path: Path, pattern: str) -> dict[str, bytes]:
+    """The members of a zip archive whose names match. Raises InvalidArgument."""
+    found = {}
+    with readable(path), zipfile.ZipFile(path) as archive:
+        for name in archive.namelist():
+            if re.fullmatch(pattern, name):
+                with archive.open(name) as member:
+                    found[name] = member.read(MEMBER_BYTES_MAX)
+    return found
+
+
+def first(pattern: bytes, content: bytes) -> str:
+    """The first group of the first match; "" if there is none."""
+    found = re.search(pattern, content, re.MULTILINE)
+    return found[1].decode(errors="replace") if found else ""
+
+
+def yaml_value(content: bytes, key: str) -> str:
+    """The first plain value of this key, in YAML that a library has written."""
+    return first(rb"^\s*%b: +(.*)" % key.encode(), content).strip().strip("'\"")

@@ -1,0 +1,88 @@
+# idunno/worker/loaders/mlflow.py: models of MLflow, by their flavour python_function.
+#
+# Rule 1: the signature says the inputs. MLflow refuses other types, so cells are read in these.
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from idunno.models.contract import TEXT, Port
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.worker.loaders.sklearn import of_estimator
+
+TYPES: Final = {
+    "boolean": "bool",
+    "integer": "int32",
+    "long": "int64",
+    "float": "float32",
+    "double": "float64",
+    "string": TEXT,
+}
+"""Of columns. A model with others (dates, lists, objects) gets its cells as they come."""
+
+
+def load(setup: Setup) -> Predictor:
+    return of_folder(setup.entry)
+
+
+def of_folder(folder: Path) -> Predictor:
+    os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
+    import mlflow.pyfunc
+
+    model = mlflow.pyfunc.load_model(str(folder))
+    schema = model.metadata.get_input_schema()
+    if schema is None:
+        if "sklearn" in model.metadata.flavors:
+            return replace(of_estimator(mlflow.sklearn.load_model(str(folder)), model.predict), labels=())
+        return Predictor(model.predict, "frame")
+    if not schema.is_tensor_spec():
+        return _of_columns(model.predict, schema.inputs)
+    ports = list(map(_tensor, schema.inputs))
+    return Predictor(model.predict, "arrays" if schema.has_input_names() else "array", ports)
+
+
+def _tensor(spec: Any) -> Port:
+    type_ = TEXT if spec.type.kind in "OUS" else spec.type.name
+    return Port(spec.name or "input", type_, tuple(None if n < 0 else n for n in spec.shape), 0)
+
+
+def _of_columns(predict: Callable[[Any], Any], columns: Sequence[Any]) -> Predictor:
+    types = [TYPES.get(_type(column), "") for column in columns]
+    names = [column.name for column in columns]
+    if names == [None] and types[0] in (TEXT, ""):  # a list of texts or of objects
+        return Predictor(predict, "texts" if types[0] else "values")
+    if not all(types) or not all(isinstance(one.name, str) and getattr(one, "required", True) for one in columns):
+        return Predictor(partial(_in_types, predict, columns), "frame")
+    if len(set(types)) == 1 and types[0] != TEXT:
+        return Predictor(predict, "frame", [Port("input", types[0], (None, len(names)), 0, columns=tuple(names))])
+    return Predictor(
+        predict, "frame", [Port(name, type_, (None,), 0) for name, type_ in zip(names, types, strict=True)]
+    )
+
+
+def _type(column: Any) -> str:
+    return str(getattr(column.type, "name", ""))
+
+
+def _in_types(predict: Callable[[Any], Any], columns: Sequence[Any], frame: Any) -> Any:
+    """JSON has one type of numbers, and no dates."""
+    import pandas
+
+    names = [column.name for column in columns]
+    if None in names or list(frame.columns) == list(range(len(names))):
+        frame.columns = [at if name is None else name for at, name in enumerate(names)]
+    for at, column in enumerate(columns):
+        name = at if column.name is None else column.name
+        if name not in frame:
+            continue
+        if _type(column) == "datetime":
+            frame[name] = pandas.to_datetime(frame[name]).astype("datetime64[ns]")
+        elif _type(column) in ("float", "double"):
+            frame[name] = frame[name].astype(TYPES[_type(column)])
+        elif _type(column) == "integer" and frame[name].dtype.kind == "i" and frame[name].abs().max() < 2**31:
+            frame[name] = frame[name].astype("int32")
+    return predict(frame)

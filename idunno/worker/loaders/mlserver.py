@@ -1,0 +1,113 @@
+# idunno/worker/loaders/mlserver.py: models of MLServer.
+#
+# Rule 1: its runtimes for tables answer `predict`, with a column for a single value, and classifiers
+#         `predict_proba` too.
+# Rule 2: another runtime gets a request of the Open Inference Protocol as its client wrote it. A row
+#         is made into one, and is answered by the values of the outputs.
+from __future__ import annotations
+
+import json
+import os
+import tempfile
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+
+from idunno.models.contract import JSON, Port
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.kinds.mlserver import SETTINGS, settings_of
+from idunno.worker.loaders import boosters, mlflow, sklearn
+from idunno.worker.loaders.python import enter, waited
+from idunno.worker.loaders.tables import labels_of
+
+DATATYPES: Final = {"b": "BOOL", "i": "INT64", "f": "FP64"}
+"""By numpy's kinds. All others are BYTES."""
+
+
+def load(setup: Setup) -> Predictor:
+    settings = settings_of(setup.entry)
+    enter(setup.entry)
+    match settings.package:
+        case "mlserver_sklearn":
+            model = sklearn.unpacked(settings.model)
+        case "mlserver_xgboost":
+            model = boosters.xgboost_model(settings.model)
+        case "mlserver_lightgbm":
+            return _as_predict(boosters.load_lightgbm(replace(setup, entry=settings.model)))
+        case "mlserver_mlflow":
+            return mlflow.of_folder(settings.model.parent)
+        case _:
+            return _of_runtime(setup.entry)
+    if type(model).__name__ == "Booster":
+        return _as_predict(boosters.of_booster(model))
+    names = [settings.extra.get("predict_fn", "predict")]
+    if names == ["predict"] and hasattr(model, "predict_proba") and labels_of(model):
+        names.append("predict_proba")
+    return sklearn.of_estimator(model, lambda batch: {name: _column(getattr(model, name)(batch)) for name in names})
+
+
+def _as_predict(predictor: Predictor) -> Predictor:
+    return replace(predictor, predict=lambda batch: {"predict": _column(predictor.predict(batch))})
+
+
+def _column(values: Any) -> Any:
+    return values.reshape(-1, 1) if isinstance(values, np.ndarray) and values.ndim == 1 else values
+
+
+def _of_runtime(folder: Path) -> Predictor:
+    os.environ.setdefault("MLSERVER_METRICS_DIR", tempfile.gettempdir())
+    from mlserver.context import model_context
+    from mlserver.repository.load import load_model_settings
+
+    settings = load_model_settings(str(folder / SETTINGS))
+    with model_context(settings):
+        model = settings.implementation(settings)
+        waited(model.load)()
+    model.ready = True
+
+    def predict(batch: Sequence[Any]) -> list[Any]:
+        with model_context(settings):
+            return list(map(partial(_answer, model), batch))
+
+    port = Port("request", JSON, (None,), 0, "request")
+    return Predictor(predict, "values", [port], one_at_a_time="a runtime of MLServer gets each request alone")
+
+
+def _answer(model: Any, query: Any) -> Any:
+    from mlserver.types import InferenceRequest
+
+    inputs = query.get("inputs") if isinstance(query, dict) else None
+    is_request = isinstance(inputs, list) and all(isinstance(one, dict) and "datatype" in one for one in inputs)
+    request = InferenceRequest.model_validate(query if is_request else _request(query, model.settings.inputs))
+    response = waited(model.predict)(request)
+    response.id = request.id
+    written = json.loads(response.model_dump_json(exclude_none=True))
+    if is_request:
+        return written
+    outputs = {one["name"]: _row(one) for one in written["outputs"]}
+    return outputs if len(outputs) != 1 else outputs.popitem()[1]
+
+
+def _request(row: Any, known: Sequence[Any]) -> dict[str, Any]:
+    """A request with one row. `known`: the inputs that the model's settings name."""
+    datatypes = {one.name: one.datatype for one in known}
+    inputs = []
+    for name, value in row.items() if isinstance(row, dict) else [(known[0].name if known else "input", row)]:
+        array = np.asarray([json.dumps(value) if isinstance(value, dict) else value])
+        datatype = datatypes.get(name) or DATATYPES.get(array.dtype.kind, "BYTES")
+        tensor = {"name": name, "datatype": datatype, "shape": list(array.shape), "data": array.reshape(-1).tolist()}
+        is_text = array.dtype.kind == "U" and name not in datatypes
+        inputs.append(tensor | {"parameters": {"content_type": "str"}} if is_text else tensor)
+    return {"inputs": inputs}
+
+
+def _row(output: dict[str, Any]) -> Any:
+    """The values of an output, without the axis of its only row."""
+    data, shape = np.asarray(output["data"], object), output["shape"]
+    if data.size != np.prod(shape):  # the shape of a text may be its length
+        return output["data"]
+    return data.reshape(shape[1:] if shape[:1] == [1] else shape).tolist()

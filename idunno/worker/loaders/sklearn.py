@@ -1,0 +1,154 @@
+# idunno/worker/loaders/sklearn.py: estimators and pipelines of scikit-learn, and whatever else in a
+# pickle has `predict`.
+#
+# Rule 1: the steps that get a column first say whether it holds numbers or text. If one of them is
+#         not known, the table's own cells say it for all columns.
+# Rule 2: a classifier answers its label and its probabilities, each by the library's own method.
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+
+from idunno.base.errors import ModelFailed
+from idunno.models.contract import JSON, TEXT, Port
+from idunno.models.kinds.contents import head
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.onnx_categories import GAPS
+from idunno.worker.loaders import boosters
+from idunno.worker.loaders.python import enter
+from idunno.worker.loaders.tables import answers_of, labels_of, number_column, numbers
+
+GAP: Final = "nan"
+"""Stands for a missing text until the frame is made."""
+_NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "Imputer")
+
+
+def load(setup: Setup) -> Predictor:
+    enter(setup.folder)  # for modules of the user's own steps
+    model = unpacked(setup.entry)
+    if type(model).__name__ == "Booster":
+        return boosters.of_booster(model)
+    return of_estimator(model, answers_of(model, setup.api))
+
+
+def unpacked(path: Path) -> Any:
+    """This runs the file's code."""
+    if head(path, 2) == b"PK":
+        import skops.io
+
+        return skops.io.load(path, trusted=skops.io.get_untrusted_types(file=path))
+    import joblib
+
+    try:
+        return joblib.load(path)
+    except AttributeError as error:
+        if "__main__" not in str(error):
+            raise
+        raise ModelFailed(
+            f"{path.name} needs code of the script that saved it ({str(error).partition(' on ')[0]}): move that into a "
+            "module beside it, save the model again, and deploy the folder"
+        ) from error
+
+
+def of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
+    """`answer` gets the batch that `model` takes."""
+    return replace(_of_estimator(model, answer), labels=labels_of(model))
+
+
+def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
+    if (booster := boosters.inside(model)) is not None:
+        return boosters.with_inputs(booster, answer)
+    first = _steps(model)[0]
+    if hasattr(first, "build_analyzer"):
+        return Predictor(answer, "texts")
+    if type(first).__name__ in ("DictVectorizer", "FeatureHasher"):
+        return Predictor(answer, "values")
+    names = list(map(str, getattr(model, "feature_names_in_", ())))
+    if not names:
+        width = getattr(model, "n_features_in_", None)
+        places = _columns(model, list(map(str, range(width or 0))))
+        if places is None or all(port.type != TEXT for port in places.values()):
+            return numbers(answer, width)
+        return Predictor(lambda frame: answer(frame.to_numpy(object)), "frame")
+    ports = _columns(model, names)
+    if ports is None:
+        return Predictor(answer, "frame", [Port("table", JSON, (None,), 0, "columns", tuple(names))])
+    if len(ports) == len(names) and all(port.type != TEXT for port in ports.values()):
+        return numbers(answer, len(names), names)
+    used = [ports[name] for name in names if name in ports]
+    return Predictor(partial(_with_frame, answer, names, used), "frame", used)
+
+
+def _with_frame(answer: Callable[[Any], Any], names: Sequence[str], ports: Sequence[Port], frame: Any) -> Any:
+    for port in ports:
+        if port.missing == GAP:
+            frame[port.name] = frame[port.name].astype(object).where(frame[port.name] != GAP, np.nan)
+    return answer(frame.reindex(columns=names))  # those that the model drops are gaps
+
+
+def _steps(model: Any) -> list[Any]:
+    """The steps that queries pass, in their order."""
+    model = getattr(model, "best_estimator_", model)
+    if not hasattr(model, "steps"):
+        return [model]
+    return [inner for _, step in model.steps if step not in (None, "passthrough") for inner in _steps(step)] or [model]
+
+
+def _columns(model: Any, names: Sequence[str]) -> dict[str, Port] | None:
+    """An input for each column that the model uses. None: their types are not known."""
+    first, *others = _steps(model)
+    if type(first).__name__ == "SimpleImputer" and first.statistics_.dtype.kind == "O":
+        if not others or getattr(others[0], "n_features_in_", None) != len(names):
+            return None
+        first = others[0]
+    if hasattr(first, "transformers_"):
+        return _of_parts(first, names)
+    if hasattr(first, "build_analyzer"):
+        return {name: Port(name, TEXT, (None,), 0, "text", missing="") for name in names}
+    if hasattr(first, "categories_") and type(first).__module__.startswith("sklearn."):
+        ports = [_category(name, known) for name, known in zip(names, first.categories_, strict=True)]
+        return None if None in ports else {port.name: port for port in ports if port is not None}
+    return {name: number_column(name) for name in names} if _takes_numbers(first) else None
+
+
+def _of_parts(model: Any, names: Sequence[str]) -> dict[str, Port] | None:
+    """The same for a ColumnTransformer."""
+    found: dict[str, Port] = {}
+    for _, part, chosen in model.transformers_:
+        chosen = [chosen] if isinstance(chosen, str | int) else chosen
+        if isinstance(chosen, slice) or any(isinstance(one, bool | np.bool_) for one in chosen):
+            return None
+        columns = [one if isinstance(one, str) else names[one] for one in chosen]
+        if part == "drop" or not columns:
+            continue
+        passes = part == "passthrough" or getattr(part, "func", "") is None
+        ports = {name: number_column(name) for name in columns} if passes else _columns(part, columns)
+        if ports is None or any(found.setdefault(name, port).type != port.type for name, port in ports.items()):
+            return None
+    return found
+
+
+def _category(name: str, known: Any) -> Port | None:
+    if known.dtype.kind in "iuf":
+        return number_column(name)
+    words = {word for word in known if isinstance(word, str)}
+    if not words or any(not isinstance(word, str) and word == word for word in known):  # only NaN is a gap
+        return None
+    missing = "" if "" in words else None if words & GAPS else GAP
+    return Port(name, TEXT, (None,), 0, "text", missing=missing, bare=all(word == word.strip() for word in words))
+
+
+def _takes_numbers(step: Any) -> bool:
+    if not hasattr(step, "get_params") or getattr(step, "is_categorical_", None) is not None:
+        return False
+    inner = [one for one in step.get_params(deep=True).values() if hasattr(one, "fit")]
+    if any(word in type(one).__name__ for one in inner for word in _NOT_ONLY_NUMBERS):
+        return False
+    return type(step).__name__ != "FunctionTransformer" and all(
+        type(one).__module__.startswith("sklearn.") for one in (step, *inner)
+    )

@@ -1,0 +1,163 @@
+# The ways in which libraries answer wrongly without a word, each beside the library's own answer. The
+# models are loaded in this process.
+# ruff: noqa: F811
+from __future__ import annotations
+
+import pickle
+
+import numpy as np
+import pytest
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.kinds import find_model
+from tests.models.samples import pandas, passengers
+from tests.unit.worker.python_models import serve  # noqa: F401
+
+
+def needs(path):
+    (file,) = (file for file in find_model(path).files if file.name == "requirements.txt")
+    return [line.partition(" ;")[0] for line in file.content.decode().splitlines()]
+
+
+def backwards(table):
+    """As a text with the rows and columns in another order, so that categories come in another."""
+    return table.iloc[::-1, ::-1].to_csv(index=False)
+
+
+@pytest.fixture
+def table():
+    table = passengers().drop(columns="name").astype({"sex": "category", "port": "category"})
+    table["class"] = pandas.Categorical(np.arange(len(table)) % 3 * 10)
+    del table["survived"]
+    return table, (table["sex"] == "male") * table["fare"] + table["port"].cat.codes * 9 + table["class"].astype(int)
+
+
+@pytest.mark.parametrize("how", [0, 3, "gzip", "bz2", "xz", "pickle 2", "pickle 5", "skops"])
+def test_the_version_of_scikit_learn_is_read_from_any_file(tmp_path, serve, how):
+    import joblib
+    import sklearn
+    import skops.io
+    from sklearn.linear_model import Ridge
+
+    model, path = Ridge().fit(np.eye(3), [1, 2, 3]), tmp_path / "m.pkl"
+    if how == "skops":
+        skops.io.dump(model, path)
+    elif str(how).startswith("pickle"):
+        path.write_bytes(pickle.dumps(model, int(how[-1])))
+    else:
+        joblib.dump(model, path, compress=(how, 3) if isinstance(how, str) else how)
+    assert needs(path)[0] == f"scikit-learn=={sklearn.__version__}"
+    assert serve(path)([1, 0, 2]) == model.predict([[1, 0, 2]]).tolist()
+
+
+def test_pipelines_of_texts_codes_and_steps_that_are_not_known(tmp_path, serve):
+    import joblib
+    from sklearn.compose import make_column_transformer as columns
+    from sklearn.feature_extraction.text import TfidfVectorizer
+    from sklearn.impute import SimpleImputer
+    from sklearn.linear_model import Ridge
+    from sklearn.model_selection import GridSearchCV
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
+
+    table = passengers().drop(columns="survived").assign(zip=lambda t: np.where(t["age"] > 30, "10115", "20095"))
+    words = make_pipeline(SimpleImputer(strategy="most_frequent"), OneHotEncoder())
+    steps = [(words, ["zip", "port"]), (TfidfVectorizer(), "name"), ("passthrough", ["fare"])]
+    models = {
+        "typed": (GridSearchCV(make_pipeline(columns(*steps), Ridge()), {}, cv=2), table),
+        "own": (make_pipeline(columns((FunctionTransformer(np.log), ["fare"]), (words, ["port"])), Ridge()), table),
+        "texts": (make_pipeline(TfidfVectorizer(), Ridge()), table["name"].rename("text")),
+    }
+    for name, (model, rows) in models.items():
+        joblib.dump(model.fit(rows, table["fare"]), tmp_path / f"{name}.joblib")
+        found = serve(tmp_path / f"{name}.joblib")(rows.to_csv(index=False), "csv")
+        assert found == pytest.approx(model.predict(rows)), name
+
+
+def test_xgboost_answers_as_the_class_that_saved_it(tmp_path, serve, table):
+    import joblib
+    import xgboost
+
+    rows, target = table
+    model = xgboost.XGBRegressor(enable_categorical=True, early_stopping_rounds=5)
+    model.fit(rows, target, eval_set=[(rows, target * 0.8)], verbose=False)
+    model.save_model(tmp_path / "best.json")
+    model.get_booster().save_model(tmp_path / "all.ubj")
+    joblib.dump(model, tmp_path / "best.joblib")
+    best, every = model.predict(rows), model.get_booster().predict(xgboost.DMatrix(rows, enable_categorical=True))
+    assert best.tolist() != every.tolist()
+    for name, expected in (("best.json", best), ("all.ubj", every), ("best.joblib", best)):
+        assert serve(tmp_path / name)(backwards(rows), "csv") == expected[::-1].tolist(), name
+    assert needs(tmp_path / "all.ubj")[0] == needs(tmp_path / "best.json")[0] == f"xgboost-cpu=={xgboost.__version__}"
+
+
+def test_lightgbm_finds_its_categories_and_columns_with_blanks(tmp_path, serve, table):
+    import joblib
+    import lightgbm
+
+    rows, target = table[0].rename(columns={"fare": "the fare"}), table[1]
+    model = lightgbm.LGBMRegressor(n_estimators=20, verbose=-1).fit(rows, target)
+    (tmp_path / "m.txt").write_text(model.booster_.model_to_string(), newline="\r\n")
+    joblib.dump(model, tmp_path / "m.joblib")
+    for name in ("m.txt", "m.joblib"):
+        assert serve(tmp_path / name)(backwards(rows), "csv") == model.predict(rows)[::-1].tolist(), name
+
+
+def test_scripts_and_programs_of_pytorch(tmp_path, serve):
+    import torch
+
+    class Two(torch.nn.Module):
+        def forward(self, a, *, ids):
+            return {"sum": a.sum(1) + ids, "ids": ids}
+
+    net = torch.nn.Sequential(torch.nn.Linear(3, 2), torch.nn.Dropout(0.5)).double()
+    torch.jit.save(torch.jit.script(net), tmp_path / "training.pt")
+    rows = torch.rand(5, 3, dtype=torch.float64)
+    np.testing.assert_allclose(serve(tmp_path / "training.pt")(rows.tolist()), net.eval()(rows).tolist())
+    torch.export.save(torch.export.export(net, (rows[:2],)), tmp_path / "pairs.pt2")
+    np.testing.assert_allclose(serve(tmp_path / "pairs.pt2")(rows.tolist()), net(rows).tolist())
+    assert needs(tmp_path / "pairs.pt2") == [f"torch=={torch.__version__.partition('+')[0]}"]
+    torch.export.save(torch.export.export(net, (rows[0],)), tmp_path / "one.pt2")
+    np.testing.assert_allclose(serve(tmp_path / "one.pt2")(rows.tolist()), net(rows).tolist())
+    program = torch.export.export(Two(), (torch.ones(1, 2),), {"ids": torch.ones(1, dtype=torch.int64)})
+    torch.export.save(program, tmp_path / "two.pt2")
+    assert serve(tmp_path / "two.pt2")([{"ids": 4, "a": [1, 2]}]) == [{"sum": 7, "ids": 4}]
+    torch.save(net.state_dict(), tmp_path / "weights.pt")
+    with pytest.raises(InvalidArgument, match=r"without the model's code: save it with torch\.export\.save"):
+        find_model(tmp_path / "weights.pt")
+
+
+def test_keras_with_several_inputs_and_a_saved_model_of_texts(tmp_path, serve):
+    import keras
+    import tensorflow as tf
+
+    b, a = keras.Input((2,), name="b"), keras.Input((2,), name="a")
+    outputs = [keras.layers.Subtract(name="less")([b, a]), keras.layers.Dropout(0.9, name="same")(a)]
+    for name, inputs in (("list.keras", [b, a]), ("dict.keras", {"b": b, "a": a}), ("old.h5", [b, a])):
+        keras.Model(inputs, outputs).save(tmp_path / name)
+        assert serve(tmp_path / name)({"a": [1, 2], "b": [5, 5]}) == [{"less": [4, 3], "same": [1, 2]}], name
+    assert needs(tmp_path / "list.keras")[0] == f"keras=={keras.__version__}"
+    for version, change in ((9, tf.strings.lower), (10, tf.strings.upper)):
+        function = tf.function(lambda text, f=change: f(text), input_signature=[tf.TensorSpec([None], tf.string)])
+        tf.saved_model.save(tf.Module(), str(tmp_path / "served" / str(version)), signatures=function)
+    assert serve(tmp_path / "served")(["Ab", "cä"]) == ["AB", "Cä"]
+
+
+def test_mlflow_gets_the_types_of_its_signature(tmp_path, serve):
+    import mlflow.pyfunc
+
+    def predict(model_input):
+        return pandas.DataFrame({name: model_input[name].astype(str) for name in model_input})
+
+    example = pandas.DataFrame({"n": np.int32([1]), "x": [1.5], "zip": ["10115"], "yes": [True]})
+    dated = example.drop(columns="zip").assign(day=pandas.to_datetime(["2020-01-02"]))
+    for name, rows, text in (
+        ("plain", example, "yes,zip,x,n\ntrue,20095,2,3\n"),
+        ("dated", dated, "yes,day,x,n\ntrue,2021-03-04,2,3\n"),
+    ):
+        signature = mlflow.models.infer_signature(rows)
+        mlflow.pyfunc.save_model(tmp_path / name, python_model=predict, signature=signature, pip_requirements=[])
+        (answer,) = serve(tmp_path / name)(text, "csv")
+        assert answer == {"n": "3", "x": "2.0", "yes": "True"} | (
+            {"zip": "20095"} if "zip" in rows else {"day": "2021-03-04"}
+        )
