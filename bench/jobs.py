@@ -1,41 +1,51 @@
-"""How fast jobs are: short tasks, the first job of a new model, and a large one.
+"""How fast jobs are, on real clusters with four workers.
 
-Usage: python bench/jobs.py [tasks] [first] [large]
+    python bench/jobs.py [ROW ...]
 
-The processor time is that of all nodes and their models together: on a busy machine it says more
-than the time on the clock.
+tasks     tasks of one query
+first     the first job of a new model, with its answers read
+large     a million rows of a stored input
+deaths    how long a job is slow after a worker or the scheduler was killed
+pictures  a convolutional net on two workers, beside a pool of two processes
+
+The processor time is that of all nodes and their models together.
 """
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
+import io
+import multiprocessing
 import os
-import sys
-import tempfile
+import signal
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import zipfile
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import numpy as np
+from job_clusters import cluster_of, ones, run, save_layers
+from online_net import SHAPE, save_net
+from PIL import Image
 
-from idunno.client.api import Cluster, connect_async
+import idunno
 from idunno.node.directory.identity import running_pid
-from idunno.node.offline.up_and_down import down, existing_nodes, up
+from idunno.node.offline.up_and_down import up
 
 DIGITS = str(Path(__file__).parent.parent / "examples" / "digits" / "digits.onnx")
-PORT = 27_500
-TASKS, FIRST_ROWS, LARGE_ROWS = 6_000, 20_000, 1_000_000
-TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+TASKS, FIRST_ROWS, LARGE_ROWS, PICTURES = 6_000, 20_000, 1_000_000, 2_000
+NORMAL = 0.8
+"""Of the rate before a death."""
+QUIET_S = 2.5
+"""After a deploy the other workers load the model, and start the process for the next one."""
 
 
-def pictures(count: int) -> np.ndarray[Any, Any]:
+def digits(count: int) -> np.ndarray:
     return np.random.default_rng(1).integers(0, 16, (count, 1, 8, 8), np.uint8)
 
 
 def processor_s(directory: Path) -> float:
-    nodes, ticks = {running_pid(node) for node in existing_nodes(directory)}, 0
+    nodes, ticks = {running_pid(node.parent) for node in directory.glob("n*/node.toml")}, 0
     for process in Path("/proc").glob("[0-9]*"):
         try:
             fields = (process / "stat").read_text().rpartition(")")[2].split()
@@ -43,65 +53,133 @@ def processor_s(directory: Path) -> float:
             continue
         if int(process.name) in nodes or int(fields[1]) in nodes:
             ticks += int(fields[11]) + int(fields[12])
-    return ticks / TICKS_PER_S
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
-@asynccontextmanager
-async def timed(directory: Path, count: int, what: str) -> AsyncIterator[None]:
-    start, before_s = time.monotonic(), processor_s(directory)
+@contextlib.contextmanager
+def timed(directory: Path, count: int, what: str) -> Iterator[None]:
+    before_s, start = processor_s(directory), time.monotonic()
     yield
     passed_s, used_s = time.monotonic() - start, processor_s(directory) - before_s
     print(f"{what}: {passed_s:.2f} s, {count / passed_s:,.0f}/s, {used_s / count * 1e6:,.1f} us of processor time each")
 
 
-async def short_tasks(cluster: Cluster, directory: Path) -> None:
-    """One query each, which takes less than 1 ms."""
-    await cluster.deploy("short", DIGITS)
-    for _ in range(3):
-        async with timed(directory, TASKS, "tasks of one query"):
-            info = await (await cluster.infer("short", pictures(TASKS), batch_size=1)).wait()
-        assert (info.done, info.errors, info.tasks.success) == (TASKS, 0, TASKS)
+def tasks(port: int) -> None:
+    with cluster_of(5, port) as (cluster, directory):
+        cluster.deploy("short", DIGITS)
+        time.sleep(QUIET_S)
+        for _ in range(3):
+            with timed(directory, TASKS, "tasks of one query"):
+                info = cluster.infer("short", digits(TASKS), batch_size=1).wait()
+            assert (info.done, info.errors, info.tasks.success) == (TASKS, 0, TASKS)
+        assert cluster.rates().models[0].queries_done == 3 * TASKS
 
 
-async def first_job(cluster: Cluster, directory: Path) -> None:
-    for number in range(5):
-        await cluster.deploy(f"new{number}", DIGITS)
-        rows = pictures(FIRST_ROWS)
-        async with timed(directory, FIRST_ROWS, "first job of a new model, answers read"):
-            job = await cluster.infer(f"new{number}", rows)
-            read = sum([1 async for _ in job.results()])
-        assert read == FIRST_ROWS
+def first(port: int) -> None:
+    with cluster_of(5, port) as (cluster, directory):
+        for number in range(4):
+            time.sleep(QUIET_S)
+            cluster.deploy(f"new{number}", DIGITS)
+            rows = digits(FIRST_ROWS) + number
+            with timed(directory, FIRST_ROWS, "first job of a new model, answers read"):
+                read = sum(1 for _ in cluster.infer(f"new{number}", rows).results())
+            assert read == FIRST_ROWS
 
 
-async def large_job(cluster: Cluster, directory: Path) -> None:
-    with tempfile.NamedTemporaryFile(suffix=".npy") as file:
-        np.save(file, pictures(LARGE_ROWS))
-        file.flush()
-        await cluster.put(file.name, "large.npy")
-    await cluster.deploy("large", DIGITS)
-    for _ in range(3):
-        async with timed(directory, LARGE_ROWS, "rows of a stored input"):
-            info = await (await cluster.infer("large", "sdfs:large.npy")).wait()
-        assert (info.done, info.errors) == (LARGE_ROWS, 0)
+def large(port: int) -> None:
+    with cluster_of(5, port) as (cluster, directory):
+        np.save(directory.parent / "large.npy", digits(LARGE_ROWS))
+        cluster.put(directory.parent / "large.npy", "large.npy")
+        cluster.deploy("large", DIGITS)
+        for _ in range(3):
+            with timed(directory, LARGE_ROWS, "rows of a stored input"):
+                info = cluster.infer("large", "sdfs:large.npy").wait()
+            assert (info.done, info.errors) == (LARGE_ROWS, 0)
 
 
-async def measure(directory: Path, stories: list[str]) -> None:
-    async with await connect_async(str(directory)) as cluster:
-        for name, story in (("tasks", short_tasks), ("first", first_job), ("large", large_job)):
-            if name in stories:
-                await story(cluster, directory)
+def progress(cluster: idunno.Cluster, job: idunno.Job, seconds: float) -> tuple[list[float], list[int]]:
+    """Times from now on, and the queries that were done by then."""
+    began, times, done = time.monotonic(), [], []
+    while not times or times[-1] < seconds:
+        done.append(cluster.job(job).done)
+        times.append(time.monotonic() - began)
+        time.sleep(0.05)
+    return times, done
 
 
-def main() -> None:
-    stories = sys.argv[1:] or ["tasks", "first", "large"]
-    with tempfile.TemporaryDirectory(prefix="idunno-bench-") as name:
-        directory = Path(name) / "cluster"
-        up(directory, 5, PORT)  # one of them is the scheduler, and four work
-        try:
-            asyncio.run(measure(directory, stories))
-        finally:
-            down(directory)
+def slow_s(times: list[float], done: list[int], before: int, rate: float) -> float:
+    """The time from which on each second has NORMAL of the rate, and does not begin with a standstill."""
+    starts = np.arange(0.0, times[-1] - 1, 0.05)
+    now, soon, later = (np.array([before, *done])[np.searchsorted(times, starts + s, "right")] for s in (0, 0.25, 1))
+    return max(starts[(later - now < NORMAL * rate) | (soon == now)] + 0.05, default=0.0)
+
+
+def deaths(port: int) -> None:
+    with cluster_of(5, port) as (cluster, directory):
+        cluster.deploy("slow", save_layers(directory.parent / "slow.onnx", 20))
+        job = cluster.infer("slow", ones(500_000), batch_size=64)
+        for role in ("worker", "scheduler") * 2:
+            time.sleep(QUIET_S)
+            members = cluster.members()
+            victim = next(one.name for one in members if one.role == role)
+            with idunno.connect(str(directory / next(one.name for one in members if one.name != victim))) as there:
+                times, done = progress(there, job, 2.0)
+                rate = (done[-1] - done[0]) / (times[-1] - times[0])
+                os.kill(running_pid(directory / victim), signal.SIGKILL)
+                took_s = slow_s(*progress(there, job, 5.0), done[-1], rate)
+            print(f"{role} killed: back to {NORMAL:.0%} of {rate:,.0f} queries/s after {took_s:.2f} s")
+            up(directory)
+
+
+def _open_session(model: Path) -> None:
+    import onnxruntime
+
+    global SESSION
+    settings = onnxruntime.SessionOptions()
+    settings.intra_op_num_threads = settings.inter_op_num_threads = 1
+    SESSION = onnxruntime.InferenceSession(model, settings)
+
+
+def _answer(path: Path, begin: int) -> np.ndarray:
+    if path.suffix == ".npy":
+        batch = np.load(path, mmap_mode="r")[begin : begin + 16].astype(np.float32)
+    else:
+        with zipfile.ZipFile(path) as archive:
+            files = [Image.open(archive.open(f"{at}.jpg")) for at in range(begin, begin + 16)]
+            small = [np.asarray(one.convert("RGB").resize(SHAPE[1:], Image.Resampling.BILINEAR)) for one in files]
+        batch = np.stack(small).transpose(0, 3, 1, 2).astype(np.float32) / 255
+    return SESSION.run(None, {"x": batch})[0]
+
+
+def _save_pictures(folder: Path) -> tuple[Path, Path]:
+    """Arrays of the model's size, and photos of 500 x 375."""
+    rng, photos = np.random.default_rng(3), []
+    np.save(folder / "pictures.npy", rng.integers(0, 256, (PICTURES, *SHAPE), np.uint8))
+    for _ in range(20):
+        photos.append(io.BytesIO())
+        Image.fromarray(rng.integers(0, 256, (75, 100, 3), np.uint8)).resize((500, 375)).save(photos[-1], "JPEG")
+    with zipfile.ZipFile(folder / "photos.zip", "w") as archive:
+        for at in range(PICTURES):
+            archive.writestr(f"{at}.jpg", photos[at % len(photos)].getvalue())
+    return folder / "pictures.npy", folder / "photos.zip"
+
+
+def pictures(port: int) -> None:
+    with cluster_of(2, port) as (cluster, directory):
+        model = save_net(directory.parent / "net.onnx")
+        cluster.deploy("net", model)
+        with multiprocessing.get_context("spawn").Pool(2, _open_session, (model,)) as pool:
+            for path in _save_pictures(directory.parent):
+                cluster.put(path, path.name)
+                pool.starmap(_answer, [(path, 0)] * 4, chunksize=1)
+                began = time.monotonic()
+                pool.starmap(_answer, [(path, at) for at in range(0, PICTURES, 16)], chunksize=1)
+                pool_s, began = time.monotonic() - began, time.monotonic()
+                info = cluster.infer("net", f"sdfs:{path.name}").wait()
+                job_s = time.monotonic() - began
+                assert (info.done, info.errors) == (PICTURES, 0)
+                print(f"{path.name}: {PICTURES / job_s:.0f}/s, a pool {PICTURES / pool_s:.0f}/s: {pool_s / job_s:.2f}")
 
 
 if __name__ == "__main__":
-    main()
+    run(__doc__, [tasks, first, large, deaths, pictures])
