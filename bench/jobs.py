@@ -108,7 +108,8 @@ def progress(cluster: idunno.Cluster, job: idunno.Job, seconds: float) -> tuple[
 
 
 def slow_s(times: list[float], done: list[int], before: int, rate: float) -> float:
-    """The time from which on each second has NORMAL of the rate, and does not begin with a standstill."""
+    """The time from which on each second has NORMAL of the rate, and does not begin with a
+    standstill."""
     starts = np.arange(0.0, times[-1] - 1, 0.05)
     now, soon, later = (np.array([before, *done])[np.searchsorted(times, starts + s, "right")] for s in (0, 0.25, 1))
     return max(starts[(later - now < NORMAL * rate) | (soon == now)] + 0.05, default=0.0)

@@ -268,6 +268,7 @@ class Leading:
                 request.memory,
                 request.room,
                 tuple(request.kept),
+                request.has_spare,
             )
             self._carry_out(self.dispatch.poll(polled, self._now()))
             return await self._polls.answer(poll, min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2))

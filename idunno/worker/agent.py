@@ -282,8 +282,12 @@ class Agent:
                 continue
             tries = 0
 
+    @property
+    def _is_willing(self) -> bool:
+        return not self._stopping and self._well_again is None
+
     def _free(self) -> int:
-        if self._stopping or self._well_again is not None:
+        if not self._is_willing:
             return 0
         if not self._config.threads:  # else each model can use all slots
             hosts = (self._hosts.get(key) for key in {work.model for work in self._works.values()})
@@ -322,6 +326,7 @@ class Agent:
             self._loads.room(),
             unconfined=self._code.unconfined,
             kept=self._keeper.kept,
+            has_spare=self._is_willing and self._stock.has_spare(self._unfinished_us()),
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
         news = asyncio.create_task(self._poll_news.wait())

@@ -5,7 +5,7 @@
 #         many attempts have ended. This file never guesses that: `completed`, `ended` and `close`
 #         tell it once the change is applied.
 # Rule 2: A worker gets tasks only of models that it calls ready, and no more tasks than it has
-#         asked for. As long as there is such a task, it gets one at every poll. The order among
+#         asked for, but for one that is urgent. As long as there is such a task, it gets one at every poll. The order among
 #         models, clients and jobs is in queues.py. A worker does not get tasks that failed on it
 #         while another worker may take them. While it is set aside, it gets one task now and then
 #         (health.py). A paused worker ends the tasks that it has, and counts as one that has no
@@ -42,6 +42,8 @@ within the time that a new connection takes."""
 SILENT_MS: Final = 30_000
 """A worker that has not polled for this long is lost, whatever membership says: three long polls of
 10 s."""
+URGED_MAX: Final = 4
+"""Models that are looked at for an urgent task, each time that a task ends."""
 LEASES_MAX: Final = 64
 """The most leases that a poll may ask for. This bounds the answer, whatever the worker says."""
 
@@ -182,7 +184,7 @@ class Dispatch:
         for model, version in polled.ready:
             ready.setdefault(model, set()).add(version)
         self._holds(worker, ready)
-        worker.free = max(0, min(LEASES_MAX, polled.free))
+        worker.free, worker.has_spare = max(0, min(LEASES_MAX, polled.free)), polled.has_spare
         drop, gave_back = self._reconcile(worker, polled.held, now_ms)
         at_work = [self._key(lease.head) for lease in worker.leases.values()]
         self.copies.polled(worker.node, polled.loaded or ())
@@ -262,6 +264,8 @@ class Dispatch:
                         if len(given[worker.node]) < worker.free:
                             still.append(worker)
                 todo = still
+        if not given:
+            given = self._urge(now_ms)
         for node in given:
             self.workers[node].waiting = False
         return [Answer(node, tuple(leases)) for node, leases in given.items()]
@@ -283,14 +287,29 @@ class Dispatch:
         worker.waiting = False
         return [Answer(worker.node, tuple(leases), drop)]
 
-    def _grant(self, worker: Worker, now_ms: int, *, only_loaded: bool = False) -> tuple[Lease, int] | None:
+    def _urge(self, now_ms: int) -> dict[NodeId, list[tuple[Lease, int]]]:
+        """If it is the turn of a model that has no task at any worker, give one to a busy worker that
+        has loaded it. Otherwise a small job would wait twice for a worker to ask: to be planned, and to be
+        answered."""
+        for model in self.queues.clock.next_few(URGED_MAX) if len(self.queues.clock) > 1 else ():
+            if any(lease.head.model == model for lease in self.leases.values()):
+                continue
+            for node in sorted(self.turns.loaded_on(model)):
+                worker = self.workers[node]
+                if worker.waiting and worker.has_spare and (granted := self._grant(worker, now_ms, only=model)):
+                    return {node: [granted]}
+        return {}
+
+    def _grant(
+        self, worker: Worker, now_ms: int, *, only_loaded: bool = False, only: str = ""
+    ) -> tuple[Lease, int] | None:
         """Lease the next task to `worker`. Returns the lease and the model version that the worker
         will run, or None when there is no task for it. `only_loaded`: only of models that it has
-        loaded."""
+        loaded. `only`: only of this model, if it is loaded."""
         order = self.turns.late.first(self.queues.order())
         busy_with = {lease.head.model for lease in worker.leases.values()}
-        choices = self.turns.loaded if only_loaded else self.turns.choices
-        for model, versions, is_far in choices(worker.node, worker.ready, order, now_ms):
+        choices = self.turns.loaded if only_loaded or only else self.turns.choices
+        for model, versions, is_far in choices(worker.node, worker.ready, [only] if only else order, now_ms):
             holders = self._holders[model]
             if not self.health.may_take(worker.node, model, holders, busy_with, now_ms):
                 continue

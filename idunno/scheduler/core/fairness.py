@@ -123,6 +123,13 @@ class FairClock(Generic[K]):
         self._cap_credit()
         return (key for _, key in self._order)
 
+    def next_few(self, most: int) -> list[K]:
+        """The keys whose turn it is, or will be after one more task of the first."""
+        if not self._order:
+            return []
+        time, first = self._order[0]
+        return [key for at, key in self._order[:most] if at <= time + self._shares[first].grain]
+
     def lag(self, key: K) -> float:
         """How far `key` is behind the active key that is furthest ahead, in queries per weight."""
         return max(0.0, self._order[-1][0] - self.time(key)) if self._order else 0.0

@@ -4,6 +4,8 @@
 #         a model with expensive ones. So no query counts as cheaper than a fiftieth of any other: a
 #         model with work gets a task at least as often as if its own queries cost so much.
 # Rule 2: A model is looked at once a second, and then goes first once.
+# Rule 3: If a worker has to load it for that, it gets several tasks there. They count together, or each
+#         such turn would take it further ahead.
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -14,14 +16,17 @@ import msgspec
 from idunno.scheduler.core.fairness import FairClock
 
 CHEAPER_BY: Final = 50
+TURN_MS: Final = 1_500
+"""So long after a model went first, its tasks belong to the same turn."""
 
 
 class _Last(msgspec.Struct, frozen=True):
-    """The task of a model that was handed out last."""
+    """The task of a model that was handed out last, or those of its last turn."""
 
     version: int
     queries: int
     given_ms: int
+    was_late: bool
 
 
 class LateModels:
@@ -36,7 +41,11 @@ class LateModels:
 
     def given(self, model: str, version: int, queries: int, now_ms: int) -> None:
         """A task of the model was handed out."""
-        self._last[model] = _Last(version, queries, now_ms)
+        last = self._last.get(model)
+        if last is not None and last.was_late and now_ms < last.given_ms + TURN_MS and model not in self._late:
+            self._last[model] = _Last(version, last.queries + queries, last.given_ms, was_late=True)
+        else:
+            self._last[model] = _Last(version, queries, now_ms, was_late=model in self._late)
         self._late.pop(model, None)
 
     def model_gone(self, model: str) -> None:

@@ -39,6 +39,7 @@ class Worker(msgspec.Struct):
     loaded: dict[str, set[int]] = msgspec.field(default_factory=dict)  # model -> versions
     ready: dict[str, set[int]] = msgspec.field(default_factory=dict)  # the same, or nothing during a pause
     free: int = 0
+    has_spare: bool = False
     waiting: bool = False  # a poll of the worker is unanswered
     leases: dict[tuple[str, int], Lease] = msgspec.field(default_factory=dict)
 
@@ -56,6 +57,7 @@ class Polled(msgspec.Struct, frozen=True):  # input
     memory: int = 0
     room: int = 0
     kept: tuple[Kept, ...] = ()
+    has_spare: bool = False
 
 
 class Answer(msgspec.Struct, frozen=True):  # output

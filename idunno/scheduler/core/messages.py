@@ -97,6 +97,7 @@ class Poll(msgspec.Struct, frozen=True):
     room: int = 0  # bytes of that which are free
     unconfined: str = ""  # why it has no sandbox; "": it has one
     kept: list[Kept] = []  # `keep` of the last answer
+    has_spare: bool = False  # it takes one lease more than `free` if that is urgent
 
 
 class PollAnswer(msgspec.Struct, frozen=True):

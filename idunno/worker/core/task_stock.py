@@ -38,6 +38,10 @@ class TaskStock:
         # Half of a stock of short tasks is used up before the next request.
         return room if len(unfinished_us) <= self.slots or room >= len(unfinished_us) else 0
 
+    def has_spare(self, unfinished_us: Collection[int]) -> bool:
+        """Whether a task is taken even if none was asked for."""
+        return len(unfinished_us) <= self.slots + AHEAD
+
     def take(self, cost_us: int, unfinished_us: Collection[int], held: int, *, fetches: int) -> bool:
         """Whether there is room for this task, which the scheduler has sent. `fetches`: the bytes of
         its input, if that is not here yet."""
@@ -46,7 +50,7 @@ class TaskStock:
             self._last_us = 0  # until a task is taken, ask for no more of such
             return False
         self._last_us = cost_us
-        return len(unfinished_us) <= self.slots + AHEAD or self._room(unfinished_us, held) > 0
+        return self.has_spare(unfinished_us) or self._room(unfinished_us, held) > 0
 
     def _room(self, unfinished_us: Collection[int], held: int) -> int:
         usual = min(self.slots + AHEAD - len(unfinished_us), HELD_PER_SLOT * self.slots - held)

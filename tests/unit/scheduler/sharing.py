@@ -88,6 +88,7 @@ class Worker:
             loaded if self.tells else None,
             self.memory.limit,
             self.memory.room(PLENTY),
+            has_spare=unfinished <= self.slots + AHEAD,
         )
         self.polls += 1
         self.world.later(WAY_MS, lambda number=self.polls: self._arrive(polled, number))

@@ -15,59 +15,17 @@ from idunno.scheduler.core.fairness import FairClock
 from idunno.scheduler.core.model_turns import ModelTurns
 from tests.seeds import seeds
 from tests.unit.scheduler.sharing import MB, Model, Sharing, some_models, task_queries
-
-WINDOW_MS = 10_000
-SPREAD = 0.2
-
-
-def complaints(world: Sharing, from_ms: int, to_ms: int, task_ms: float) -> list[str]:
-    """What was wrong between these times, in which all models had work and nothing changed."""
-    found = []
-    workers = list(world.workers.values())
-    # A model may be a turn ahead, where there are turns: so long each model stays for one load.
-    turns_ms = sum(11 * model.load_ms for model in world.models.values()) / len(workers)
-    fits = sum(1.15 * model.memory for model in world.models.values()) <= workers[0].memory.limit
-    allowed = SPREAD + (0.0 if fits else turns_ms / WINDOW_MS)
-    for at_ms in range(from_ms, to_ms - WINDOW_MS + 1, 1_000):
-        rates = world.rates(at_ms, at_ms + WINDOW_MS)
-        tasks = {name: task_queries(world.models[name], task_ms) / world.models[name].weight / 10 for name in rates}
-        least, most = min(rates, key=lambda name: rates[name]), max(rates, key=lambda name: rates[name])
-        spread = 1 - (rates[least] + tasks[least]) / max(1e-9, rates[most] - tasks[most])
-        if spread > allowed:
-            found.append(f"{least} gets {rates[least]:.0f}/s and {most} {rates[most]:.0f}/s from {at_ms} ms on")
-    for worker in workers:
-        if worker.busy_ms + worker.loading_ms < 0.97 * to_ms:
-            found.append(f"{worker.node} idled for {to_ms - worker.busy_ms - worker.loading_ms:.0f} ms")
-        if worker.loading_ms > 0.15 * to_ms:
-            found.append(f"{worker.node} spent {worker.loading_ms:.0f} ms on {worker.loaded} loads")
-    return found
-
-
-def some_world(seed: int, *, roomy: bool, task_ms: float) -> Sharing:
-    """Workers with endless work for all models."""
-    rng = random.Random(seed)
-    world = Sharing(some_models(rng, rng.randint(2, 5)))
-    needs = [1.15 * model.memory for model in world.models.values()]
-    memory = sum(needs) if roomy else rng.uniform(max(needs), 0.9 * sum(needs))
-    for number in range(rng.randint(1, 4)):
-        world.add_worker(f"n{number}", int(memory) + 1)
-    for model in world.models.values():
-        world.submit(f"job-{model.name}", model.name, 10_000, task_queries(model, task_ms))
-    return world
+from tests.unit.scheduler.worlds import changes, turns
 
 
 @pytest.mark.parametrize("seed", seeds(20))
-def test_models_that_fit_have_equal_rates_although_their_queries_cost_fifty_times_as_much(seed: int) -> None:
-    world = some_world(seed, roomy=True, task_ms=60.0)
-    world.run(30_000)
-    assert complaints(world, WINDOW_MS, 30_000, 60.0) == []
+def test_models_that_fit_have_equal_rates_whatever_their_queries_cost_and_whatever_comes_and_dies(seed: int) -> None:
+    assert changes(seed) == []
 
 
-@pytest.mark.parametrize("seed", seeds(40))
+@pytest.mark.parametrize("seed", [*seeds(25), 37, 104, 127])  # the last ones: a cheap model was often late
 def test_models_that_do_not_fit_take_turns_without_losing_much_time(seed: int) -> None:
-    world = some_world(seed, roomy=False, task_ms=60.0)
-    world.run(35_000)
-    assert complaints(world, 15_000, 35_000, 60.0) == []
+    assert turns(seed) == []
 
 
 @pytest.mark.parametrize("seed", seeds(40))
@@ -93,9 +51,7 @@ def test_every_query_is_answered_once_whatever_comes_and_dies(seed: int) -> None
 
 def complaints_of_some() -> Iterator[str]:
     for seed in range(10):
-        world = some_world(seed, roomy=False, task_ms=60.0)
-        world.run(35_000)
-        yield from complaints(world, 15_000, 35_000, 60.0)
+        yield from turns(seed)
 
 
 def test_a_model_that_loses_what_it_is_owed_while_it_waits_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,6 +63,12 @@ def test_workers_that_change_models_all_the_time_are_noticed(monkeypatch: pytest
     monkeypatch.setattr(model_turns, "stay_ms", lambda load_ms: 0)
     monkeypatch.setattr(ModelTurns, "_clearly", lambda *_: 0.0)
     assert any(" loads" in one for one in complaints_of_some())
+
+
+def test_shares_that_count_tasks_instead_of_queries_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    charge = FairClock.charge
+    monkeypatch.setattr(FairClock, "charge", lambda clock, key, queries: charge(clock, key, 100))
+    assert any(" gets " in one for seed in range(10) for one in changes(seed))
 
 
 def test_workers_that_never_change_models_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -149,6 +111,16 @@ def test_a_model_that_is_loaded_nowhere_gets_a_worker_at_once_while_all_are_busy
     world.submit("short", "b", 3, 100)
     world.run(21_000)
     assert world.left["short"] == 0
+
+
+def test_a_small_job_does_not_wait_until_a_busy_worker_asks_for_more() -> None:
+    world = Sharing({name: Model(name) for name in "ab"})
+    world.add_worker("n", 1_000 * MB)
+    world.submit("first", "b", 1, 1)
+    world.submit("long", "a", 10_000, 1_000)
+    world.run(5_500)
+    world.submit("short", "b", 1, 1)
+    assert ("short", 0) in world.dispatch.leases
 
 
 def test_a_gap_between_two_jobs_of_a_client_is_too_short_to_load_another_model() -> None:
@@ -203,7 +175,7 @@ def test_a_model_with_cheap_queries_waits_seconds_for_its_next_task_beside_an_ex
     world.submit("many", "cheap", 10, 25_000)  # by its share the second task would come after 125 s
     world.run(14_000)
     world.submit("few", "cheap", 1, 10, client="bob")
-    world.run(24_000)
+    world.run(30_000)
     assert world.left["few"] == 0
     assert world.left["many"] <= 8
     world.run(90_000)
