@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -102,8 +103,12 @@ class OnnxModel(BatchedModel):
         return self._in_places(groups, bad, len(chunk.ids))
 
     def note(self, read: Callable[[], Chunk]) -> str:
+        return self._notes.about(self.contract, read)
+
+    @cached_property
+    def _notes(self) -> onnx_notes.Notes:
         with _mapped(self._path) as view:
-            return onnx_notes.note(view, self.contract, read)
+            return onnx_notes.Notes(view, self.contract)
 
     def free_memory(self) -> None:
         onnx_memory.free_unused()

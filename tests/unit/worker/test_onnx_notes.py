@@ -72,3 +72,32 @@ def test_gaps_are_told_where_trees_never_saw_one(tmp_path: Path, gaps: int, befo
     tree(tmp_path, gaps=gaps, before=before)
     assert note(tmp_path, "x,z\n0.5,1\n2.5,2\n") == "the model wants one column: x was taken"
     assert ("some queries lack numbers (x)" in note(tmp_path, "x,z\n0.5,1\nNA,2\n")) is told
+
+
+@pytest.mark.parametrize(
+    ("pattern", "word", "told"),
+    [("[a-zA-Z0-9_]+", "schön", True), ("[a-zA-Z0-9_]+", "good", False), (r"[\pL\pN_]{2,}", "schön", False)],
+)
+def test_words_that_the_exported_tokenizer_cuts_are_told(tmp_path: Path, pattern: str, word: str, told: bool) -> None:
+    words = {"mark": 0, "mincharnum": 1, "pad_value": "#", "tokenexp": pattern}
+    counts = {
+        "min_gram_length": 1,
+        "max_gram_length": 1,
+        "max_skip_count": 0,
+        "ngram_counts": [0],
+        "ngram_indexes": [0],
+    }
+    graph = helper.make_graph(
+        [
+            helper.make_node("Tokenizer", ["text"], ["words"], domain="com.microsoft", **words),
+            helper.make_node("TfIdfVectorizer", ["words"], ["y"], mode="TF", pool_strings=[word], **counts),
+        ],
+        "words",
+        [helper.make_tensor_value_info("text", TensorProto.STRING, ["N"])],
+        [helper.make_tensor_value_info("y", TensorProto.FLOAT, ["N", 1])],
+    )
+    opsets = [helper.make_opsetid("", 17), helper.make_opsetid("com.microsoft", 1)]
+    model = helper.make_model(graph, opset_imports=opsets, ir_version=8)
+    (tmp_path / "model.onnx").write_bytes(model.SerializeToString())
+    assert note(tmp_path, "text\nvery good\n") == ""
+    assert ("it misses 'schön'" in note(tmp_path, "text\nsehr schön\n")) is told
