@@ -11,11 +11,13 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
+from unicodedata import normalize
 
 import numpy as np
 
 from idunno.models.contract import TEXT, Contract, Port, row_size, takes_whole
 from idunno.models.onnx_categories import GAPS
+from idunno.worker.inputs.cells import TRUTH
 from idunno.worker.inputs.rows import Array, Bad, Chunk, Picture, Table
 from idunno.worker.tensors import values, whole_queries
 from idunno.worker.tensors.pictures import picture
@@ -41,7 +43,7 @@ def feeds(chunk: Chunk, contract: Contract) -> tuple[list[Group], dict[int, Bad]
     groups, bad = _feeds(chunk, contract)
     gaps = GAPS if isinstance(chunk.rows, Table) and chunk.rows.written else frozenset(("",))
     for port in contract.inputs:
-        if port.missing is not None or port.numbers or port.bare:
+        if port.missing is not None or port.numbers or port.truths or port.bare:
             for group in groups:
                 arrays = group.whole if port.batch_axis is None else group.rows
                 arrays[port.name] = _with_words(arrays[port.name], gaps, port)
@@ -60,14 +62,16 @@ def _with_words(texts: Array, gaps: Collection[str], port: Port) -> Array:
 
 
 def _word(cell: str, gaps: Collection[str], port: Port) -> str:
-    """A cell without what belongs to its table, with the model's word for a gap, and 1.0 for 1 or the
-    other way round."""
+    """A cell without what belongs to its table, and with the model's spelling of a gap, of a whole
+    number (1 or 1.0) and of true and false."""
     if port.bare:
-        cell = cell.strip()
+        cell = normalize("NFC", cell.strip())
         if cell.startswith('="') and cell.endswith('"'):  # so that Excel keeps the zeros of 01067
             cell = cell[2:-1]
     if port.missing is not None and cell in gaps:
         return port.missing
+    if port.truths and cell.lower() in TRUTH:
+        return port.truths[TRUTH[cell.lower()]]
     if port.numbers and (found := _WHOLE.fullmatch(cell)):
         return found[1] + port.numbers.removeprefix("1")
     return cell

@@ -119,6 +119,8 @@ def _text(item: object, port: Port) -> str:
         return str(item)  # numpy's own strings are a subclass
     if item is None:
         return ""
+    if port.truths and isinstance(item, bool):
+        return port.truths[item]
     if isinstance(item, int) and not isinstance(item, bool):
         return str(item)
     if port.numbers and isinstance(item, float) and item.is_integer():

@@ -89,6 +89,18 @@ def test_what_a_table_puts_around_a_category_is_not_part_of_it(tmp_path: Path) -
     assert codes(encoder(tmp_path, plz=[" 01067"]), Chunk([0, 1], Table(rows[:2], written=True))) == [[0], [1]]
 
 
+@pytest.mark.parametrize("words", [["False", "True"], ["false", "true"]])
+def test_true_and_false_are_categories_as_the_model_writes_them(tmp_path: Path, words: list[str]) -> None:
+    model = encoder(tmp_path, garden=words)
+    for rows in ([False, True], ["FALSE", "TRUE"], ["FALSCH", "WAHR"], ["False", "true"]):
+        assert codes(model, Chunk([0, 1], rows)) == [[1, 0], [0, 1]]
+
+
+def test_an_accent_apart_from_its_letter_is_the_same_category(tmp_path: Path) -> None:
+    assert codes(encoder(tmp_path, city=["K\u00f6ln"]), Chunk([0], ["Ko\u0308ln"])) == [[1]]
+    assert codes(encoder(tmp_path, city=["Ko\u0308ln"]), Chunk([0], ["Ko\u0308ln"])) == [[1]]
+
+
 def test_versions_are_no_whole_numbers(tmp_path: Path) -> None:
     assert codes(encoder(tmp_path, release=["1", "1.5"]), Chunk([0, 1], ["1.0", "1"])) == [[0, 0], [1, 0]]
 
