@@ -20,16 +20,8 @@ from typing import IO, Any, Final
 
 from idunno.base.archives import NUMBERED
 from idunno.base.errors import InvalidArgument
-from idunno.base.input_kinds import kind_of_name
-from idunno.client.job_input import (
-    EPOCH,
-    is_array,
-    kind_of_bytes,
-    kind_of_file,
-    pack_array,
-    pack_folder,
-    pack_paths,
-)
+from idunno.base.input_kinds import HEAD_BYTES, kind_of_bytes, kind_of_name
+from idunno.client.job_input import EPOCH, is_array, kind_of_file, pack_array, pack_folder, pack_paths
 from idunno.client.tables import MemoryTable, cells_of, check_names, checked_table, is_whole, table_of, write_line
 from idunno.models.columns import by_place
 from idunno.models.contract import JSON, TEXT, TOKENS, Contract, row_size, takes_files
@@ -119,7 +111,7 @@ def _picture(image: Any) -> bytes:
 
 
 def _kind_of_content(content: bytes | bytearray | memoryview) -> str:
-    kind = kind_of_bytes(bytes(content[:512]))
+    kind = kind_of_bytes(bytes(content[:HEAD_BYTES]))
     if kind is None:
         raise InvalidArgument(
             f"these {len(content):,} bytes are not a picture that this version knows: give the file's path, or text as a "
@@ -192,6 +184,13 @@ def _pack_column(column: Any, contract: Contract | None) -> tuple[IO[bytes], str
     cells have the columns' names."""
     if contract is not None and _values_wanted(contract) != 1 and isinstance(row := _by_label(column), dict):
         return _pack_mapping(row, contract)
+    name = getattr(column, "name", None)
+    if contract is not None and name and isinstance(name, str) and 1 < len(column) == _values_wanted(contract):
+        # Its reader would take so many numbers for one row.
+        raise InvalidArgument(
+            f"the column {name!r} has one value for each query, the model wants {len(column)}: give the table, or "
+            "column.to_list() if these are the values of one query"
+        )
     numbers = checked_table(None, [column]).numbers()
     for_text = contract is not None and _takes_text(contract)
     if numbers is not None and not for_text:

@@ -153,6 +153,12 @@ def test_a_row_of_a_table_is_one_query() -> None:
     assert sent(by_id, TEXT) == ("jsonl", ["good", "bad"])
 
 
+def test_a_column_is_no_row_though_it_is_as_long_as_one() -> None:
+    with pytest.raises(InvalidArgument, match="the column 'width' has one value for each query, the model wants 2"):
+        open_value(pd.DataFrame(COLUMNS)["width"], NAMED)
+    assert sent(pd.DataFrame([[1.5, 3.0]]).iloc[0], NAMED) == ("npy", [1.5, 3.0])
+
+
 def test_tables_that_cannot_be_meant_so_are_refused() -> None:
     with pytest.raises(InvalidArgument, match="two columns of the table are named 'a'"):
         open_value(pd.DataFrame([[1, 2]], columns=["a", "a"]), NAMED)
