@@ -43,6 +43,7 @@ _MAGIC: Final = (
     (b"\xd0\xcf\x11\xe0", "sheet"),  # .xls
     (b"\x89PNG", "image"),
     (b"\xff\xd8\xff", "image"),
+    (b"BM", "image"),
     (b"GIF8", "image"),
     (b"II*\0", "image"),
     (b"MM\0*", "image"),
@@ -72,8 +73,6 @@ def kind_of_bytes(head: bytes) -> str | None:
     if head[257:263] == b"ustar\0" or head[257:265] == b"ustar  \0":
         return "tar"
     if head[:4] == b"RIFF" and head[8:12] == b"WEBP":
-        return "image"
-    if head[:2] == b"BM" and head[6:10] == b"\0\0\0\0":
         return "image"
     if head[4:8] == b"ftyp" and head[8:12] in (b"heic", b"heix", b"mif1", b"avif"):
         return "image"

@@ -18,8 +18,7 @@ from typing import IO, Any, Final
 
 from idunno.base.archives import PATHS_IN_COMMENTS, wanted
 from idunno.base.errors import InvalidArgument
-from idunno.base.input_kinds import HEAD_BYTES, PACKED, SUFFIXES, kind_of_name
-from idunno.base.input_kinds import kind_of_bytes as kind_of_bytes
+from idunno.base.input_kinds import HEAD_BYTES, PACKED, SUFFIXES, kind_of_bytes, kind_of_name
 from idunno.client.local_files import unchanged_check
 
 STORED: Final = ("sdfs:", "idunno://")

@@ -21,6 +21,9 @@ AT_ONCE_BYTES: Final = 16 * 1024 * 1024
 """Of lines whose values are in memory together, where they take up to ten times as much. Those of
 more are made one after the other."""
 _BLANKS: Final = re.compile(r"\s*")
+_MEANT: Final = re.compile(rb"""\{|(\[\s*)+([{"']|-?[\d.]+[, ]\s*-?[\d.])|\[[ \r]*\n""")
+"""How a file begins that is meant as JSON, right or wrong. "[deleted]" and "[1] See" begin texts."""
+_COMMENTED: Final = re.compile(rb"((//[^\n]*\n|/\*[^\0]*?\*/)\s*)[{\[]")
 
 
 class NotJson(InvalidArgument):
@@ -117,6 +120,20 @@ def _values(content: bytes) -> list[Any]:
 def _after_blanks(text: str, at: int) -> int:
     found = _BLANKS.match(text, at)
     return at if found is None else found.end()
+
+
+def is_meant(sample: bytes) -> bool:
+    """Whether a file that begins so, and is no JSON, has a mistake. Else it is a table or a text."""
+    return _MEANT.match(sample) is not None
+
+
+def check_top(sample: bytes) -> None:
+    """Raises InvalidArgument for what people copy along with JSON. It would pass for a table, or for
+    a text in each line."""
+    if sample.startswith(b"```"):
+        raise InvalidArgument("the input begins with ```, as code in Markdown does: remove its first and last line")
+    if _COMMENTED.match(sample):
+        raise InvalidArgument("the input begins with a comment, which JSON lacks: remove it")
 
 
 def is_lines(file: IO[bytes], *, broken: bool = False) -> bool:

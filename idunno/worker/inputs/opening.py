@@ -12,12 +12,13 @@ from typing import IO, Final, cast
 
 from idunno.base.archives import wanted as wanted_member
 from idunno.base.errors import InvalidArgument
+from idunno.base.input_kinds import HEAD_BYTES, is_text, kind_of_bytes
 from idunno.models.contract import JSON, Contract, takes_files
 from idunno.worker.inputs import arrays, first_rules, streams
 from idunno.worker.inputs.archives import OnePicture, TarArchive, ZipArchive, only_table, open_zip
-from idunno.worker.inputs.columnar import ARROW_STREAM, Columnar
+from idunno.worker.inputs.columnar import Columnar
 from idunno.worker.inputs.delimited import Delimited
-from idunno.worker.inputs.json_files import JsonDocument, JsonLines, NotJson, is_lines
+from idunno.worker.inputs.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, is_meant
 from idunno.worker.inputs.records import Records, head_of_text
 from idunno.worker.inputs.rows import Source
 from idunno.worker.inputs.wanted import wanted
@@ -32,8 +33,6 @@ _FIRST_RULES: Final[dict[str, Callable[[str], Source]]] = {
 }
 KINDS: Final = tuple(_FIRST_RULES)
 
-_PICTURES: Final = (b"\x89PNG", b"\xff\xd8\xff", b"GIF8", b"BM", b"II*\0", b"MM\0*", b"RIFF")
-_COLUMNAR: Final = (b"PAR1", b"ARROW1", ARROW_STREAM)
 _PACKED: Final = {
     b"BZh": "bzip2",
     b"\xfd7zXZ": "xz",
@@ -44,8 +43,6 @@ _PACKED: Final = {
 PACKINGS_MAX: Final = 3
 """An archive can hold itself."""
 PICTURES_WANTED: Final = "the model takes pictures: give the pictures, or a folder or .zip of them"
-_HEAD: Final = 512
-"""A tar archive says what it is at byte 257."""
 
 
 def open_source(path: str, kind: str, *, rules: str = "", contract: Contract | None = None) -> Source:
@@ -88,34 +85,41 @@ def _opened(path: str | None, file: IO[bytes], kind: str, contract: Contract, pa
     if takes_files(contract) and kind not in ("json", "jsonl"):
         file.close()
         return _FIRST_RULES[kind if kind in ("zip", "tar") else "image"](_unpacked(path))  # they pass nothing by
-    head = file.read(_HEAD)
+    head = file.read(HEAD_BYTES)
     file.seek(0)
-    if head[257:262] == b"ustar":
+    found = kind_of_bytes(head)
+    if found == "tar":
         return TarArchive(_unpacked(path), meant=True)
     if head.startswith(b"\x1f\x8b"):
         inner = cast(IO[bytes], GzipFile(fileobj=file, mode="rb"))
-        if inner.read(_HEAD)[257:262] == b"ustar":
+        if kind_of_bytes(inner.read(HEAD_BYTES)) == "tar":
             return TarArchive(_unpacked(path), meant=True)
         inner.seek(0)
         return _opened(None, inner, kind, contract, packings + 1)
-    if head.startswith(b"PK"):
+    if found == "zip":
         return _zipped(path, file, contract, packings)
-    if head.startswith(b"\xd0\xcf\x11\xe0"):
+    if found == "sheet":
         return _sheet(file, contract)
-    if head.startswith(b"\x93NUMPY"):
+    if found == "npy":
         return arrays.npy(path, file, contract)
-    if head.startswith(_COLUMNAR):
+    if found in ("parquet", "arrow"):
         return Columnar(file if path else io.BytesIO(streams.whole(file, "file", "store it unpacked")), contract)
+    if not is_text(head):
+        _check_known(head)
+    if "image" in (kind, found) or (head[:1], head[4:8]) == (b"\0", b"ftyp"):  # its reader tells a video
+        return OnePicture(_unpacked(path))
+    if kind == "tar":
+        return TarArchive(_unpacked(path), meant=True)
+    return _text(streams.text(file), kind, contract)
+
+
+def _check_known(head: bytes) -> None:
+    """Raises InvalidArgument for binary files of known kinds that are not read."""
     if head.startswith(b"FEA1"):
         raise InvalidArgument("the input is in the first version of Feather, which pyarrow gives up: save it anew")
     for magic, name in _PACKED.items():
         if head.startswith(magic):
             raise InvalidArgument(f"the input is packed by {name}, which is not read: use gzip")
-    if kind == "image" or head.startswith(_PICTURES) or head[4:8] == b"ftyp":
-        return OnePicture(_unpacked(path))
-    if kind == "tar":
-        return TarArchive(_unpacked(path), meant=True)
-    return _text(streams.text(file), kind, contract)
 
 
 def _unpacked(path: str | None) -> str:
@@ -126,13 +130,14 @@ def _unpacked(path: str | None) -> str:
 
 def _text(file: IO[bytes], kind: str, contract: Contract) -> Source:
     start = file.tell()
-    sample = file.read(_HEAD).lstrip()
+    sample = file.read(HEAD_BYTES).lstrip()
     head = sample[:1]
     file.seek(start)
     if b"\0" in sample:
         raise InvalidArgument("the input is no text, and no other file that is read: save it as .csv or .jsonl")
     if sample.lower().startswith((b"<!doctype html", b"<html")):
         raise InvalidArgument("the input is a web page, not a table: look what was downloaded")
+    check_top(sample)
     if kind in ("json", "jsonl"):
         return JsonLines(file, contract) if is_lines(file, broken=True) else JsonDocument(file, contract)
     if head in (b"{", b"["):
@@ -141,9 +146,9 @@ def _text(file: IO[bytes], kind: str, contract: Contract) -> Source:
         try:
             return JsonDocument(file, contract)
         except NotJson:
-            if head == b"{":
+            if is_meant(sample):
                 raise
-            file.seek(start)  # "[deleted]" begins a text
+            file.seek(start)
     if contract.inputs[0].type == JSON:
         return Records(head_of_text(file), contract, lambda want: Delimited(file, want))
     with _no_pictures(contract):
@@ -180,6 +185,8 @@ def _zipped(path: str | None, file: IO[bytes], contract: Contract, packings: int
     if names and all(name.endswith(".npy") for name in names):
         file.seek(0)
         return arrays.npz(file, contract)
+    if any(name.endswith("/data.pkl") for name in names):
+        raise InvalidArgument("the input is a file of torch.save, which is not read: use numpy.save")
     if (table := only_table(archive)) is not None:
         kind = "json" if ".json" in str(table.name).lower() else ""
         return _opened(None, table, kind, contract, packings + 1)

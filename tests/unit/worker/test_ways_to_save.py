@@ -183,6 +183,17 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     ("to_feather()", written(lambda out: pa.feather.write_feather(table, out)), FOUR, ROWS),
     ("to_feather(chunksize=2)", written(lambda out: pa.feather.write_feather(table, out, chunksize=2)), FOUR, ROWS),
     ("typed in Japan", "５．１,３．５,－１．４,０．２\n".encode(), FOUR, [[5.1, 3.5, -1.4, 0.2]]),
+    *(
+        (f"a first column {name}", f"{name},b,c,d\n5.1,3.5,1.4,0.2\n".encode(), FOUR, ROWS[:1])
+        for name in ("BMI", "PK", "PAR1", "RIFF", "GIF8", "BZh", "FEA1", "shelftype")
+    ),
+    ("mustard where tar has ustar", b"text\n" + b"a" * 250 + b" mustard on it\n", TEXT, ["a" * 250 + " mustard on it"]),
+    ("JSON with a comma at its end", b'["good",\n"bad",\n]', TEXT, "is no JSON"),
+    ("print() of a list of dicts", b"[{'a': 5.1, 'b': 3.5, 'c': 1.4, 'd': 0.2}]", FOUR, "is no JSON"),
+    ("print() of an array", b"[[5.1 3.5 1.4 0.2]\n [4.9 3.  1.5 0.25]]", FOUR, "is no JSON"),
+    ("JSON below a comment", b'// exported today\n{"text": "good"}\n', TEXT, "begins with a comment"),
+    ("copied from Markdown", b"```json\n[5.1, 3.5, 1.4, 0.2]\n```\n", FOUR, "begins with ```"),
+    ("a text with a footnote", b"[1] See the note\nIt is good\n", TEXT, ["[1] See the note", "It is good"]),
     ("save_to_disk() of datasets", written(stream, table), FOUR, ROWS),
     ("to_feather(version=1)", b"FEA1" + bytes(64), FOUR, "the first version of Feather"),
     ("to_excel()", xlsx([[None, *NAMES], *([at, *row] for at, row in enumerate(ROWS))]), FOUR, ROWS),
