@@ -7,27 +7,32 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from idunno.cli import render
+from idunno.cli import quality, render
 from idunno.cli.running import result, work
 from idunno.models.contract import DEFAULT
 
 if TYPE_CHECKING:
+    from idunno.client.api import Cluster
     from idunno.client.contracts import ModelContract
     from idunno.models.contract import PictureRule, Port
+    from idunno.quality.api import Quality
 
 NAMES_SHOWN: Final = 8
 """Of columns and labels. `--json` has all of them."""
 
 
 def show_contract(model: str, *, as_toml: bool) -> None:
-    found = work(lambda cluster: cluster.contract(model))
+    async def body(cluster: Cluster) -> tuple[ModelContract, Quality | None]:
+        return await cluster.contract(model), None if as_toml else await quality.if_allowed(cluster, model)
+
+    found, days = work(body)
     if as_toml:
         from idunno.models.model_toml import write
 
         text = write(found)
         result(text, lambda: click.echo(text, nl=False))
         return
-    result(_json(found), lambda: click.echo("\n".join(map(render.printable, _page(found)))))
+    result(_json(found) | {"quality": days}, lambda: click.echo("\n".join(map(render.printable, _page(found, days)))))
 
 
 def _json(found: ModelContract) -> dict[str, Any]:
@@ -43,7 +48,7 @@ def _json(found: ModelContract) -> dict[str, Any]:
     return document
 
 
-def _page(found: ModelContract) -> Iterator[str]:
+def _page(found: ModelContract, days: Quality | None) -> Iterator[str]:
     yield f"{found.model} version {found.version} ({found.kind}) is {found.state}"
     unknown = found.sources.get("missing")
     for what, ports in (("takes", found.inputs), ("gives", found.outputs)):
@@ -71,6 +76,7 @@ def _page(found: ModelContract) -> Iterator[str]:
     yield f"  {together[found.batched]}{found.why and f': {found.why}'}"
     if found.batch:
         yield f"  a run takes exactly {render.counted(found.batch, 'query', 'queries')}"
+    yield from quality.lines(days)
     yield f"`idunno models {found.model} --toml` prints this as a model.toml, in which you may change it"
 
 

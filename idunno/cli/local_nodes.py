@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from idunno.cli import render, running
+from idunno.cli import dashboard, render, running
 from idunno.cli.options import LOCAL, TEXT, Count, command, group, settings
 from idunno.cli.running import agree, can_ask, note, result, usage
 
@@ -70,6 +70,8 @@ def up(nodes: int | None, directory: str | None, port: int | None, http: int | N
 
     path = local_directory(directory)
     answer = up_and_down.up(path, nodes, port, http, restart=restart)
+    first = next((member["name"] for member in answer["members"] if member["http"]), "")
+    answer["dashboard"] = first and dashboard.link_of(path / first if (path / first).is_dir() else path)
     export = "" if directory is None and settings().cluster is None else _how_to_reach(path)
 
     def show() -> None:
@@ -82,6 +84,8 @@ def up(nodes: int | None, directory: str | None, port: int | None, http: int | N
             note(f"all nodes of {path} are running already")
         if address := next((member["http"] for member in answer["members"] if member["http"]), ""):
             note(f"models answer at http://{address.split()[0]}/models/NAME, on every node")
+        if answer["dashboard"]:
+            note(f"dashboard: {answer['dashboard']}")
         if answer["restart"]:
             note("nodes that die are started again, until `idunno down`")
         if export:

@@ -25,6 +25,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "up": "start a local cluster",
         "down": "stop it",
         "status": "is it healthy, and why",
+        "dashboard": "a link for the browser",
         "members": "nodes and their states",
         "init": "make a new cluster",
         "join": "add this machine to it",

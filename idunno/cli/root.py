@@ -9,6 +9,7 @@ from idunno import __version__
 from idunno.base.os_errors import naming
 from idunno.cli import (
     applications,
+    dashboard,
     files,
     jobs,
     local_nodes,
@@ -70,6 +71,7 @@ def _fill(root: Group) -> None:
         *recovery.COMMANDS,
         service.service,
         logs.grep,
+        dashboard.dashboard,
         shell,
     ):
         root.add_command(found)

@@ -13,6 +13,7 @@ from idunno.client.base import Deadline
 from idunno.client.folders import Folders
 from idunno.client.transfer import sink_of
 from idunno.models.contract import DEFAULT, Contract, contract_name, decode, fits_labels, takes_files, takes_whole
+from idunno.quality.api import QUALITY, Quality
 from idunno.scheduler.core.api import GET_MODEL, VERSIONS, ByModel, GetModel, ModelInfo
 
 
@@ -49,6 +50,15 @@ class Contracts(Folders):
             versions=versions,
             **msgspec.structs.asdict(found),
         )
+
+    async def quality(self, model: str) -> Quality:
+        """Tell on which of the last days a model was asked or answered otherwise than before.
+
+        Raises NotFound, and PermissionDenied for others than its owner and admins.
+
+        >>> [(day.day, day.differences) for day in (await cluster.quality("digits")).days]
+        """
+        return await self._ask(QUALITY, ByModel(model))
 
     async def _stored_contract(self, info: ModelInfo, deadline: Deadline) -> Contract | None:
         """None if no worker has written it yet. Workers of earlier releases never do."""

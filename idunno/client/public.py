@@ -57,8 +57,10 @@ from idunno.coordinator.api import (
     UpgradeNode,
     UserRow,
 )
+from idunno.dashboard.api import DashboardLink
 from idunno.grep.messages import CopyUsed, Line
 from idunno.models.contract import PictureRule, Port
+from idunno.quality.api import ColumnDifference, ColumnProfile, Quality, QualityDay
 from idunno.scheduler.core.api import (
     Decision,
     Explanation,
@@ -111,10 +113,13 @@ __all__ = [
     "Change",
     "ClockAnswer",
     "Cluster",
+    "ColumnDifference",
+    "ColumnProfile",
     "Conflict",
     "ConnectionLost",
     "CopyUsed",
     "Corrupt",
+    "DashboardLink",
     "DeadlineExceeded",
     "Decision",
     "DecodeError",
@@ -163,6 +168,8 @@ __all__ = [
     "Port",
     "Prediction",
     "PutAnswer",
+    "Quality",
+    "QualityDay",
     "Rates",
     "RepairAnswer",
     "RestoreAnswer",

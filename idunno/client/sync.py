@@ -165,6 +165,7 @@ class Cluster(_Mirror[api.Cluster]):
     models = _waits(api.Cluster.models)
     model = _waits(api.Cluster.model)
     contract = _waits(api.Cluster.contract)
+    quality = _waits(api.Cluster.quality)
     predict = _waits(api.Cluster.predict)
     batch_size = _waits(api.Cluster.batch_size)
     rates = _waits(api.Cluster.rates)
@@ -209,6 +210,8 @@ class Cluster(_Mirror[api.Cluster]):
     upgrade = _waits(api.Cluster.upgrade)
     clock = _waits(api.Cluster.clock)
     grep = _waits(api.Cluster.grep)
+    dashboard_link = _waits(api.Cluster.dashboard_link)
+    end_sign_ins = _waits(api.Cluster.end_sign_ins)
     snapshot = _waits(api.Cluster.snapshot)
     dump = _waits(api.Cluster.dump)
 

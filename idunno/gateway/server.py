@@ -5,10 +5,12 @@ import os
 import resource
 import time
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Final
 
 from idunno.base.errors import Unavailable
 from idunno.gateway.api.access import Access, OwnUser
+from idunno.gateway.api.dashboard import Dashboard
 from idunno.gateway.api.dialects import dialect
 from idunno.gateway.api.guard import Guard
 from idunno.gateway.api.models import Models
@@ -18,6 +20,7 @@ from idunno.gateway.api.people import Connect, People, no_node
 from idunno.gateway.api.plain import Plain
 from idunno.gateway.api.repository import Node, Repository
 from idunno.gateway.api.router import Route, Router
+from idunno.gateway.api.scrapes import scrape
 from idunno.gateway.connection_user import own_user
 from idunno.gateway.core.access import Keys
 from idunno.gateway.core.prediction import Predictions
@@ -65,10 +68,17 @@ class HttpServer(Server):
             routes, refusal = [*spoken.routes(models, people)], spoken.refusal
         else:
             routes = own_routes(models, access, node or NoNode())
+        dashboard = None
+        if connect is not no_node and not address.dialect:
+            dashboard = Dashboard(models, people, is_open=address.is_open)
+            routes.append(Route("GET", "/metrics", people.action(partial(scrape, models=models, people=people))))
         if address.is_open:
-            router = access.before_bodies(Router(access.with_keys(routes), Guard(None)))
-        else:
-            router = Router(routes, Guard(hosts))
+            routes = access.with_keys(routes)
+        if dashboard is not None:
+            routes += dashboard.routes(index=next(route.action for route in routes if route.path == "/"))
+        router: request.Router = Router(routes, Guard(None if address.is_open else hosts))
+        if address.is_open:
+            router = access.before_bodies(router, dashboard.needs_no_key if dashboard else None)
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 10
         super().__init__(

@@ -60,6 +60,7 @@ from idunno.membership.core.config import SwimConfig
 from idunno.membership.core.events import Changed, Self
 from idunno.membership.core.messages import State
 from idunno.membership.detector import Membership
+from idunno.node.dashboard.service import DashboardService
 from idunno.node.directory.config import NodeConfig, parse_address, parse_size
 from idunno.node.members.cluster_keys import Keys
 from idunno.node.members.discovery import MEET_S, ask_seed, ask_until_answered, meet_newcomers
@@ -130,6 +131,7 @@ class Node:
         """Read once `failed` is set: whether a new process of this node must replace this one."""
         self.lateness = Lateness()
         self.serving: Serving | None = None
+        self.dashboard: DashboardService | None = None
 
     # -- making ------------------------------------------------------------------------------------
 
@@ -343,6 +345,21 @@ class Node:
             loop_late=self.lateness.counts,
             http=None if self.serving is None else self.serving.http.add_to,
         )
+        if self.serving is not None:
+            self.dashboard = DashboardService(
+                name,
+                platform,
+                self.machine,
+                self.applier,
+                seat,
+                self.serving,
+                self.peers,
+                self.server,
+                now_ms=self.clocks.now_ms,
+                task_times=self.agent.task_times,
+                blocks=self.blocks.__len__,
+                gossip=lambda: self.membership.counters,
+            )
         Dumping(
             name,
             self.machine,
@@ -463,6 +480,9 @@ class Node:
         if self.serving is not None:
             self.serving.start()
             self._to_stop.add("gateway", self.serving.stop)
+        if self.dashboard is not None:
+            self.dashboard.start()
+            self._to_stop.add("dashboard", self.dashboard.stop)
         await self.agent.start()
         self._tasks.begin(self.clocks.watch(), "clocks")
         self._tasks.begin(self._introduce(), "introduce")

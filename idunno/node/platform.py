@@ -30,6 +30,7 @@ from idunno.node.members.recovered_cluster import load_succession
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.node.system.garbage import lasting
+from idunno.node.system.load import Load
 from idunno.node.system.memory import available_memory, usable_memory
 from idunno.node.system.sync_latency import Promptness
 from idunno.sdfs.core.block_id import Offload
@@ -88,6 +89,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """What the processes of this node may use together."""
     available_memory: Callable[[], int] = lambda: 1 << 62
     """The bytes of it that are free now."""
+    load: Callable[[], float] = float
+    """The share of the machine's cores that was busy since the last call."""
     shortage: Callable[[], str] = str
     """The limit of the system that the process has nearly reached, and what to do; or ""."""
     random_bytes: Callable[[int], bytes] = token_bytes
@@ -148,6 +151,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         cores=usable_cores(),
         memory_bytes=usable_memory(),
         available_memory=available_memory,
+        load=Load(),
         shortage=shortage,
         lasting=lasting,
         close=close,

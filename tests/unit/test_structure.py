@@ -23,19 +23,21 @@ LEFT = {
     "scheduler": {"base", "models", "wire", "consensus", "membership", "coordinator", "sdfs"},
     "diagnosis": {"base", "wire", "membership"},
     "grep": {"base", "wire", "membership", "coordinator", "sdfs"},
+    "quality": {"base", "wire", "scheduler"},
+    "dashboard": {"base", "wire", "coordinator", "grep"},
     "worker": {"base", "models", "wire", "consensus", "membership", "coordinator", "sdfs", "scheduler"},
     # The gateway's process has nothing of a node: it knows models, the processes that hold them,
     # and the client by which the node is asked for people.
-    "gateway": {"base", "models", "wire", "scheduler", "worker", "client"},
+    "gateway": {"base", "models", "wire", "scheduler", "worker", "client", "dashboard"},
     "node": {
         *("base", "models", "wire", "consensus", "membership", "coordinator", "sdfs", "scheduler", "grep", "worker"),
-        "gateway",
+        *("gateway", "quality", "dashboard"),
     },
     # The client needs the wire, the message types and the file client: it never holds a node's
     # state.
-    "client": {"base", "models", "wire", "coordinator", "sdfs", "scheduler", "grep"},
+    "client": {"base", "models", "wire", "coordinator", "sdfs", "scheduler", "grep", "quality", "dashboard"},
     "fs": {"base", "wire", "coordinator", "sdfs", "scheduler", "grep", "client"},
-    "cli": {"base", "models", "wire", "coordinator", "sdfs", "scheduler", "grep", "node", "client"},
+    "cli": {"base", "models", "wire", "coordinator", "sdfs", "scheduler", "grep", "node", "client", "quality"},
 }
 """What each package may import besides itself (architecture.md)."""
 for _package in ("node", "client", "cli"):

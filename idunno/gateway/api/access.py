@@ -69,9 +69,12 @@ class Access:
     def with_keys(self, routes: Iterable[Route]) -> list[Route]:
         return [route._replace(action=self._with_key(route.action, route.role)) for route in routes]
 
-    def before_bodies(self, router: Router) -> Router:
+    def before_bodies(self, router: Router, needs_no_key: Callable[[Request], bool] | None = None) -> Router:
+        """`needs_no_key`: whether the route of a request checks by itself who asks."""
+
         def route(request: Request) -> Handler:
-            self.key(request)
+            if needs_no_key is None or not needs_no_key(request):
+                self.key(request)
             return router(request)
 
         return route

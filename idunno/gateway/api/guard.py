@@ -39,14 +39,17 @@ class Guard:
 
     def check_origin(self, request: Request) -> None:
         """Raises PermissionDenied."""
-        if request.method in (b"GET", b"HEAD"):
-            return
-        headers = request.headers
-        host, origin = headers.get(b"host", b"").lower(), headers.get(b"origin")
-        own = origin is None or origin.lower() in (b"http://" + host, b"https://" + host)
-        if not own or headers.get(b"sec-fetch-site", b"none") not in (b"none", b"same-origin"):
-            page = (origin or b"another server").decode("latin-1")[:80]
-            raise PermissionDenied(f"pages of {page} may not use this server")
+        if request.method not in (b"GET", b"HEAD"):
+            check_page(request.headers)
+
+
+def check_page(headers: Mapping[bytes, bytes]) -> None:
+    """Raises PermissionDenied if a page of another origin has sent the request."""
+    host, origin = headers.get(b"host", b"").lower(), headers.get(b"origin")
+    own = origin is None or origin.lower() in (b"http://" + host, b"https://" + host)
+    if not own or headers.get(b"sec-fetch-site", b"none") not in (b"none", b"same-origin"):
+        page = (origin or b"another server").decode("latin-1")[:80]
+        raise PermissionDenied(f"pages of {page} may not use this server")
 
 
 def _is_address(name: str) -> bool:

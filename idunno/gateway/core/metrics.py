@@ -5,16 +5,20 @@
 #         asks for what does not exist makes no new one.
 # Rule 2: Triton's names stand beside ours, so that its dashboards work. Its times are in
 #         microseconds.
+# Rule 3: the number of series has a bound, however many models there are.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+from idunno.dashboard.api import METRICS_MODELS_MAX, Metric
 from idunno.gateway.core.figures import BOUNDS_S, Figures
 from idunno.gateway.core.prediction import Load
 
 KIND: Final = b"text/plain; version=0.0.4; charset=utf-8"
+SHOWN_BOUNDS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 30.0)
+"""Each is a series for each model."""
 
 
 class Served(NamedTuple):
@@ -33,10 +37,10 @@ class _Family:
 
     def add(self, value: float, labels: Mapping[str, str], suffix: str = "") -> None:
         inside = ",".join(f'{name}="{_escaped(text)}"' for name, text in labels.items())
-        self.lines.append(f"{self._name}{suffix}{{{inside}}} {value}")
+        self.lines.append(f"{self._name}{suffix}{inside and f'{{{inside}}}'} {value}")
 
 
-def written(models: Iterable[Served]) -> bytes:
+def written(models: Iterable[Served], of_node: Iterable[Metric] = ()) -> bytes:
     requests = _Family("idunno_requests_total", "counter", "Requests by the outcome: ok, or the code of the error.")
     seconds = _Family("idunno_request_seconds", "histogram", "From the whole request to its answer, if it has one.")
     rows = _Family("idunno_rows_total", "counter", "Rows that were answered.")
@@ -48,13 +52,20 @@ def written(models: Iterable[Served]) -> bytes:
     executions = _Family("nv_inference_exec_count", "counter", "Questions to processes of the model.")
     pending = _Family("nv_inference_pending_request_count", "gauge", "Requests that wait.")
     duration = _Family("nv_inference_request_duration_us", "counter", "Time of all answered requests.")
-    for model, version, figures, load in models:
+    busiest = sorted(models, key=lambda one: -one.figures.answered - one.figures.failed)
+    left_out = _Family(
+        "idunno_models_left_out", "gauge", "Models that have no series here, because there are too many."
+    )
+    left_out.add(max(0, len(busiest) - METRICS_MODELS_MAX), {})
+    for model, version, figures, load in busiest[:METRICS_MODELS_MAX]:
         ours, tritons = {"model": model}, {"model": model, "version": str(version)}
         requests.add(figures.answered, {**ours, "code": "ok"})
         for code, failed in sorted(figures.failures.items()):
             requests.add(failed, {**ours, "code": code})
-        for bound, number in zip((*map(str, BOUNDS_S), "+Inf"), accumulate(figures.classes), strict=True):
-            seconds.add(number, {**ours, "le": bound}, "_bucket")
+        for bound, number in zip(BOUNDS_S, accumulate(figures.classes), strict=False):
+            if bound in SHOWN_BOUNDS_S:
+                seconds.add(number, {**ours, "le": str(bound)}, "_bucket")
+        seconds.add(figures.answered, {**ours, "le": "+Inf"}, "_bucket")
         seconds.add(figures.answered_s, ours, "_sum")
         seconds.add(figures.answered, ours, "_count")
         for family, labels, value in (
@@ -72,8 +83,17 @@ def written(models: Iterable[Served]) -> bytes:
     families = (
         *(requests, seconds, rows, batches, waiting),
         *(success, failure, count, executions, pending, duration),
+        left_out,
+        *map(_family, of_node),
     )
     return "".join(f"{line}\n" for family in families for line in family.lines).encode()
+
+
+def _family(metric: Metric) -> _Family:
+    family = _Family(metric.name, metric.kind, metric.help)
+    for labels, value in metric.samples:
+        family.add(value, labels)
+    return family
 
 
 def _escaped(text: str) -> str:

@@ -325,6 +325,25 @@ class Connection(asyncio.Protocol):
         else:
             self.hold(request, len(answer))
 
+    def begin_stream(self, request: Request, kind: bytes, headers: bytes) -> None:
+        if list(self._under_way) != [request]:
+            raise InvalidArgument("an answer without an end needs a connection of its own")
+        self._is_last = True
+        head = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%b%bconnection: close\r\n\r\n"
+        self._transport.write(head % (kind, self._site.common, headers))
+
+    def stream(self, request: Request, piece: bytes) -> bool:
+        has_left = request.is_over or self._transport.is_closing() or request.method == b"HEAD"
+        if has_left or self._transport.get_write_buffer_size() > config.STREAM_BYTES_MAX:
+            return False
+        self._transport.write(piece)
+        return True
+
+    def end_stream(self, request: Request) -> None:
+        if not request.is_over:
+            request.left, request.answered = None, b""
+            self._flush()
+
     def hold(self, request: Request, size: int) -> None:
         """Count more bytes for a request, until its answer has left."""
         request.size += size

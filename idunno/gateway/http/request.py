@@ -21,6 +21,7 @@ JSON: Final = b"application/json"
 RETRY_AFTER: Final = b"retry-after: 1\r\n"
 REASONS: Final = {
     200: b"OK",
+    303: b"See Other",
     400: b"Bad Request",
     401: b"Unauthorized",
     403: b"Forbidden",
@@ -67,6 +68,18 @@ class Request:
     def answer(self, body: bytes, status: int = 200, kind: bytes = JSON, headers: bytes = b"") -> None:
         """`headers`: further lines, each with its end."""
         self.connection.answer(self, status, body, kind, headers)
+
+    def begin_stream(self, kind: bytes, headers: bytes = b"") -> None:
+        """Answer in pieces: `stream` sends each, and `end_stream` ends the connection. Raises
+        InvalidArgument."""
+        self.connection.begin_stream(self, kind, headers)
+
+    def stream(self, piece: bytes) -> bool:
+        """Returns False if the client has left, or reads too slowly."""
+        return self.connection.stream(self, piece)
+
+    def end_stream(self) -> None:
+        self.connection.end_stream(self)
 
     def refuse(self, error: IdunnoError) -> None:
         if isinstance(error, WrongKey):

@@ -54,6 +54,8 @@ class Serving:
         heard: Callable[[list[Demand]], None] | None = None,
     ) -> None:
         self._config, self._certificate, self._addresses = config, certificate, list[str]()
+        self.origins: list[str] = []
+        """Where browsers reach this node, as http://HOST:PORT or https://HOST:PORT."""
         self.http = HttpAddresses(me, lambda: self._addresses, peers, server)
         self._gateway = GatewayProcess(
             config.name,
@@ -80,6 +82,8 @@ class Serving:
         spoken = [one.dialect for one in http_addresses(config.http)]
         own = [one for name, one in zip(spoken, sockets, strict=True) if not name]
         self._addresses = addresses(own, parse_address(config.address)[0])
+        schemes = ["https" if is_open(one) else "http" for one in own]
+        self.origins = [f"{scheme}://{address}" for scheme, address in zip(schemes, self._addresses, strict=True)]
         certificate, key = self._certificate
         if config.http_certificate:
             certificate, key = config.http_certificate, config.http_key

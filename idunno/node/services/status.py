@@ -27,7 +27,7 @@ from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
 from idunno.membership.detector import Membership
 from idunno.node.members.known_members import Known
 from idunno.node.services.attention import UnreadyModel
-from idunno.node.services.status_report import BLOCKS_TOLD_MAX, LeaderView, Seen, members, status
+from idunno.node.services.status_report import BLOCKS_TOLD_MAX, LeaderView, Seen, members, state_since_ms, status
 from idunno.scheduler.service import SchedulerService
 from idunno.scheduler.views import model_info, versions_that_can_serve
 from idunno.sdfs.leader.leader import Leading
@@ -80,6 +80,11 @@ class Seat:
         view = {member.node: member for member in self._membership.view()}
         roster, driver = self._machine.roster.nodes(), self._driver
         return MembersAnswer(members(roster, view, driver.me, driver.leader, self._now_ms()))
+
+    def members_since(self) -> dict[str, float]:
+        """When each member came into its state, in seconds since 1970, by name."""
+        view = {member.node: member for member in self._membership.view()}
+        return {one.name: state_since_ms(one, view.get(one.node)) / 1000 for one in self._machine.roster.nodes()}
 
     async def _members(self, call: Call[Members]) -> MembersAnswer:
         answer = self.own_members()

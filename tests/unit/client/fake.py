@@ -16,7 +16,9 @@ from idunno.client.api import Cluster, open_cluster
 from idunno.client.locate import Door, Place, SocketDoor
 from idunno.client.session import Dial, Link
 from idunno.coordinator import api as coordinator
+from idunno.dashboard import api as dashboard
 from idunno.grep import messages as grep
+from idunno.quality import api as quality
 from idunno.scheduler.core import api as scheduler
 from idunno.sdfs.core import api as sdfs
 from idunno.wire.calls import Actor, Call, Empty, Method, Peer, Role, pack
@@ -462,6 +464,9 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (coordinator.USERS, lambda world, call: coordinator.UserRows([coordinator.UserRow("alice", "admin", CREATED)])),
     (coordinator.USER_REVOKE, lambda world, call: Empty()),
     (grep.QUERY, _grep),
+    (quality.QUALITY, lambda world, call: quality.Quality(call.request.model, [], [], [])),
+    (dashboard.LINK, lambda world, call: dashboard.DashboardLink("http://127.0.0.1:8000/?key=k", CREATED)),
+    (dashboard.SIGN_OUT, lambda world, call: Empty()),
 ]
 
 __all__ = ["FakeCluster", "World", "job_info", "model"]

@@ -25,13 +25,12 @@ def test_metrics_are_what_prometheus_reads() -> None:
         (sample.name, *sorted(sample.labels.values())): sample.value
         for family in families.values()
         for sample in family.samples
-        if sample.labels["model"] == "digits"
+        if sample.labels.get("model") == "digits"
     }
     assert found["idunno_requests_total", "digits", "ok"] == 1
     assert found["idunno_requests_total", "digits", "not-ready"] == 1
     assert found["idunno_rows_total", "digits"] == found["nv_inference_count_total", "3", "digits"] == 2
     assert found["idunno_request_seconds_bucket", "+Inf", "digits"] == 1
     assert families["idunno_request_seconds"].type == "histogram"
-    assert {sample.labels["model"] for family in families.values() for sample in family.samples} == set(
-        world.predictions.routes
-    )
+    models = {sample.labels.get("model") for family in families.values() for sample in family.samples}
+    assert models == {None, *world.predictions.routes}

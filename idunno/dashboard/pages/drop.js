@@ -1,0 +1,89 @@
+// Deploy by dropping a file anywhere; a picture goes to the model that is open.
+import { html, part } from './dom.js'
+import { upload } from './store.js'
+import { State, Bar, bytes, count, percent } from './ui.js'
+import { Ring } from './ring.js'
+import { taker } from './views/try.js'
+
+const BYTES_MAX = 64 * 2 ** 20
+const nameOf = file => file.name.replace(/\.[a-z0-9]+$/i, '').toLowerCase().replace(/[^a-z0-9._-]+/g, '-').replace(/^[-._]+/, '').slice(0, 63) || 'model'
+const hasFiles = event => [...event.dataTransfer?.types || []].includes('Files')
+const deployer = { start: null }
+
+// A button for those who do not drag.
+export function Choose(text) {
+  const take = event => { if (event.target.files[0]) deployer.start(event.target.files[0]); event.target.value = '' }
+  return html`<label class="choose"><input type="file" .onchange=${take}><span>${text}</span></label>`
+}
+
+function Target({ members, may, you }) {
+  const [title, more] = taker.current ? ['Drop to try', 'or a model, to deploy it'] : may ? ['Drop to deploy', `on ${members.filter(m => m.state === 'active').length} machines`] : you.name ? ['Readers cannot deploy', 'ask an admin'] : ['Sign in to deploy', 'idunno dashboard']
+  return html`<div class="over">${Ring({ members: members.map(m => ({ ...m, load: 1 })), size: 380, hub: html`<b>${title}</b><span>${more}</span>` })}</div>`
+}
+
+export const Drop = part((redraw, signal) => {
+  let over = 0, file = null, name = '', sent = null, error = '', done = null, sending = null
+  const dialog = () => document.getElementById('deploy'), close = () => dialog().close()
+
+  deployer.start = chosen => {
+    [file, name, sent, done, error] = [chosen, nameOf(chosen), null, null, '']
+    redraw()
+    if (!dialog().open) dialog().showModal()
+  }
+
+  const enter = by => event => { if (hasFiles(event)) { over = Math.max(0, over + by); redraw() } }
+  const drop = event => {
+    if (!hasFiles(event)) return
+    event.preventDefault()
+    over = 0
+    redraw()
+    const [dropped] = event.dataTransfer.files
+    if (dropped) dropped.type.startsWith('image/') && taker.current ? taker.current(dropped) : deployer.start(dropped)
+  }
+  addEventListener('dragenter', enter(1), { signal })
+  addEventListener('dragleave', enter(-1), { signal })
+  addEventListener('dragover', event => { if (hasFiles(event)) event.preventDefault() }, { signal })
+  addEventListener('drop', drop, { signal })
+
+  const rename = event => { name = event.target.value; redraw() }
+  const deploy = async event => {
+    event.preventDefault()
+    const good = /^[a-z0-9][a-z0-9._-]{0,62}$/.test(name), mine = file
+    error = !good ? 'A name has small letters, digits, dots and dashes, up to 63.'
+      : file.size > BYTES_MAX ? `A page sends up to ${bytes(BYTES_MAX)}, and this has ${bytes(file.size)}: use idunno deploy ${name} FILE.` : ''
+    sent = error ? null : 0
+    redraw()
+    if (error) return
+    const progress = share => { if (mine === file) { sent = share; redraw() } }
+    sending = new AbortController()
+    const answer = await upload(`/api/deploy/${encodeURIComponent(name)}`, file, progress, sending.signal).catch(problem => ({ error: problem.message }))
+    if (mine !== file) return
+    sent = null
+    error = answer.error || ''
+    done = answer.error ? null : answer
+    redraw()
+  }
+
+  const cancel = () => { if (sent < 1) sending?.abort() } // what is sent as a whole is deployed
+
+  const APicture = models => html`<h2 id="deploy-title">${file.name} is a picture</h2><p>Open a model that takes pictures, then drop it there.</p>
+    <ul class="takers">${models.filter(m => m.takes_pictures).slice(0, 8).map(m => html`<li><a href="#/models/${encodeURIComponent(m.model)}" .onclick=${close}>${m.model}</a></li>`)}</ul>
+    <p class="actions"><button type="button" .onclick=${close}>Close</button></p>`
+
+  const Done = () => html`<h2 id="deploy-title">${done.model} serves</h2><p>${State('deployed', `version ${done.version}`)} on ${done.workers.join(', ')} after ${done.seconds.toFixed(1)} s.</p>
+    <p class="actions"><button type="button" .onclick=${close}>Close</button><a class="main" href="#/models/${encodeURIComponent(done.model)}" .onclick=${close}>Try it</a></p>`
+
+  const Form = (may, you, old) => html`<form .onsubmit=${deploy}><h2 id="deploy-title">Deploy ${file.name}</h2>
+    <label class="field"><span>Name</span><input .value=${name} .oninput=${rename} required autocomplete="off" spellcheck="false"></label>
+    <p class="note">${!you.name ? 'Sign in to deploy: idunno dashboard prints a link.' : !may ? 'You are signed in as a reader: ask an admin to deploy.' : old ? `Replaces version ${old.version}, which serves until the new one is ready.` : `A new model, ${count(Math.ceil(file.size / 1024))} kB.`}</p>
+    ${error && html`<p class="bad" role="alert">✕ ${error}</p>`}
+    ${sent !== null && html`<p class="sent">${Bar({ value: sent, label: 'sent' })}</p>`}
+    <p class="actions"><button type="button" .onclick=${close}>Cancel</button>
+      <button type="submit" class="main" disabled=${sent !== null || !may}>${sent === null ? 'Deploy' : sent < 1 ? `Sending, ${percent(sent)}` : 'Loading on workers…'}</button></p></form>`
+
+  return ({ data: { members, models, you } }) => {
+    const may = you.role !== 'reader'
+    return html`${over > 0 && Target({ members, may, you })}<dialog id="deploy" aria-labelledby="deploy-title" .onclose=${cancel}>
+      ${file && (file.type.startsWith('image/') ? APicture(models) : done ? Done() : Form(may, you, models.find(m => m.model === name)))}</dialog>`
+  }
+})

@@ -1,0 +1,114 @@
+// The one copy of the cluster's state: a snapshot, then changes each second. Nothing runs while the page is hidden.
+const KEYS = { members: 'name', models: 'model', applications: 'name', jobs: 'job', tasks: 'task', requests: 'request' }
+const byName = key => (a, b) => a[key].localeCompare(b[key], 'en', { numeric: true })
+const ORDERS = { members: byName('name'), models: byName('model'), applications: byName('name'), jobs: (a, b) => b.submitted - a.submitted, requests: (a, b) => b.at - a.at }
+const SILENCE = 8000
+
+export const store = { data: null, live: false, heard: 0, error: '', signedOut: false, expired: false }
+const listeners = new Set()
+const tell = () => listeners.forEach(f => f())
+export const listen = f => { listeners.add(f); return () => listeners.delete(f) }
+
+// The cookie counts only with this proof, because servers at other ports of this host get the cookie too.
+export let proof = ''
+
+// A link with a key leads to #proof=... or #expired.
+function takeProof() {
+  const given = location.hash.match(/^#proof=([0-9a-f]+)(.*)/)
+  store.expired = location.hash === '#expired'
+  if (given || store.expired) history.replaceState(null, '', `/#${given?.[2] || '/now'}`)
+  proof = given?.[1] || ''
+  try {
+    if (proof) localStorage.proof = proof
+    else proof = localStorage.proof || ''
+  } catch { /* a browser that allows no storage stays signed in until the page is loaded again */ }
+}
+takeProof()
+
+const url = (path, args = {}) => Object.keys(args).length ? `${path}?${new URLSearchParams(args)}` : path
+const send = (path, options = {}) => fetch(path, { ...options, headers: { ...options.headers, ...proof && { 'X-Idunno-Proof': proof } } })
+
+async function content(response) {
+  const data = await response.json().catch(() => ({ error: `${response.status} ${response.statusText}` }))
+  if (!response.ok || data.error) throw Object.assign(new Error(data.error || `status ${response.status}`), { status: response.status })
+  return data
+}
+
+export const call = async (path, args, options) => content(await send(url(path, args), options))
+
+// As call, for a file: only the older XMLHttpRequest tells how much of it is sent.
+export function upload(path, file, onProgress, signal) {
+  const request = new XMLHttpRequest()
+  request.open('POST', url(path, { file: file.name }))
+  if (proof) request.setRequestHeader('X-Idunno-Proof', proof)
+  request.responseType = 'json'
+  request.upload.onprogress = event => onProgress(event.loaded / event.total)
+  signal.onabort = () => request.abort()
+  return new Promise((resolve, reject) => {
+    request.onload = () => request.status < 400 && request.response ? resolve(request.response) : reject(new Error(request.response?.error || `status ${request.status}`))
+    request.onerror = () => reject(new Error('the file was not sent: the connection broke, or it is a folder'))
+    request.onabort = () => reject(new Error('not sent'))
+    request.send(file)
+  })
+}
+
+// Rows that did not change keep their identity, so that views can skip them.
+function merged(rows, changes, gone, name) {
+  const key = KEYS[name], by = new Map(rows.map(row => [row[key], row])), isNew = changes.some(change => !by.has(change[key]))
+  for (const id of gone) by.delete(id)
+  for (const change of changes) by.set(change[key], { ...by.get(change[key]), ...change })
+  return isNew && ORDERS[name] ? [...by.values()].sort(ORDERS[name]) : [...by.values()]
+}
+
+function apply({ set, merge, gone }) {
+  const next = { ...store.data, ...set }
+  for (const name in merge) next[name] = merged(next[name], merge[name], gone[name], name)
+  Object.assign(store, { data: next, live: true, heard: Date.now(), error: '', signedOut: false })
+  tell()
+}
+
+// Server-sent events, read by hand: EventSource cannot send the proof.
+async function follow(signal) {
+  const response = await send('/api/events', { signal })
+  if (!response.ok) await content(response)
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader()
+  let rest = '', count = 0
+  for (let piece; !(piece = await reader.read()).done;) {
+    const events = (rest + piece.value).split('\n\n')
+    rest = events.pop()
+    for (const event of events) { apply(JSON.parse(event.slice('data: '.length))); count++ }
+  }
+  return count
+}
+
+let attempt, retry
+function stop() {
+  clearTimeout(retry)
+  attempt?.abort()
+}
+
+export async function connect() {
+  stop()
+  const { signal } = attempt = new AbortController()
+  store.heard = Date.now()
+  try {
+    if (!store.data) apply({ set: await call('/api/snapshot', {}, { signal }) })
+    // A node ends a stream after an hour, and when a sign-in does.
+    while (!document.hidden) if (await follow(signal) < 2) throw new Error('the node has ended the stream')
+  } catch (error) {
+    if (!signal.aborted) lost(error)
+  }
+}
+
+function lost(error) {
+  stop()
+  Object.assign(store, { live: false, error: error.message, signedOut: error.status === 401 })
+  if (store.signedOut) store.data = null
+  else if (!document.hidden) retry = setTimeout(connect, 2000)
+  tell()
+}
+
+// A machine that lost its power closes no connection: silence counts as gone.
+setInterval(() => { if (!document.hidden && !attempt?.signal.aborted && Date.now() - store.heard > SILENCE) lost(new Error('it is silent')) }, 2500)
+
+document.addEventListener('visibilitychange', () => document.hidden ? stop() : connect())

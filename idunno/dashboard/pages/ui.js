@@ -1,0 +1,83 @@
+// Words, numbers and small pieces that all views share.
+import { html, part } from './dom.js'
+
+const whole = new Intl.NumberFormat('en', { maximumFractionDigits: 0 })
+const WORDS = ['No', 'One', 'Two', 'Three', 'Four', 'Five', 'Six', 'Seven', 'Eight', 'Nine']
+
+export const count = n => whole.format(n)
+export const word = n => WORDS[n] || count(n)
+export const many = (n, one, more = one + 's') => `${count(n)} ${n === 1 ? one : more}`
+export const rate = n => n >= 100 ? whole.format(n) : n.toFixed(1)
+export const percent = x => `${Math.round(x * 100)} %`
+export const bytes = n => n >= 2 ** 40 ? `${(n / 2 ** 40).toFixed(1)} TB` : n >= 2 ** 30 ? `${(n / 2 ** 30).toFixed(n < 10 * 2 ** 30 ? 1 : 0)} GB` : `${Math.round(n / 2 ** 20)} MB`
+export const quoted = text => `'${text.replaceAll("'", "'\\''")}'` // for a shell
+export const clock = at => new Date(at * 1000).toLocaleTimeString('en-GB')
+
+export function took(seconds) {
+  if (seconds === null || seconds === undefined) return '–'
+  const ms = seconds * 1000
+  return ms < 10 ? `${ms.toFixed(1)} ms` : ms < 1000 ? `${Math.round(ms)} ms` : `${seconds.toFixed(1)} s`
+}
+
+export function span(seconds) {
+  const s = Math.max(0, Math.round(seconds))
+  if (s < 90) return `${s} s`
+  if (s < 5400) return `${Math.round(s / 60)} min`
+  if (s < 129600) return `${Math.round(s / 3600)} h`
+  return `${Math.round(s / 86400)} days`
+}
+
+// A state is a shape and a word; colour only repeats it.
+const SHAPES = {
+  active: ['●', 'good'], deployed: ['●', 'good'], running: ['▶', 'good'], success: ['✓', 'quiet'], kept: ['○', 'quiet'],
+  suspicious: ['◐', 'warn'], differs: ['◐', 'warn'], paused: ['○', 'quiet'], stopped: ['○', 'quiet'], left: ['○', 'quiet'], undeployed: ['○', 'quiet'], cancelled: ['○', 'quiet'], failed: ['✕', 'bad'],
+}
+export function State(is, text = is) {
+  const [shape, tone] = SHAPES[is] || ['○', 'quiet']
+  return html`<span class="state ${tone}"><i aria-hidden="true">${shape}</i> ${text}</span>`
+}
+
+export function Bar({ value, tone = '', label = percent(value) }) {
+  return html`<span class="bar ${tone}" role="img" aria-label=${label}><i .style=${`width: ${Math.min(1, value) * 100}%`}></i></span>`
+}
+
+// A command to copy: pages on plain http in a local network have no clipboard API, there the text is selected instead.
+export const Command = part(redraw => {
+  let done = ''
+  const say = text => { done = text; redraw() }
+  const copy = async event => {
+    const code = event.currentTarget.previousElementSibling
+    try {
+      await navigator.clipboard.writeText(code.textContent)
+      say('Copied')
+    } catch {
+      getSelection().selectAllChildren(code)
+      say('Selected')
+    }
+    setTimeout(say, 1600, '')
+  }
+  return ({ text }) => html`<span class="command"><code>${text}</code>
+    <button type="button" .onclick=${copy} aria-label="Copy: ${text}"><span aria-live="polite">${done || 'Copy'}</span></button></span>`
+})
+
+// In a long table, only rows in or near the window follow each change; the others do when they are scrolled to.
+export function following(redraw, signal) {
+  const shown = new Map()
+  addEventListener('scroll', redraw, { passive: true, signal })
+  return (rows, key) => {
+    const { top, height } = document.querySelector('main tbody')?.getBoundingClientRect() || { top: 0, height: 0 }
+    return rows.map((row, i) => {
+      const y = top + height * i / rows.length
+      if (!shown.has(row[key]) || (y > -100 && y < innerHeight + 100)) shown.set(row[key], row)
+      return shown.get(row[key])
+    })
+  }
+}
+
+export function SignIn(what) {
+  return Empty('Sign in', html`<p>You see ${what} when you are signed in. This command prints a link that does it:</p>${Command({ text: 'idunno dashboard' })}`)
+}
+
+export function Empty(title, content) {
+  return html`<div class="empty"><h2>${title}</h2>${content}</div>`
+}

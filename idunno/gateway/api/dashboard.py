@@ -1,0 +1,182 @@
+# idunno/gateway/api/dashboard.py: the routes of the dashboard (docs/dashboard.md).
+#
+# Rule 1: these routes check themselves who asks (viewers.py), and do all with that person's rights.
+# Rule 2: the node writes snapshots and events. They only pass here, so that a page costs the
+#         requests for models next to nothing.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+from urllib.parse import parse_qsl
+
+import msgspec
+
+from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
+from idunno.dashboard.api import WATCH, Watch
+from idunno.dashboard.core.log_lines import newest
+from idunno.gateway.api.models import Models
+from idunno.gateway.api.pages import PRIVATE, answer_file
+from idunno.gateway.api.people import People, folder_of
+from idunno.gateway.api.plain import Plain
+from idunno.gateway.api.router import Action, Route
+from idunno.gateway.api.viewers import NOBODY, Viewers
+from idunno.gateway.http.request import JSON, Request
+from idunno.wire.calls import Role
+
+SNAPSHOT_S: Final = 10.0
+EVENTS_S: Final = 3_600.0
+"""Then the page asks again."""
+LABELS_S: Final = 1.0
+PAGES_MAX: Final = 32
+LOG_LINES_MAX: Final = 1_000
+"""Of each node, from which the newest are shown."""
+_OWN_PATHS: Final = (b"/dashboard/", b"/api/")
+
+
+class Dashboard:
+    def __init__(self, models: Models, people: People, *, is_open: bool) -> None:
+        self._models, self._people = models, people
+        self._viewers = Viewers(people, models.clock, is_open=is_open)
+        self._pages = 0
+
+    def routes(self, index: Action) -> Iterator[Route]:
+        """`index` answers `/` for others than browsers."""
+        waits = self._people.action
+        yield Route("GET", "/", partial(self._top, index=index))
+        yield Route("GET", "/dashboard/{name}", answer_file)
+        yield Route("GET", "/dashboard/views/{name}", lambda request, name: answer_file(request, f"views/{name}"))
+        yield Route("GET", "/api/snapshot", waits(self._snapshot))
+        yield Route("GET", "/api/events", waits(self._events))
+        yield Route("GET", "/api/models/{model}", waits(self._model))
+        yield Route("GET", "/api/logs", waits(self._logs))
+        yield Route("POST", "/api/try/{model}", waits(self._try))
+        yield Route("POST", "/api/deploy/{model}", waits(self._deploy))
+
+    def needs_no_key(self, request: Request) -> bool:
+        """Called before a body is read."""
+        if request.target.partition(b"?")[0] != b"/" and not request.target.startswith(_OWN_PATHS):
+            return False
+        has_body = request.headers.get(b"content-length", b"0") != b"0" or b"transfer-encoding" in request.headers
+        return not has_body or self._viewers.is_known(request)
+
+    def _top(self, request: Request, index: Action) -> None:
+        if (key := _query(request).get("key")) is not None:
+            self._people.action(self._sign_in)(request, key=key)
+        elif b"text/html" in request.headers.get(b"accept", b""):
+            answer_file(request, "index.html")
+        else:
+            index(request)
+
+    async def _sign_in(self, request: Request, key: str) -> None:
+        request.target = b"/"  # so that no log gets the key
+        try:
+            session = await self._viewers.sign_in(key)
+        except Unauthenticated:
+            if b"text/html" not in request.headers.get(b"accept", b""):
+                raise
+            headers = "location: /#expired\r\n"
+        else:
+            is_tls = self._viewers.is_open or request.headers.get(b"x-forwarded-proto") == b"https"
+            cookie = (
+                f"{session.cookie_name}={session.cookie}; Path=/; Max-Age={session.seconds}; HttpOnly; SameSite=Strict"
+            )
+            headers = f"set-cookie: {cookie}{'; Secure' * is_tls}\r\nlocation: /#proof={session.proof}\r\n"
+        request.answer(b"", 303, b"text/plain", PRIVATE + headers.encode())
+
+    async def _snapshot(self, request: Request) -> None:
+        viewer, parts = await self._viewers.viewer(request), []
+        async with (
+            self._people.cluster_of(viewer.name) as cluster,
+            cluster.session.open(WATCH, Watch(), timeout_s=SNAPSHOT_S) as stream,
+        ):
+            while (item := await stream.receive()) is not None:
+                parts.append(bytes(item.body))
+            await stream.answer()
+        request.answer(b"".join(parts), headers=PRIVATE)
+
+    async def _events(self, request: Request) -> None:
+        viewer = await self._viewers.viewer(request)
+        if self._pages >= PAGES_MAX:
+            raise Exhausted(f"{PAGES_MAX} pages are open at this node: close one, or open that of another node")
+        task = asyncio.current_task()
+        assert task is not None
+        request.begin_stream(b"text/event-stream", PRIVATE + b"x-accel-buffering: no\r\n")
+        request.left = partial(_cancel, task)
+        self._pages += 1
+        try:
+            with suppress(IdunnoError):  # the page asks again, and hears the reason then
+                async with (
+                    self._people.cluster_of(viewer.name) as cluster,
+                    cluster.session.open(WATCH, Watch(events=True), timeout_s=EVENTS_S) as stream,
+                ):
+                    while (item := await stream.receive()) is not None:
+                        has_ended = viewer is not NOBODY and await self._viewers.viewer(request) != viewer
+                        if has_ended or request.server_ends or not request.stream(bytes(item.body)):
+                            break
+        finally:
+            self._pages -= 1
+            request.end_stream()
+
+    async def _model(self, request: Request, model: str) -> None:
+        """What it takes, and its last days for those who may see them."""
+        viewer, said = await self._viewers.viewer(request), dict[str, Any](inputs=None, labels=())
+        if (contract := self._models.route(model).contract) is not None:
+            said |= {"inputs": list(map(msgspec.structs.asdict, contract.inputs)), "pictures": bool(contract.picture)}
+        async with self._people.cluster_of(viewer.name) as cluster:
+            with suppress(PermissionDenied):
+                said["quality"] = await cluster.quality(model)
+            if contract is not None and not contract.top_k:  # otherwise each answer has its labels
+                with suppress(IdunnoError, TimeoutError):  # without a quorum, the page shows numbers
+                    async with asyncio.timeout(LABELS_S):
+                        said["labels"] = (await cluster.contract(model)).labels
+        _answer(request, said)
+
+    async def _logs(self, request: Request) -> None:
+        person, asked = await self._viewers.person(request), _query(request)
+        since = asked.get("since", "")
+        try:
+            async with self._people.cluster_of(person.name) as cluster:
+                found = await cluster.grep(
+                    asked.get("pattern") or ".",
+                    ignore_case=True,
+                    since_ms=int(since) * 1000 if since.isascii() and since.isdigit() and len(since) < 12 else None,
+                    nodes=asked.get("node", "").split(),
+                    limit=LOG_LINES_MAX,
+                )
+        except InvalidArgument as error:
+            # With the status 200, because browsers list each refused request in their console.
+            return _answer(request, {"error": str(error), "code": error.code})
+        said = {name: getattr(found, name) for name in ("counts", "seconds", "truncated", "unreachable", "gone")}
+        return _answer(request, {"matches": await asyncio.to_thread(newest, found.matches), **said})
+
+    async def _try(self, request: Request, model: str) -> None:
+        if self._viewers.is_open:
+            request.user = (await self._viewers.person(request, Role.USER)).name
+        else:
+            request.user = (await self._viewers.viewer(request)).name
+        if not request.is_over:
+            Plain(self._models).predict(request, model)
+
+    async def _deploy(self, request: Request, model: str) -> None:
+        person, name = await self._viewers.person(request, Role.USER), _query(request).get("file", "model.onnx")
+        began_s = self._models.clock()
+        async with self._people.cluster_of(person.name) as cluster, folder_of({name: request.body}) as folder:
+            info = await cluster.deploy(model, folder / name)
+        workers = [worker.node for worker in info.workers if worker.state == "ready"]
+        said = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}
+        _answer(request, said | {"seconds": round(self._models.clock() - began_s, 3)})
+
+
+def _query(request: Request) -> dict[str, str]:
+    return dict(parse_qsl(request.target.partition(b"?")[2].decode(errors="replace")))
+
+
+def _answer(request: Request, value: Any) -> None:
+    request.answer(msgspec.json.encode(value), kind=JSON, headers=PRIVATE)
+
+
+def _cancel(task: asyncio.Task[Any]) -> None:
+    task.cancel()

@@ -1,0 +1,22 @@
+from __future__ import annotations
+
+import pytest
+
+from tests.browser.chromium import PROGRAM, Chromium, Page
+
+
+@pytest.fixture(scope="session")
+def browser(tmp_path_factory):
+    if PROGRAM is None:
+        pytest.skip("there is no Chromium on PATH")
+    with Chromium(tmp_path_factory.mktemp("chromium")) as browser:
+        yield browser
+
+
+@pytest.fixture
+def page(browser):
+    """A new tab, whose console must be empty in the end."""
+    page = Page(browser)
+    yield page
+    page.close()
+    assert page.complaints == []

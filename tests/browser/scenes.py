@@ -1,0 +1,165 @@
+# Clusters that are made up, as snapshots of the real types. Each is a function of the time.
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+from idunno.coordinator.api import Attention
+from idunno.dashboard.api import Viewer
+from idunno.dashboard.core import snapshot as s
+from idunno.dashboard.core.traffic import STEP_S, STEPS, Charts
+
+MARKUP = "<img src=x onerror=alert(1)>"
+GB = 1 << 30
+
+
+class Scene(NamedTuple):
+    machines: int = 5
+    models: int = 3
+    dead: tuple[int, ...] = ()
+    mark: str = ""  # a part of every text that users choose
+    you: str = "ana"
+
+
+SCENES = {
+    "calm": Scene(),
+    "two-dead": Scene(dead=(1, 3)),
+    "nothing-deployed": Scene(models=0),
+    "many": Scene(machines=24, models=200),
+    "one": Scene(machines=1),
+    "hundred": Scene(machines=100, models=9),
+    "markup": Scene(dead=(3,), mark=MARKUP),
+    "not-signed-in": Scene(you=""),
+}
+
+
+def snapshot(scene: Scene, now: float) -> s.Snapshot:
+    names = [f"n{at + 1}{scene.mark}" for at in range(scene.machines)]
+    alive = [name for at, name in enumerate(names) if at not in scene.dead]
+    models = [_model(at, scene.mark, alive, now) for at in range(scene.models)]
+    jobs = [_job(at, model.model, scene.mark, now) for at, model in enumerate(models[:4])]
+    dead = [names[at] for at in scene.dead]
+    return s.Snapshot(
+        now=now,
+        you=Viewer(scene.you and scene.you + scene.mark, "admin" if scene.you else "reader"),
+        status=s.Summary(
+            healthy=not dead,
+            why="",
+            node=names[0],
+            scheduler=alive[-1],
+            files=12 * len(models),
+            copies_missing=40 * len(dead),
+            rate=sum(model.rate for model in models),
+            batch_rate=700.0 * bool(jobs),
+            queue=sum(job.queries - job.done for job in jobs),
+        ),
+        attention=[
+            Attention(
+                "now", f"{name} does not answer", f"Start it{scene.mark}.", f"idunno remove {name}", name, "", 1e9
+            )
+            for name in dead
+        ],
+        members=[_member(at, name, alive, models, now) for at, name in enumerate(names)],
+        models=models,
+        applications=[s.ApplicationRow(f"shop{scene.mark}", [model.model for model in models[:2]])] * bool(models),
+        jobs=jobs,
+        tasks=[
+            s.TaskRow(f"{node} {at}", job.job, job.model, node, 1, 500, at, at + 1.9 if at + 2 < now else None, why)
+            for place, node in enumerate(alive if jobs else ())
+            for at in range(int(now) // 2 * 2 - 60, int(now), 2)
+            for job, why in [(jobs[(at // 2 + place) % len(jobs)], "model-failed" * ((at + place) % 41 == 0))]
+        ],
+        requests=[_request(int(now) - age, models, alive, scene.mark) for age in range(20 * bool(models))],
+        history=_day(now),
+    )
+
+
+def _member(at, name, alive, models, now):
+    place = alive.index(name) if name in alive else None
+    figures = {
+        "load": round(0.5 + 0.3 * math.sin(now + at), 2),
+        "cores": 8,
+        "memory": s.Used((6 + at % 9) * GB, 64 * GB),
+        "disk": s.Used(90 * GB, 480 * GB),
+    }
+    return s.MemberRow(
+        name=name,
+        address=f"192.0.2.{at + 1}:7400",
+        http="",
+        state="failed" if place is None else "active",
+        since=1e9,
+        role="scheduler" if name == alive[-1] else "worker",
+        version="0.2.0",
+        zone="",
+        paused="",
+        watches=[] if place is None else sorted({alive[(place + step) % len(alive)] for step in (-1, 1, 2)} - {name}),
+        models=[model.model for model in models if name in model.workers],
+        **(figures if place not in (None, 2) else {}),  # one runs an earlier release
+    )
+
+
+def _model(at, mark, alive, now):
+    has_failed = at % 100 == 17
+    workers = [] if has_failed else list(dict.fromkeys(alive[(at + step) % len(alive)] for step in range(3)))
+    state = "failed" if has_failed else "deployed"
+    return s.ModelRow(
+        model=(["digits", "iris", "topic"][at] if at < 3 else f"model-{at}") + mark,
+        version=2,
+        state=state,
+        why=f"no worker could set it up{mark}" if has_failed or mark else "",
+        owner="ana",
+        runtime="onnx",
+        weight=1.0,
+        batch_size=0,
+        workers=workers,
+        loaded=workers[:1],
+        versions=[s.VersionRow(2, 1.7e9, state), s.VersionRow(1, 1.6e9, "kept")],
+        rate=round(40 + 9 * math.sin(now + at), 1) if at < 30 else 0.0,
+        median=0.001 if at < 30 else None,
+        p99=0.004 if at < 30 else None,
+        takes_pictures=at == 0,
+        differs=f"petal length{mark}" if at == 1 else "",
+    )
+
+
+def _job(at, model, mark, now):
+    state = ("running", "success", "planning", "failed")[at]
+    return s.JobRow(
+        job=f"{at:032x}",
+        client=f"ana{mark}",
+        model=model,
+        state=state,
+        reason=f"its input is damaged{mark}" * (state == "failed"),
+        queries=96_000 * (state != "planning"),
+        done={"running": int(now * 700) % 96_000, "success": 96_000}.get(state, 0),
+        errors=at,
+        submitted=1.7e9 - at,
+        finished=1.7e9 if state in ("success", "failed") else None,
+        seconds_left=60 if state == "running" else None,
+        failures=[s.FailureRow(f"its worker died{mark}", 2, "task 7 on n2")] * (at == 0),
+    )
+
+
+def _request(at, models, alive, mark):
+    is_bad = at % 7 == 0
+    stages = {"read": 0.0001, "wait": 0.0001 * (at % 5), "way": 0.0002, "compute": 0.0006, "answer": 0.0001}
+    return s.RequestRow(
+        request=f"{at:x}",
+        at=at,
+        model=models[at % len(models)].model,
+        version=2,
+        client=f"shop{mark}",
+        node=alive[at % len(alive)],
+        worker=alive[0],
+        status=400 if is_bad else 200,
+        error=f"3 columns instead of 4{mark}" * is_bad,
+        seconds=sum(stages.values()),
+        stages=stages,
+    )
+
+
+def _day(now):
+    wave = [None if 60 <= at < 72 else 1.2 + math.sin(at / 20) for at in range(STEPS)]  # it was off for two hours
+    rate, p95, batch = ([value and value * scale for value in wave] for scale in (50, 0.004, 300))
+    failed = [value and int(at % 17 == 0) for at, value in enumerate(wave)]
+    return Charts((int(now // STEP_S) - STEPS + 1) * STEP_S, STEP_S, 3_000_000, rate, failed, p95, batch)

@@ -1,0 +1,118 @@
+# Serves the dashboard with the scenes in place of a cluster. To work on the pages:
+#
+#     python -m tests.browser.stand_in two-dead
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from importlib.resources import files
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+import msgspec
+
+from idunno.dashboard.core.log_lines import ShownLine
+from idunno.dashboard.core.snapshot import changes
+from idunno.gateway.api.pages import KINDS, POLICY
+from idunno.models.contract import Port
+from idunno.quality.api import ColumnDifference, ColumnProfile, Quality, QualityDay
+from tests.browser.scenes import SCENES, snapshot
+
+
+class StandIn(ThreadingHTTPServer):
+    daemon_threads = True
+
+    def __init__(self, scene: str = "calm") -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.url, self.scene = f"http://127.0.0.1:{self.server_port}", SCENES[scene]
+        self.posted = []
+        self.is_gone = threading.Event()
+
+
+class Handler(BaseHTTPRequestHandler):
+    server: StandIn
+
+    def do_GET(self):
+        url, scene = urlsplit(self.path), self.server.scene
+        if url.path == "/api/snapshot":
+            self.answer(snapshot(scene, time.time()))
+        elif url.path == "/api/events":
+            with suppress(ConnectionError):
+                self.events(scene)
+        elif url.path.startswith("/api/models/"):
+            self.answer(about(unquote(url.path.removeprefix("/api/models/")), scene.mark))
+        elif url.path == "/api/logs":
+            self.answer(logs(dict(parse_qsl(url.query))["pattern"], scene.mark))
+        else:
+            name = url.path.removeprefix("/dashboard/") if url.path != "/" else "index.html"
+            self.head(KINDS[name.rpartition(".")[2]].decode())
+            self.wfile.write((files("idunno.dashboard") / "pages" / name.replace("..", "")).read_bytes())
+
+    def do_POST(self):
+        self.server.posted.append(self.rfile.read(int(self.headers["Content-Length"])))
+        best = [{"label": f"cat{self.server.scene.mark}", "score": 0.9}, {"label": "dog", "score": 0.1}]
+        self.answer({"model": "m", "version": 2, "outputs": [best], "workers": ["n1"], "seconds": 0.1})
+
+    def events(self, scene):
+        self.head("text/event-stream")
+        before = None
+        while not self.server.is_gone.is_set():
+            now = snapshot(scene, time.time())
+            self.wfile.write(b"data: %b\n\n" % msgspec.json.encode(changes(before, now)))
+            before = now
+            self.server.is_gone.wait(1.0)
+
+    def head(self, kind):
+        self.send_response(200)
+        self.send_header("Content-Type", kind)
+        self.send_header("Content-Security-Policy", POLICY.decode())
+        self.end_headers()
+
+    def answer(self, value):
+        self.head("application/json")
+        self.wfile.write(msgspec.json.encode(value))
+
+    def log_message(self, *_):
+        pass
+
+
+def about(model, mark):
+    columns = ("sepal length", "sepal width", f"petal length{mark}", "petal width")
+    port = (
+        Port("text", "text", (None,), 0)
+        if model.startswith("topic")
+        else Port("x", "float32", (None, 4), 0, columns=columns)
+    )
+    difference = ColumnDifference(columns[2], "input", f"'a{mark}' in 40 %, before in 2 %")
+    days = [QualityDay("2026-03-02", 2, 900, True, [difference]), QualityDay("2026-03-01", 2, 800, False, [])]
+    profile = [ColumnProfile(name, "input", 0.1, 1.0, 4.0, 7.0, {f"a{mark}": 0.4}) for name in columns]
+    quality = Quality(model, days, profile, [])
+    return {
+        "inputs": [msgspec.structs.asdict(port)],
+        "pictures": model.startswith("digits"),
+        "labels": [],
+        "quality": quality,
+    }
+
+
+def logs(pattern, mark):
+    if pattern == "([":
+        return {"error": "this is not a pattern", "code": "invalid-argument"}
+    lines = [ShownLine("n2", "2026-03-02T10:00:00.000Z", "warning", f"worker: attempt failed{mark}", True)]
+    gone = {"n2": {"holder": "n3", "until": ""}}
+    return {
+        "matches": lines,
+        "counts": {"n2": 1},
+        "seconds": 0.04,
+        "truncated": False,
+        "unreachable": {"n2": ""},
+        "gone": gone,
+    }
+
+
+if __name__ == "__main__":
+    server = StandIn(*sys.argv[1:2])
+    sys.stdout.write(f"{server.url}  (scenes: {', '.join(SCENES)})\n")
+    server.serve_forever()

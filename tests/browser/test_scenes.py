@@ -1,0 +1,114 @@
+# The pages of the dashboard, with made-up clusters behind them.
+from __future__ import annotations
+
+import json
+import threading
+
+import pytest
+
+from tests.browser.scenes import MARKUP, SCENES
+from tests.browser.stand_in import StandIn
+
+VIEWS = ("now", "machines", "models", "work", "requests")
+
+
+@pytest.fixture
+def node(page):
+    server = StandIn()
+    threading.Thread(target=server.serve_forever, args=(0.02,)).start()
+    yield server
+    page.open("about:blank", "body")
+    server.is_gone.set()
+    server.shutdown()
+    server.server_close()
+
+
+def show(page, node, scene, view="now"):
+    node.scene = SCENES[scene]
+    page.open(f"{node.url}/?{scene}#/{view}")
+
+
+def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
+    headings = {}
+    for scene in SCENES.keys() - {"markup"}:
+        show(page, node, scene)
+        for width in (1280, 360):
+            page.resize(width)
+            for view in VIEWS:
+                page.go(view)
+                headings[scene, view] = page.text("main h1, main .empty h2")
+                assert page.run("document.documentElement.scrollWidth <= innerWidth"), (scene, view, width)
+    assert [headings["calm", view] for view in VIEWS] == [
+        *("Nothing needs you.", "5 machines", "3 models", "2 jobs running", "Last requests")
+    ]
+    assert [headings["two-dead", view] for view in VIEWS[:2]] == ["Two things need you.", "3 of 5 machines"]
+    assert [headings["nothing-deployed", view] for view in VIEWS[2:]] == [
+        "No model yet",
+        "No work yet",
+        "No request yet",
+    ]
+    assert (headings["many", "models"], headings["hundred", "machines"]) == ("200 models", "100 machines")
+    assert headings["not-signed-in", "work"] == headings["not-signed-in", "requests"] == "Sign in"
+
+
+def test_what_users_have_written_stays_text(page, node, tmp_path):
+    show(page, node, "markup")
+    for view in VIEWS:
+        page.go(view)
+        page.shows(MARKUP)
+        assert page.run("document.images.length") == 0, view
+    page.fill(".logs input", "fail")
+    page.click(".logs .main")
+    assert (page.text(".lines mark"), page.text(".lines code")) == ("fail", f"worker: attempt failed{MARKUP}")
+    page.go("models")
+    page.click("a.name[href*=iris]")
+    page.shows(f"petal length{MARKUP}", ".quality .how")
+    page.click(".cells button")
+    assert page.text(".said b") == f"cat{MARKUP}"
+    (file := tmp_path / f"{MARKUP}.onnx").write_bytes(b"model")
+    page.drop(file)
+    assert page.text("dialog[open] h2") == f"Deploy {MARKUP}.onnx"
+    assert page.run("document.images.length") == 0
+
+
+def test_a_row_is_checked_and_sent_as_it_was_typed_while_figures_move(page, node):
+    show(page, node, "calm", "models/iris")
+    page.fill(".cells input", "six")
+    page.click(".cells button")
+    assert "sepal length: “six” is not a number" in page.text(".answer .bad")
+    page.fill(".cells input", "12345678901234567891")
+    page.run("window.row = document.querySelector('tbody tr'), window.before = row.textContent")
+    page.wait("row.isConnected && row.textContent !== before")
+    page.click(".cells button")
+    page.text(".said")
+    page.go("models/topic")
+    page.fill(".words textarea", 'say "hi"')
+    page.click(".words button")
+    page.text(".said")
+    row, text = map(json.loads, node.posted)
+    assert (row["sepal length"], text) == (12345678901234567891, ['say "hi"'])
+
+
+def test_the_keyboard_changes_views_and_reads_a_chart(page, node):
+    show(page, node, "calm", "requests")
+    page.key("/", 191)
+    page.call("Input.insertText", text="([")
+    page.click(".logs .main")
+    assert "not a pattern" in page.text(".logs .bad")
+    page.run("document.activeElement.blur()")
+    page.key("1", 49)
+    page.wait("document.querySelector('.day input')")
+    page.run("document.querySelector('.day input').focus()")
+    page.key("Home", 36)
+    first = page.run("document.querySelector('.day input').ariaValueText")
+    page.key("ArrowRight", 39)
+    page.wait(f"document.querySelector('.day input').ariaValueText !== {json.dumps(first)}")
+    assert page.text(".figures .note").startswith("at ")
+
+
+def test_the_page_says_so_while_its_node_is_gone(page, node):
+    show(page, node, "calm")
+    node.is_gone.set()
+    assert "No answer from n1" in page.text(".lost")
+    node.is_gone.clear()
+    page.wait("!document.querySelector('.lost')")
