@@ -12,7 +12,7 @@ from itertools import accumulate, islice
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument, Unavailable
-from idunno.base.input_kinds import ARROW_STREAM as ARROW_STREAM
+from idunno.base.input_kinds import ARROW_STREAM
 from idunno.models.contract import TEXT, Contract
 from idunno.worker.inputs.objects import Objects
 from idunno.worker.inputs.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, HEAD_ROWS, Budget, Chunk

@@ -38,7 +38,7 @@ class Objects:
         names: dict[str, None] = {}
         records = [value for value in head if isinstance(value, dict) and value]
         self._spelled: dict[str, str] = {}  # a name however its words are set apart: the name
-        for record in records:
+        for record in sorted(records, key=len, reverse=True):  # one that leaves out its gaps says no order
             names.update(dict.fromkeys(self._respelled(record) if record.keys() - names.keys() else record))
             if len(names) > len(self._spelled):
                 self._spelled = {spelled(name): name for name in reversed(names)}
@@ -157,6 +157,9 @@ def _rows_of_object(value: dict[str, Any], contract: Contract) -> list[object]:
                 return [{name: cell for name, cell in row.items() if name not in index} for row in inner]
             return rows(inner, contract)
     kinds = {type(part) for part in value.values()}
+    single = len(ports) == row_size(ports[0]) == 1 and not takes_whole(contract)
+    if single and len(value) > 1 and _counts(list(value)) and not kinds & {dict, list}:
+        return list(value.values())  # one column of pandas, by its index
     if kinds == {dict}:
         return _by_index(value, contract)
     if kinds == {list} and len({len(part) for part in value.values()}) == 1 and len(value) > 1:

@@ -188,6 +188,13 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
         for name in ("BMI", "PK", "PAR1", "RIFF", "GIF8", "BZh", "FEA1", "shelftype")
     ),
     ("mustard where tar has ustar", b"text\n" + b"a" * 250 + b" mustard on it\n", TEXT, ["a" * 250 + " mustard on it"]),
+    (
+        "objects without their gaps",
+        b'{"b": 2, "c": 3, "d": 4}\n{"a": 5, "b": 6, "c": 7, "d": 8}\n',
+        FOUR,
+        [[None, 2, 3, 4], [5, 6, 7, 8]],
+    ),
+    ("to_json() of a column", FRAME[NAMES[0]].to_json().encode(), ONE, [[5.1], [4.9], [7.0]]),
     ("JSON with a comma at its end", b'["good",\n"bad",\n]', TEXT, "is no JSON"),
     ("print() of a list of dicts", b"[{'a': 5.1, 'b': 3.5, 'c': 1.4, 'd': 0.2}]", FOUR, "is no JSON"),
     ("print() of an array", b"[[5.1 3.5 1.4 0.2]\n [4.9 3.  1.5 0.25]]", FOUR, "is no JSON"),
