@@ -186,8 +186,12 @@ class SchedulerService:
         return {model: why for model, why in found.items() if why}
 
     def rates(self) -> dict[str, float]:
-        """Queries/s of each model over the last 10 s."""
-        return self._window.rates(self._clock_ms())
+        """Queries/s of each model over the last 10 s. Only the leader knows those of requests."""
+        rates = self._window.rates(self._clock_ms())
+        if self._leading is not None:
+            for model, rate in self._leading.autoscaler.demand.rates(self._clock_ms()).items():
+                rates[model] = rates.get(model, 0.0) + rate
+        return rates
 
     # -- inside -------------------------------------------------------------------------------------------------------
 

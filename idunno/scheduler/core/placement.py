@@ -185,7 +185,7 @@ class _Plan:
                 self._keep(version, node, 1, why)
                 return
         if hot:
-            limit = ", or a higher --workers or --max-workers" if version.others else ""
+            limit = ", or a deploy that allows it more workers" if version.others else ""
             mend = MORE_MEMORY if candidates else "another worker"
             self.others.append(Lack(version.key, f"{why}; {mend} would help{limit}"))
 
