@@ -26,6 +26,8 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "down": "stop it",
         "status": "is it healthy, and why",
         "dashboard": "a link for the browser",
+        "top": "the same, live",
+        "doctor": "check the machines",
         "members": "nodes and their states",
         "init": "make a new cluster",
         "join": "add this machine to it",
@@ -84,6 +86,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
     },
     "Logs and shell": {
         "grep": "search the nodes' logs",
+        "trace": "where the time went",
         "shell": "commands line by line",
     },
 }

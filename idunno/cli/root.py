@@ -10,6 +10,7 @@ from idunno.base.os_errors import naming
 from idunno.cli import (
     applications,
     dashboard,
+    doctor,
     files,
     jobs,
     local_nodes,
@@ -21,6 +22,8 @@ from idunno.cli import (
     recovery,
     service,
     tokens_and_users,
+    top,
+    trace,
     upkeep,
 )
 from idunno.cli.options import Group, command
@@ -70,6 +73,9 @@ def _fill(root: Group) -> None:
         *jobs.COMMANDS,
         *recovery.COMMANDS,
         service.service,
+        top.top,
+        doctor.doctor,
+        trace.trace,
         logs.grep,
         dashboard.dashboard,
         shell,

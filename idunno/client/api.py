@@ -14,6 +14,7 @@ from idunno.client.backups import Backups
 from idunno.client.base import Deadline
 from idunno.client.dashboard import Dashboard
 from idunno.client.declarations import Declarations
+from idunno.client.diagnosis import Diagnosis
 from idunno.client.dumps import Dumps
 from idunno.client.jobs import Job, Jobs
 from idunno.client.locate import Place, locate
@@ -31,7 +32,7 @@ LOOK_S: Final = 0.5
 __all__ = ["Cluster", "Job", "connect_async", "open_cluster"]
 
 
-class Cluster(Jobs, Declarations, Predictions, Operations, Backups, Dashboard, Dumps):
+class Cluster(Jobs, Declarations, Predictions, Operations, Backups, Dashboard, Diagnosis, Dumps):
     """A connection to a cluster; it goes on when nodes are lost. `idunno.connect_async` makes one.
 
     Use it with `async with`, or call `close` at the end.

@@ -58,6 +58,7 @@ from idunno.coordinator.api import (
     UserRow,
 )
 from idunno.dashboard.api import DashboardLink
+from idunno.diagnosis.core.api import Finding, Span, Trace
 from idunno.grep.messages import CopyUsed, Line
 from idunno.models.contract import PictureRule, Port
 from idunno.quality.api import ColumnDifference, ColumnProfile, Quality, QualityDay
@@ -131,6 +132,7 @@ __all__ = [
     "Explanation",
     "Failure",
     "FileInfo",
+    "Finding",
     "FinishedJob",
     "FolderDeleted",
     "FolderGot",
@@ -176,6 +178,7 @@ __all__ = [
     "RetainRow",
     "ScrubAnswer",
     "Snapshot",
+    "Span",
     "Stage",
     "StatusAnswer",
     "StoreAnswer",
@@ -185,6 +188,7 @@ __all__ = [
     "Times",
     "TokenRow",
     "TooLarge",
+    "Trace",
     "TrashRow",
     "Unauthenticated",
     "Unavailable",

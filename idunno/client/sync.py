@@ -212,6 +212,8 @@ class Cluster(_Mirror[api.Cluster]):
     grep = _waits(api.Cluster.grep)
     dashboard_link = _waits(api.Cluster.dashboard_link)
     end_sign_ins = _waits(api.Cluster.end_sign_ins)
+    check = _waits(api.Cluster.check)
+    trace = _waits(api.Cluster.trace)
     snapshot = _waits(api.Cluster.snapshot)
     dump = _waits(api.Cluster.dump)
 

@@ -171,12 +171,13 @@ class Checkups:
             if target in examined
         ]
         absent = [_silent(one, silent[one.node], tried, names) for one in members if one.node in silent]
+        version = 0 if silent else self._machine_version()  # an upgrade needs all nodes
         return Findings(
             [
                 *(absent or [Finding("nodes", "ok", f"{len(members)} of {len(members)} answer")]),
                 *of_links(links),
                 *of_clocks({names[node]: clock for node, clock in clocks.items()}),
-                *of_machines([one.facts for one in examined.values()], machine_version=self._machine_version()),
+                *of_machines([one.facts for one in examined.values()], machine_version=version),
             ]
         )
 

@@ -24,10 +24,8 @@ _ESCAPE: Final = r"\\[\\.^$*+?{}\[\]|()dDwWsS]"
 _CLASS: Final = r"\[\^?(?:\w-\w|[\w .,/@=\"]|\\[dws])+\]"
 _REPEAT: Final = r"(?:[*+?]|\{\d{1,3}(?:,\d{0,3})?\})\??"
 _COMMON: Final = re.compile(rf"(?:(?:{_LETTER}|{_ESCAPE}|{_CLASS}|[.)])(?:{_REPEAT})?|\((?:\?:)?|[|^$]|\\b)+")
-_OPTIONS: Final = (
-    *("--no-config", "--text", "--no-unicode", "--encoding=none", "--threads=1"),
-    *("--count", "--no-filename", "--color=never"),
-)
+_OPTIONS: Final = ("-c", "-I", "-a", "-Enone", "-j1")
+"""Count, without the names of files, also in binary files, without decoding, on one core."""
 
 
 def suits(query: Query) -> bool:
@@ -51,13 +49,14 @@ async def count_lines(order: Order) -> int | None:
         process = await asyncio.create_subprocess_exec(
             "rg",
             *_OPTIONS,
-            *(["--ignore-case"] if query.ignore_case else []),
-            *(["--invert-match"] if query.invert else []),
-            *("--regexp", query.pattern, "--"),
+            *(["-i"] if query.ignore_case else []),
+            *(["-v"] if query.invert else []),
+            *("-e", f"(?-u){query.pattern}"),  # classes and case know ASCII only, as in Python
             *(f"/dev/fd/{descriptor}" for descriptor in descriptors),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.DEVNULL,
+            env={"PATH": os.environ.get("PATH", os.defpath)},  # so it reads no file of settings
             pass_fds=descriptors,
             start_new_session=True,  # Ctrl-C on a node in the foreground is for the node
         )

@@ -83,7 +83,7 @@ class GrepService:
         check(call.request)
         if call.request.files:
             if not call.actor.may(Role.ADMIN):
-                raise PermissionDenied("only admins search other files than the logs: leave out --files")
+                raise PermissionDenied("only admins search other files than the logs: ask an admin, or search the logs")
             log.info("files are searched", extra={"files": call.request.files, "by": call.actor.name})
         if self._queries >= QUERIES_MAX:
             raise Exhausted(

@@ -52,6 +52,7 @@ from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine_snapshots import Keeper
 from idunno.coordinator.messages import LEFT
 from idunno.coordinator.service import CoordinatorService
+from idunno.diagnosis.checkup import Checkups
 from idunno.grep.copy_sender import CopySender
 from idunno.grep.copy_store import CopyStore
 from idunno.grep.service import GrepService
@@ -77,6 +78,8 @@ from idunno.node.services.clock import ClockCalls
 from idunno.node.services.dump import Dumping, consensus_state, software, work_under_way
 from idunno.node.services.serving import Serving
 from idunno.node.services.status import Seat
+from idunno.node.services.trace_export import export_traces
+from idunno.node.services.traces import Traces
 from idunno.node.stop_steps import STEP_S, StopSteps
 from idunno.node.system.clocks import Clocks
 from idunno.node.system.loop_delay import Lateness
@@ -313,6 +316,7 @@ class Node:
             fail=self.fail,
         )
         self._make_services()
+        self._make_diagnosis()
         self.server.register(LEFT, self._told_of_leaving)
         self._connect(applier)
 
@@ -377,6 +381,31 @@ class Node:
                 "version": lambda: software(self.me, self.boot, platform.now_ms()),
             },
         )
+
+    def _make_diagnosis(self) -> None:
+        platform, members = self.platform, self.membership.view
+        self.traces = Traces(
+            self.config.name,
+            self.server,
+            self.peers,
+            members,
+            self.machine,
+            read=self.coordinator.read,
+            tasks=self.agent.task_times,
+            requests=None if self.serving is None else self.serving.looks.requests,
+            now_ms=platform.now_ms,
+        )
+        if (examine := platform.examine) is not None:
+            self.membership.overhear = Checkups(
+                self.server,
+                self.peers,
+                members,
+                self.me,
+                examine=lambda: platform.offload(examine),
+                machine_version=lambda: self.machine.roster.machine_version,
+                now_ms=platform.now_ms,
+                random_bytes=platform.random_bytes,
+            ).overheard
 
     def _make_files(self) -> None:
         sdfs = SdfsConfig(
@@ -497,6 +526,8 @@ class Node:
         )
         self._tasks.begin(meeting, "meet")
         self._tasks.begin(self._keep_connected(), "keep connected")
+        if self.platform.collector:
+            self._tasks.begin(export_traces(self.platform.collector, self.traces.take_sampled), "export traces")
         self._to_stop.add("tasks", self._tasks.end)
         # The socket comes last, so that a client that can connect to it finds a working node.
         if self.platform.socket_path is not None:

@@ -5,6 +5,7 @@
 #         the only place where the real parts are made. A simulated world makes its own.
 from __future__ import annotations
 
+import os
 import random
 import secrets
 import time
@@ -19,6 +20,7 @@ import msgspec
 from idunno.base.disk import Disk
 from idunno.base.open_files import shortage
 from idunno.coordinator.api import Succession
+from idunno.diagnosis.core.findings import Facts
 from idunno.gateway.spawn import Spawn as SpawnGateway
 from idunno.gateway.spawn import spawn_gateway
 from idunno.grep.log_tail import LogTail
@@ -27,6 +29,7 @@ from idunno.grep.ripgrep import CountLines, count_lines
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import Identity, KnownPeers, Secrets, load_peers, load_secrets, next_boot
 from idunno.node.members.recovered_cluster import load_succession
+from idunno.node.services.trace_export import collector_url
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.node.system.garbage import lasting
@@ -66,6 +69,10 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     spawn_runner: RunnerFactory
     spawn_search: Spawn
     count_lines: CountLines | None = None
+    examine: Callable[[], Facts] | None = None
+    """Measures this machine, and blocks meanwhile. None: the node answers no `doctor`."""
+    collector: str = ""
+    """The URL to which traces are sent; "": none."""
     log_tail: LogTail | None = None
     """None: the log of this node is not copied to others."""
     spawn_gateway: SpawnGateway | None = None
@@ -120,6 +127,11 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
     doors = Doors()
     certificate, key = str(directory / "node.pem"), str(directory / "node.key")
 
+    def examine() -> Facts:
+        from idunno.node.directory import examination  # it loads much that a node needs for nothing else
+
+        return examination.examine(directory, config)
+
     def close() -> None:
         log_offload.close()
         offload.close()
@@ -142,6 +154,8 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         spawn_search=spawn_child,
         count_lines=count_lines,
         log_tail=log_tail,
+        examine=examine,
+        collector=collector_url(os.environ.get("IDUNNO_OTLP", "")),
         server_tls=server_context(certificate, key, held.ca_pem),
         client_tls=client_context(certificate, key, held.ca_pem),
         anonymous_tls=client_context(None, None, None),

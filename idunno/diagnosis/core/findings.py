@@ -58,7 +58,7 @@ class Link(NamedTuple):
 
 
 def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[Finding]:
-    """`machine_version`: that of the cluster; 0: it is not known."""
+    """`machine_version`: that of the cluster; 0: it is not judged."""
     if not machines:
         return []
     tested = [one for one in machines if not one.disk_error] or machines

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import heapq
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -29,6 +30,7 @@ from idunno.wire.calls import A, Actor, Call, Empty, Method, Peers, Q, Registrar
 from idunno.worker.core.task_times import TaskTimes
 
 ASK_S: Final = 3.0
+READ_S: Final = 1.0
 SHOWN_MAX: Final = 200
 """Tasks of a job, or requests, in one trace: the failed ones and the longest."""
 JOBS_MAX: Final = 3
@@ -193,6 +195,8 @@ class Traces:
             raise InvalidArgument("give the id of a job, of a request (its header X-Request-Id), or of a trace")
         if (given := parse_traceparent(what)) is not None:
             what = given.trace
+        with contextlib.suppress(IdunnoError):  # without a scheduler, what this node has applied will do
+            await self._read(READ_S)
         try:
             named = visible(self._machine, what, actor).job
         except NotFound:
