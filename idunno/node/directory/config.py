@@ -82,6 +82,9 @@ class NodeConfig:
     """The path of a PEM file for addresses that other machines reach; "": the node's own."""
     http_key: str = ""
     """The path of the certificate's private key."""
+    gateway_port: int = 0
+    """The TCP port at which the gateways of other nodes ask this one, at the host of `listen`. 0:
+    any free one. Where it is blocked, requests take the slower way through the nodes."""
     log_level: str = "info"
 
     def __post_init__(self) -> None:
@@ -123,6 +126,8 @@ class NodeConfig:
             raise InvalidArgument(f"scheduler_works={self.scheduler_works!r} must be auto, always or never")
         if self.log_level not in ("debug", "info", "warning", "error"):
             raise InvalidArgument(f"log_level={self.log_level!r} must be debug, info, warning or error")
+        if not 0 <= self.gateway_port < 65536:
+            raise InvalidArgument(f"gateway_port={self.gateway_port} in {CONFIG_FILE} must be 0 to 65535")
         http_addresses(self.http)
         if bool(self.http_certificate) != bool(self.http_key):
             raise InvalidArgument(f"http_certificate and http_key belong together: {CONFIG_FILE} has only one")
