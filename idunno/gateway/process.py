@@ -15,6 +15,7 @@ import socket
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from idunno.base.open_files import raise_limit
@@ -33,8 +34,11 @@ from idunno.worker.parent import die_with
 
 log = logging.getLogger("idunno.gateway")
 
-GARBAGE: Final = 50_000
+GARBAGE: Final = 10_000
 """New objects before the collector looks at them. Requests make many, and hardly any cycles."""
+COLLECT_S: Final = 10.0
+"""How often it looks at all, because it counts objects, and an error may hold a body of
+megabytes."""
 
 
 class ToNode(logging.Handler):
@@ -143,7 +147,10 @@ async def _run(control: int) -> None:
     logging.getLogger().setLevel(logging.INFO)
     process = link.gateway = Process(loop, link)
     loop.add_reader(link.fileno(), link.readable)
-    await process.ended.wait()
+    while not process.ended.is_set():
+        with suppress(TimeoutError):
+            await asyncio.wait_for(process.ended.wait(), COLLECT_S)
+        gc.collect()
     process.dispatcher.close()
 
 

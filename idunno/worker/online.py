@@ -25,6 +25,7 @@ from idunno.base.errors import (
     InvalidArgument,
     ModelFailed,
     TooLarge,
+    from_code,
 )
 from idunno.base.memory_files import memory_file
 from idunno.coordinator.machine.records import NOTE_CHARACTERS_MAX
@@ -302,8 +303,9 @@ def _read(question: AskBody, data: memoryview, model: Model) -> Batch:
 
 
 def _reason(error: IdunnoError | OSError | MemoryError) -> IdunnoError:
+    """A new error, because the trace of the old one would keep the request's bytes in memory."""
     if isinstance(error, IdunnoError):
-        return error
+        return from_code(error.code, str(error))
     if isinstance(error, OSError):
         return DiskFailed(f"the request cannot be read: {error.strerror}")
     return TooLarge(f"there is no memory for these rows: {MORE}")

@@ -106,6 +106,7 @@ class Connection(asyncio.Protocol):
             left.append(self._receiving)
             self._receiving = None
         self._more = []
+        del self._parser  # it holds this connection, which only the collector would free
         if self._unsent is not None:
             site.memory.free(self._unsent)
         for request in left:
@@ -148,7 +149,8 @@ class Connection(asyncio.Protocol):
     def eof_received(self) -> bool:
         """The client sends no more, but may still read: True keeps the connection for that."""
         self._is_half_closed = self._is_last = True
-        self._drop_received()
+        if self._receiving is not None:
+            self._fail(DecodeError(f"the request is cut off after {self._received} bytes of its body"))
         return bool(self._under_way)
 
     def pause_writing(self) -> None:
@@ -415,11 +417,6 @@ class Connection(asyncio.Protocol):
                 self._transport.resume_reading()
             else:
                 self._transport.pause_reading()
-
-    def _drop_received(self) -> None:
-        if self._receiving is not None:
-            size, self._receiving, self._more = self._receiving.size, None, []
-            self._site.memory.free(size)
 
     def _end(self) -> None:
         if self._has_rest and not self._is_half_closed and self._transport.can_write_eof():

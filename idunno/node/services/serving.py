@@ -91,7 +91,7 @@ class Serving:
         if any(place.is_open for place in places):
             _check_certificate(certificate, key)
         names = [name.strip() for name in config.http_names.split(",") if name.strip()]
-        place = parse_address(config.listen)[0], 0
+        place = parse_address(config.listen)[0], config.gateway_port
         self._gateway.start(sockets, Listen(config.name, names, places, certificate, key, place))
 
     def caught_up(self) -> None:

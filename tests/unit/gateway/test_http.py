@@ -286,7 +286,9 @@ def test_a_client_that_ends_its_side_gets_its_answers(site: Site, app: App) -> N
     client.send(post("/later", b"") + post("/a", b"cut")[:-1])
     client.half_close()
     app.waiting[0].answer(b"1")
-    assert [body for _, _, body in client.answers()] == [b"1"]
+    (_, _, first), (status, _, second) = client.answers()
+    assert (first, status) == (b"1", 400)
+    assert b"cut off after 2 bytes" in second
     assert client.transport.closed
     assert not site.memory.used
 

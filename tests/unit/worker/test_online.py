@@ -2,14 +2,16 @@
 from __future__ import annotations
 
 import time
+import weakref
 from types import SimpleNamespace
 from typing import Any, cast
 
 import numpy as np
 import pytest
 
-from idunno.models.contract import Contract
+from idunno.models.contract import Contract, Port
 from idunno.worker import online
+from idunno.worker.door_protocol import AskBody
 from idunno.worker.online import Batch, Online
 from idunno.worker.runtimes import Answered
 from idunno.worker.tensors.feeds import Group
@@ -30,3 +32,13 @@ def test_an_answer_that_grows_too_large_is_refused_before_all_is_computed(monkey
     assert made._values(cast(Any, model), batch, time.monotonic() + 60) == b'"%b"\n' % (b"x" * 98) * 2
     assert asked == [0, 1, 2, 10, 11]
     assert {at: error.code for at, error in batch.errors.items()} == {0: "too-large"}
+
+
+def test_the_error_for_a_file_that_cannot_be_read_does_not_keep_its_bytes() -> None:
+    model = SimpleNamespace(contract=Contract("onnx", (Port("x", "float32", (None, 4), 0),), ()))
+    content = memoryview(bytes(range(256)))
+    kept = weakref.ref(content)
+    batch = online._read(AskBody(1, "", [256], False, 1.0), content, cast(Any, model))
+    del content
+    assert batch.errors[0].code == "invalid-argument"
+    assert kept() is None
