@@ -41,6 +41,8 @@ def launch() -> None:
     standard = list(sys.path)
     sys.prefix = sys.exec_prefix = plan.prefix
     site.setquit()
+    for stream in (sys.stdout, sys.stderr):  # one write for each line, not one for each word
+        stream.reconfigure(line_buffering=True, write_through=False)  # type: ignore[union-attr]
     worker = os.path.dirname(os.path.abspath(__file__))
     sys.path.append(os.path.dirname(os.path.dirname(worker)))
     from idunno.base.open_files import lower_limit

@@ -30,8 +30,9 @@ from idunno.worker.sandbox.readable import holder_of, node_python
 log = logging.getLogger("idunno.worker")
 
 FOLDER: Final = "sandboxes"
-PRINT_PAUSE_S: Final = 0.01
-"""After each read of what a process prints. Its pipe holds 64 KB, so it prints 6 MB a second at most."""
+PRINT_PAUSE_S: Final = 0.003
+"""After each read of what a process prints, so that it cannot keep the node's loop busy. Its pipe holds some
+250 lines meanwhile."""
 INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
 VARIABLES: Final = {
     # numpy's own thread pool would cost each process a stack per core: the runtime has its own.

@@ -27,8 +27,8 @@ DISK_LEAST_BYTES: Final = 16 * 1024**2
 """So much a process may always have."""
 PRINTED_S: Final = 10.0
 PRINTED_BYTES_MAX: Final = 20_000_000
-PRINTED_LINES_MAX: Final = 500_000
-"""In PRINTED_S. A line for each request stays far below that."""
+PRINTED_LINES_MAX: Final = 200_000
+"""In PRINTED_S. A line for each batch stays below that."""
 
 
 class Limits(NamedTuple):

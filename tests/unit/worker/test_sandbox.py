@@ -142,7 +142,7 @@ async def test_a_pth_file_runs_inside_and_the_nodes_other_packages_are_not_there
         ("kept.append(os.open('.', os.O_TMPFILE | os.O_RDWR)); os.write(kept[-1], b'x' * 2**20)", "to the disk"),
         ("os.mkdir('d' * 200); os.chdir('d' * 200)", "its folder cannot be measured"),
         ("threading.Thread(target=time.sleep, args=[60]).start()", "threads, and may have 20"),
-        ("sys.stderr.write('x\\n' * 10_000)", "it printed more than 500,000 lines in 10 s"),
+        ("sys.stderr.write('x\\n' * 10_000)", "it printed more than 200,000 lines in 10 s"),
     ],
 )
 async def test_a_process_that_passes_a_limit_is_ended_and_leaves_nothing(tmp_path, step, told):
