@@ -61,10 +61,14 @@ def deploy(
     began = time.monotonic()
     shown: dict[str, str] = {}
 
-    why = WaitReason()
+    why, said_lines = WaitReason(), list[str]()
+
+    def told(line: str) -> None:
+        said_lines.append(line)  # a step of an installation is progress, too
+        note(line)
 
     def progress(info: ModelInfo) -> None:
-        why.heard(info, info.reason)
+        why.heard((info, len(said_lines)), info.reason)
         for worker in info.workers:
             if shown.get(worker.node) != worker.state:
                 shown[worker.node] = worker.state
@@ -87,7 +91,7 @@ def deploy(
                 shadow=shadow,
                 sent=sent,
                 progress=progress,
-                told=note,
+                told=told,
             )
         with suppress(IdunnoError):  # the model is deployed all the same
             if (said := (await cluster.contract(name)).why).startswith(UNTRIED):

@@ -207,8 +207,8 @@ class FromElsewhere(RelayedPrediction):
     def failed(self, error: IdunnoError) -> None:
         self._reply(Predicted(self._number, code=error.code, text=str(error)), ())
 
-    def died(self) -> None:
-        self._reply(Predicted(self._number, died=True), ())
+    def died(self, how: str) -> None:
+        self._reply(Predicted(self._number, died=True, text=how), ())
 
 
 class FarWay(Way):
@@ -218,6 +218,7 @@ class FarWay(Way):
         """What the other side says to the question."""
         self._trip.worker = answer.worker or self._trip.worker
         if answer.died:
+            self.death = answer.text
             self._owner.has_died(self, self._unanswered())
         elif answer.again:
             self._owner.is_to_ask(self, self._unanswered())

@@ -153,15 +153,13 @@ class Dispatcher:
             prediction.deaths += 1
             if isinstance(prediction, RelayedPrediction):
                 prediction.over = True
-                prediction.died()
+                prediction.died(way.death)
             elif prediction.deaths == 1:
                 self.submit(prediction)
             else:
                 self._remember(prediction, way.key[1])
-                end(
-                    prediction,
-                    ModelFailed(f"a process of model {way.key[0]} died of this request, and a second one, too"),
-                )
+                said = f"a process of model {way.key[0]} died of this request, and a second one, too"
+                end(prediction, ModelFailed(f"{said}: {way.death}" if way.death else said))
 
     def is_to_ask(self, way: Way, asked: list[Prediction]) -> None:
         self._drop(way)

@@ -59,7 +59,7 @@ class RelayedPrediction(Prediction):
     def answered(self, answer: bytes, data: bytes) -> None:
         raise NotImplementedError
 
-    def died(self) -> None:
+    def died(self, how: str) -> None:
         """The process died. Whoever asked knows the requests, and asks each again alone."""
         raise NotImplementedError
 
@@ -86,6 +86,7 @@ class Way:
         self.key, self.pace = key, pace or Pace()
         self.asked: list[Prediction] = []
         self.rows = 0  # of the last question; a file counts as one
+        self.death = ""  # how its process has died last, if that is known
         self._owner = owner
         self._id = random.getrandbits(48)  # no answer to an earlier gateway has one of ours
         self._line: Line | None = None
@@ -165,6 +166,7 @@ class Door(Way):
                 if packet.descriptors:
                     close_all(packet.descriptors)
                 answered = decode_answer(packet.head)
+                self.death = answered.died[:1000]
                 if answered.id == self._id and self.asked:  # else it is for a gateway that has ended
                     self._owner.has_computed(self, sum(answered.rows), answered.took_s)
                     self._answered(answered, packet.head, packet.data)

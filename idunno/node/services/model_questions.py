@@ -157,7 +157,8 @@ class ModelQuestions:
             if not answer.died or last_try:
                 break
         if answer.died:
-            raise from_code("model-failed", f"a process of model {request.model} died of this request, twice")
+            how = f": {answer.text}" if answer.text else ""
+            raise from_code("model-failed", f"a process of model {request.model} died of this request, twice{how}")
         if answer.code:
             raise from_code(answer.code, answer.text)
         answered = decode_answer(answer.answer)
