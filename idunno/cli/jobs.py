@@ -16,6 +16,7 @@ from idunno.base.os_errors import naming
 from idunno.cli import render
 from idunno.cli.options import BATCH, JOB, LOCAL, MODEL, command, settings
 from idunno.cli.running import note, result, seconds_since, usage, work
+from idunno.cli.trainings import cancel_training
 from idunno.cli.wait_reason import WaitReason
 
 if TYPE_CHECKING:
@@ -244,7 +245,10 @@ def jobs(everybody: bool) -> None:
 @command("cancel", example="idunno cancel 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")
 @click.argument("job", type=JOB)
 def cancel(job: str) -> None:
-    """Stop JOB. The results that it already has are kept."""
+    """Stop JOB, or a training. The results that a job already has are kept."""
+    if job.startswith("train-"):
+        cancel_training(job)
+        return
     info = work(lambda cluster: cluster.cancel(job))
     result(info, lambda: click.echo(f"job {info.job}: {info.state}, {info.done} of {info.queries} queries answered"))
 

@@ -78,6 +78,8 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "results": "answers of a job",
         "cancel": "stop a job",
         "forget": "remove a finished job",
+        "train": "train one on a worker",
+        "trainings": "your trainings",
         "rates": "queries per second",
         "times": "seconds per query",
         "batch-size": "queries per task",

@@ -24,6 +24,7 @@ from idunno.cli import (
     tokens_and_users,
     top,
     trace,
+    trainings,
     upkeep,
 )
 from idunno.cli.options import Group, command
@@ -71,6 +72,7 @@ def _fill(root: Group) -> None:
         *applications.COMMANDS,
         *predictions.COMMANDS,
         *jobs.COMMANDS,
+        *trainings.COMMANDS,
         *recovery.COMMANDS,
         service.service,
         top.top,

@@ -21,6 +21,7 @@ from idunno.client.locate import Place, locate
 from idunno.client.operations import Operations
 from idunno.client.predictions import Predictions
 from idunno.client.session import Dial, Session
+from idunno.client.trainings import Trainings
 
 CONNECT_S: Final = 10.0
 """The limit for reaching the first node. It is enough for three doors that do not answer, and one
@@ -32,7 +33,7 @@ LOOK_S: Final = 0.5
 __all__ = ["Cluster", "Job", "connect_async", "open_cluster"]
 
 
-class Cluster(Jobs, Declarations, Predictions, Operations, Backups, Dashboard, Diagnosis, Dumps):
+class Cluster(Jobs, Trainings, Declarations, Predictions, Operations, Backups, Dashboard, Diagnosis, Dumps):
     """A connection to a cluster; it goes on when nodes are lost. `idunno.connect_async` makes one.
 
     Use it with `async with`, or call `close` at the end.

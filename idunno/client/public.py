@@ -83,6 +83,7 @@ from idunno.scheduler.core.application_api import (
     Variant,
     VariantFigures,
 )
+from idunno.scheduler.core.training_api import TrainingInfo
 from idunno.sdfs.core.api import (
     BlockCopies,
     DeleteAnswer,
@@ -189,6 +190,7 @@ __all__ = [
     "TokenRow",
     "TooLarge",
     "Trace",
+    "TrainingInfo",
     "TrashRow",
     "Unauthenticated",
     "Unavailable",

@@ -193,6 +193,13 @@ class Cluster(_Mirror[api.Cluster]):
     cancel = _waits(api.Cluster.cancel)
     forget = _waits(api.Cluster.forget)
 
+    # trainings
+    train = _waits(api.Cluster.train)
+    follow_training = _waits(api.Cluster.follow_training)
+    training = _waits(api.Cluster.training)
+    trainings = _waits(api.Cluster.trainings)
+    cancel_training = _waits(api.Cluster.cancel_training)
+
     # the cluster itself
     members = _waits(api.Cluster.members)
     member_events = _waits(api.Cluster.member_events)

@@ -82,7 +82,7 @@ class Trainings(ModelFiles):
         Raises ModelFailed (with the script's last lines), Cancelled, NotFound, DeadlineExceeded (it
         goes on).
 
-        >>> (await cluster.follow_training(info.training, lines=print)).version
+        >>> (await cluster.follow_training("train-3f0c", lines=print)).version
         """
         deadline, reader = self._deadline(PATIENCE_S), _Lines(lines or log.info)
         while True:
@@ -104,7 +104,7 @@ class Trainings(ModelFiles):
     async def training(self, training: str) -> TrainingInfo:
         """Tell the state of a training. Raises NotFound.
 
-        >>> (await cluster.training(info.training)).state
+        >>> (await cluster.training("train-3f0c")).state
         """
         return (await self._ask(GET_TRAINING, GetTraining(training))).info
 
@@ -118,7 +118,7 @@ class Trainings(ModelFiles):
     async def cancel_training(self, training: str) -> TrainingInfo:
         """Stop a training. Raises NotFound, Conflict (its model is being deployed).
 
-        >>> await cluster.cancel_training(info.training)
+        >>> await cluster.cancel_training("train-3f0c")
         """
         return await self._ask(CANCEL_TRAINING, CancelTraining(training))
 

@@ -80,6 +80,7 @@ from idunno.node.services.serving import Serving
 from idunno.node.services.status import Seat
 from idunno.node.services.trace_export import export_traces
 from idunno.node.services.traces import Traces
+from idunno.node.services.user_code import UserCode
 from idunno.node.stop_steps import STEP_S, StopSteps
 from idunno.node.system.clocks import Clocks
 from idunno.node.system.loop_delay import Lateness
@@ -257,11 +258,24 @@ class Node:
             SchedulerConfig(scheduler_works=config.scheduler_works),
         )
         self._cores = cores_of(config.cores or platform.cores, config.slots, config.threads)
+        stored = FileClient(lambda: self.local, offload=platform.offload, rng=rng)
+        self.user_code = UserCode(
+            me,
+            self.boot,
+            config,
+            self.coordinator,
+            applier,
+            self.peers,
+            self.server,
+            sandboxes=platform.sandboxes,
+            files=stored,
+            cores=config.cores or platform.cores,
+        )
         self.agent = Agent(
             me,
             self.boot,
             self._call_scheduler,
-            FileClient(lambda: self.local, offload=platform.offload, rng=rng),
+            stored,
             self.disk,
             platform.spawn_runner,
             rng=rng,
@@ -279,6 +293,7 @@ class Node:
                 warm_runner=config.warm_runner,
             ),
             available_memory=platform.available_memory,
+            code=self.user_code.of_models,
         )
         if platform.spawn_gateway is not None:
             self.serving = Serving(
@@ -513,6 +528,8 @@ class Node:
             self.dashboard.start()
             self._to_stop.add("dashboard", self.dashboard.stop)
         await self.agent.start()
+        self.user_code.start()
+        self._to_stop.add("trainings", self.user_code.stop)
         self._tasks.begin(self.clocks.watch(), "clocks")
         self._tasks.begin(self._introduce(), "introduce")
         meeting = meet_newcomers(

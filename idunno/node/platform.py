@@ -30,6 +30,7 @@ from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import Identity, KnownPeers, Secrets, load_peers, load_secrets, next_boot
 from idunno.node.members.recovered_cluster import load_succession
 from idunno.node.services.trace_export import collector_url
+from idunno.node.services.user_code import node_sandboxes
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.node.system.garbage import lasting
@@ -40,6 +41,7 @@ from idunno.sdfs.core.block_id import Offload
 from idunno.wire.certificates import client_context, server_context
 from idunno.worker.doors import Doors
 from idunno.worker.model_process import ChildFactory, RunnerFactory
+from idunno.worker.sandboxes import Sandboxes
 
 DATA_THREADS = 4
 """Threads for blocks, hashing and everything else except the log. Two cores can hash while two
@@ -67,6 +69,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """A clock that cannot be set, and that goes on while the machine sleeps. None: the loop's."""
     rng: random.Random
     spawn_runner: RunnerFactory
+    sandboxes: Sandboxes | None = None
+    """None: this node runs no code of users."""
     spawn_search: Spawn
     count_lines: CountLines | None = None
     examine: Callable[[], Facts] | None = None
@@ -124,7 +128,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
     held = load_secrets(directory)
     boot = next_boot(directory)
     log_offload, offload = ThreadOffload(1, "log"), ThreadOffload(DATA_THREADS, "data")
-    doors = Doors()
+    doors, sandboxes = Doors(), node_sandboxes(directory, config, usable_memory())
     certificate, key = str(directory / "node.pem"), str(directory / "node.key")
 
     def examine() -> Facts:
@@ -148,7 +152,8 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         now_ms=now_ms,
         steady_ms=steady_ms,
         rng=random.Random(secrets.randbits(256)),
-        spawn_runner=ChildFactory(str(directory), doors=doors),
+        spawn_runner=ChildFactory(sandboxes, doors),
+        sandboxes=sandboxes,
         spawn_gateway=spawn_gateway,
         doors=doors,
         spawn_search=spawn_child,

@@ -177,8 +177,8 @@ class RunnerFactory(Protocol):
 class ChildFactory:
     """Starts real child processes. `doors`: by which the gateway reaches them; None: there is no gateway."""
 
-    def __init__(self, sandboxes: Sandboxes | str, doors: Doors | None = None) -> None:
-        self._sandboxes, self._doors = Sandboxes(sandboxes) if isinstance(sandboxes, str) else sandboxes, doors
+    def __init__(self, sandboxes: Sandboxes, doors: Doors | None = None) -> None:
+        self._sandboxes, self._doors = sandboxes, doors
 
     async def __call__(self, environment: str = "") -> Runner:
         door: Door | None = None

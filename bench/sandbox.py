@@ -1,0 +1,85 @@
+"""What the sandbox and the packages of models cost.
+
+    python bench/sandbox.py [ROW ...]
+
+cost    the digits in a confined process and in a free one, in turns
+deploy  a model whose numpy is installed already, on four workers (the first deploy needs an index)
+"""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+import tempfile
+import time
+from collections import defaultdict
+from pathlib import Path
+
+import numpy as np
+import uvloop
+from job_clusters import cluster_of, run
+
+from idunno.worker.model_process import ChildFactory
+from idunno.worker.sandboxes import Sandboxes
+
+DIGITS = Path(__file__).parents[1] / "examples" / "digits" / "digits.onnx"
+ROUNDS = 7
+
+
+async def one_process(factory: ChildFactory, folder: Path) -> dict[str, float]:
+    """Milliseconds for each step."""
+    began, took = time.perf_counter(), {}
+
+    def note(step: str, count: int = 1) -> None:
+        nonlocal began
+        took[step], began = (time.perf_counter() - began) * 1000 / count, time.perf_counter()
+
+    runner = await factory()
+    note("start")
+    await runner.load("digits", str(folder / "model"), "onnx", threads=1, timeout_s=60)
+    note("load")
+    for rows, count in ((1, 1000), (1000, 50), (100_000, 1)):
+        for _ in range(count):
+            await runner.run(f"{folder}/rows.npy", "npy", 0, rows, f"{folder}/out", timeout_s=60, inline=4096)
+        note(f"task of {rows:,}", count)
+    await runner.close()
+    return took
+
+
+def cost(port: int) -> None:
+    async def measure(folder: Path) -> None:
+        times = defaultdict(list)
+        for _ in range(ROUNDS):
+            for is_on in (False, True):
+                for step, ms in (await one_process(ChildFactory(Sandboxes(str(folder), is_on=is_on)), folder)).items():
+                    times[step, is_on].append(ms)
+        for step in dict.fromkeys(step for step, _ in times):
+            free, confined = (statistics.median(times[step, is_on]) for is_on in (False, True))
+            print(f"{step}: {free:.3f} ms free, {confined:.3f} ms confined")
+
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        (folder / "model").mkdir()
+        (folder / "model" / DIGITS.name).write_bytes(DIGITS.read_bytes())
+        np.save(folder / "rows.npy", np.random.default_rng(0).random((100_000, 64), np.float32))
+        asyncio.Runner(loop_factory=uvloop.new_event_loop).run(measure(folder))
+
+
+def deploy(port: int) -> None:
+    with cluster_of(5, port) as (cluster, directory):
+        folder = directory.parent / "model"
+        folder.mkdir()
+        (folder / "requirements.txt").write_text("numpy==1.26.4\n")
+        (folder / "model.py").write_text("def predict(batch):\n    return batch.sum(axis=1)\n")
+        times = []
+        for number in range(1 + ROUNDS):
+            began = time.monotonic()
+            workers = cluster.deploy(f"m{number}", folder, told=lambda line: None).workers
+            times.append(time.monotonic() - began)
+            assert [worker.state for worker in workers] == ["ready"] * 4
+            cluster.undeploy(f"m{number}")
+        print(f"first {times[0]:.2f} s; then median {statistics.median(times[1:]):.2f} s, worst {max(times[1:]):.2f} s")
+
+
+if __name__ == "__main__":
+    run(__doc__, [cost, deploy])
