@@ -323,15 +323,16 @@ def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Gro
             if count > ROWS_MAX:
                 raise TooLarge(f"the request has {count} rows, and may have {ROWS_MAX}: {MORE}")
             groups: list[Group] = []
-            budget, rows = Budget(BYTES_MAX), 0
+            budget, rows, untrained = Budget(BYTES_MAX), 0, ""
             while rows < count:
                 chunk = source.read(rows, count, budget)
                 found, bad = feeds(chunk, model.contract)
                 for place, error in sorted(bad.items()):
                     raise InvalidArgument(error.error if count == 1 else f"row {rows + place}: {error.error}")
                 groups += [Group([rows + place for place in group.places], group.rows, group.whole) for group in found]
+                untrained = untrained or model.note(lambda: chunk)  # noqa: B023 - called at once
                 rows += len(chunk.ids)
-            return count, groups, source.note
+            return count, groups, "; ".join(filter(None, (source.note, untrained)))
         finally:
             source.close()
     finally:

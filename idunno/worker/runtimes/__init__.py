@@ -84,7 +84,8 @@ class Model(Protocol):
         ...
 
     def note(self, read: Callable[[], Chunk]) -> str:
-        """What the user must hear of a job's first queries, which `read` reads; "": nothing."""
+        """What the user must hear of the queries of a request, or the first of a job, which
+        `read` reads; "": nothing."""
         ...
 
     def free_memory(self) -> None:

@@ -24,6 +24,7 @@ from idunno.worker.model_process import ChildFactory, ChildRunner
 from idunno.worker.packets import INLINE_BYTES, Ended, Packets
 from idunno.worker.sandboxes import Sandboxes
 from tests.unit.worker.helpers import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until
+from tests.unit.worker.test_missing_texts import encoder
 
 pytestmark = pytest.mark.slow
 
@@ -131,6 +132,14 @@ async def test_who_sent_unordered_fields_hears_in_which_order_they_were_taken(tm
         assert values(content) == [[2, 3], [2, 3]]
         assert answered.notes.keys() == {1}
         assert "b, a" in answered.notes[1]
+
+
+async def test_who_asks_with_a_category_that_the_model_lacks_hears_it(tmp_path: Path) -> None:
+    (tmp_path / "m").mkdir()
+    encoder(tmp_path / "m", sex=["f", "m"])
+    async with opened(tmp_path, tmp_path / "m") as (_, asker):
+        answered, _ = await asker.files(b'{"sex": "f"}', b'{"sex": "female"}', kind="json")
+        assert answered.notes == {1: "1 of 1 texts for sex are new to the model, such as 'female': it knows 'f', 'm'"}
 
 
 async def test_a_bad_request_is_refused_alone(tmp_path: Path) -> None:
