@@ -211,7 +211,7 @@ class Child:
                 if not chunk.ids:
                     raise InvalidArgument(f"the input ends before query {first} of the task")
                 answers: list[Answered | Bad] = [Rejected(known, known)] if known is not None else []
-                answers = answers or model.predict(chunk, task.rules)
+                answers = answers or self._predicted(model, chunk, task)
                 tally.add(first, answers)
                 each_us = (time.perf_counter_ns() - started) // 1000 // len(answers)
                 timing.measure(each_us, len(answers))
@@ -225,6 +225,13 @@ class Child:
         tally.check()
         new = model.contract if model.contract.batched is not settled else None
         return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.short, out.content)
+
+    def _predicted(self, model: Model, chunk: Chunk, task: Run) -> list[Answered | Bad]:
+        model.watcher = None if task.only_timed else self.watcher
+        try:
+            return model.predict(chunk, task.rules)
+        finally:
+            model.watcher = self.watcher
 
     def _run_more(self, task: Run) -> list[Ran]:
         answers: list[Ran] = []

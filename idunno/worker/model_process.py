@@ -156,9 +156,10 @@ class Runner(Protocol):
         bad: dict[int, str] | None = None,
         inline: int = 0,
         more: Sequence[tuple[int, int]] = (),
+        only_timed: bool = False,
     ) -> Ran:
         """Answer queries [first, last), as JSON lines in `out_path`; those of `bad` with the errors
-        given there. An output of at most `inline` bytes comes back instead. `more`: as in
+        given there. An output of at most `inline` bytes comes back instead. `more`, `only_timed`: as in
         protocol.Run."""
         ...
 
@@ -317,9 +318,10 @@ class ChildRunner:
         bad: dict[int, str] | None = None,
         inline: int = 0,
         more: Sequence[tuple[int, int]] = (),
+        only_timed: bool = False,
     ) -> Ran:
         path = await self._files.input(path) if self.alive else path
-        request = Run(path, kind, first, last, self._files.output, rules, bad or {}, inline, list(more))
+        request = Run(path, kind, first, last, self._files.output, rules, bad or {}, inline, list(more), only_timed)
         ran = await self._ask(request, Ran, "finish a task", timeout_s)
         if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
             await self._broken(f"it left no output of the {ran.size} bytes that it named")

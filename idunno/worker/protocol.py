@@ -56,6 +56,7 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     bad: dict[int, str] = {}  # queries that are not run, with the errors that answer them
     inline: int = 0  # an output of at most so many bytes comes in the answer, and no file is made
     more: list[tuple[int, int]] = []  # short tasks of the same input, to be answered along with this one
+    only_timed: bool = False  # the answers are thrown away, so the day's sample must not have these rows
 
 
 class Stop(msgspec.Struct, frozen=True, tag="stop"):

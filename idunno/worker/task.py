@@ -288,7 +288,9 @@ class Work:
         lease, out, limit_s = self.lease, self._place.disk.local_path(self._out), self._place.task_limit_s
 
         async def run(queries: int) -> Timing:
-            ran = await runner.run(path, lease.input_kind, 0, queries, out, timeout_s=limit_s, rules=counted.rules)
+            ran = await runner.run(
+                path, lease.input_kind, 0, queries, out, timeout_s=limit_s, rules=counted.rules, only_timed=True
+            )
             if ran.contract is not None:
                 await host.settled(ran.contract, runner)
             return ran.timing

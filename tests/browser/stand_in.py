@@ -18,6 +18,7 @@ from idunno.dashboard.core.snapshot import changes
 from idunno.gateway.api.pages import KINDS, POLICY
 from idunno.models.contract import Port
 from idunno.quality.api import ColumnDifference, ColumnProfile, Quality, QualityDay
+from idunno.scheduler.core.training_api import TrainingInfo
 from tests.browser.scenes import SCENES, snapshot
 
 
@@ -43,6 +44,11 @@ class Handler(BaseHTTPRequestHandler):
                 self.events(scene)
         elif url.path.startswith("/api/models/"):
             self.answer(about(unquote(url.path.removeprefix("/api/models/")), scene.mark))
+        elif url.path == "/api/trainings":
+            failed = TrainingInfo(
+                "train-1", "churn", "ana", "failed", "2026-03-02T10:00:00Z", reason=f"line 3{scene.mark}"
+            )
+            self.answer({"trainings": [failed] * bool(scene.models)})
         elif url.path == "/api/logs":
             self.answer(logs(dict(parse_qsl(url.query))["pattern"], scene.mark))
         else:

@@ -85,7 +85,7 @@ def test_a_dropped_model_classifies_a_dropped_picture(page, cluster, client, tmp
 
 
 def test_a_day_that_differs_is_told(page, cluster, client):
-    assert sum(day.rows for day in client.quality("digits").days) >= 1_798
+    assert sum(day.rows for day in client.quality("digits").days) == 1_798
     for file in cluster.directory.glob("n*/quality/digits.msgpack"):  # as if that had been yesterday
         profiles = msgspec.msgpack.decode(file.read_bytes(), type=list[Profile])
         file.write_bytes(msgspec.msgpack.encode([msgspec.structs.replace(one, day=one.day - 1) for one in profiles]))
@@ -130,6 +130,7 @@ def test_a_page_at_another_port_reads_and_changes_nothing(page, cluster, client)
         assert ask(cluster.address, "/api/logs", headers).status == 401
         assert ask(cluster.address, "/api/deploy/x", headers, b"x").status == 401
     whole = signed_in(cluster.link)
+    assert json.loads(ask(cluster.address, "/api/trainings", whole).content) == {"trainings": []}
     assert len(json.loads(ask(cluster.address, "/api/snapshot", whole).content)["jobs"]) == 2
     assert ask(cluster.address, "/api/snapshot", whole | {"Sec-Fetch-Site": "same-site"}).status == 403
 

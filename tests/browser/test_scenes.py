@@ -44,7 +44,7 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
     assert [headings["two-dead", view] for view in VIEWS[:2]] == ["Two things need you.", "3 of 5 machines"]
     assert [headings["nothing-deployed", view] for view in VIEWS[2:]] == [
         "No model yet",
-        "No work yet",
+        "No job yet",
         "No request yet",
     ]
     assert (headings["many", "models"], headings["hundred", "machines"]) == ("200 models", "100 machines")
@@ -57,6 +57,9 @@ def test_what_users_have_written_stays_text(page, node, tmp_path):
         page.go(view)
         page.shows(MARKUP)
         assert page.run("document.images.length") == 0, view
+    page.go("work")
+    page.shows(MARKUP, ".trainings")
+    page.go("requests")
     page.fill(".logs input", "fail")
     page.click(".logs .main")
     assert (page.text(".lines mark"), page.text(".lines code")) == ("fail", f"worker: attempt failed{MARKUP}")

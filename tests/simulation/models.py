@@ -92,6 +92,7 @@ class SimRunner:
         rules: str = "",
         bad: dict[int, str] | None = None,
         inline: int = 0,
+        only_timed: bool = False,
         more: Sequence[tuple[int, int]] = (),
     ) -> Ran:
         lines = (await self._lines(path))[first:last]

@@ -29,7 +29,9 @@ from idunno.wire.calls import Role
 SNAPSHOT_S: Final = 10.0
 EVENTS_S: Final = 3_600.0
 """Then the page asks again."""
-LABELS_S: Final = 1.0
+STORE_S: Final = 2.0
+"""For what a page can do without."""
+TRAININGS_SHOWN: Final = 20
 PAGES_MAX: Final = 32
 LOG_LINES_MAX: Final = 1_000
 """Of each node, from which the newest are shown."""
@@ -51,6 +53,7 @@ class Dashboard:
         yield Route("GET", "/api/snapshot", waits(self._snapshot))
         yield Route("GET", "/api/events", waits(self._events))
         yield Route("GET", "/api/models/{model}", waits(self._model))
+        yield Route("GET", "/api/trainings", waits(self._trainings))
         yield Route("GET", "/api/logs", waits(self._logs))
         yield Route("POST", "/api/try/{model}", waits(self._try))
         yield Route("POST", "/api/deploy/{model}", waits(self._deploy))
@@ -130,9 +133,17 @@ class Dashboard:
                 said["quality"] = await cluster.quality(model)
             if contract is not None and not contract.top_k:  # otherwise each answer has its labels
                 with suppress(IdunnoError, TimeoutError):  # without a quorum, the page shows numbers
-                    async with asyncio.timeout(LABELS_S):
+                    async with asyncio.timeout(STORE_S):
                         said["labels"] = (await cluster.contract(model)).labels
         _answer(request, said)
+
+    async def _trainings(self, request: Request) -> None:
+        """They lie in the store, so they are not part of the snapshot, which needs no quorum."""
+        person, found = await self._viewers.person(request), None
+        with suppress(IdunnoError, TimeoutError):
+            async with asyncio.timeout(STORE_S), self._people.cluster_of(person.name) as cluster:
+                found = (await cluster.trainings())[-TRAININGS_SHOWN:]
+        _answer(request, {"trainings": found})
 
     async def _logs(self, request: Request) -> None:
         person, asked = await self._viewers.person(request), _query(request)

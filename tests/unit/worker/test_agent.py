@@ -166,6 +166,7 @@ class FakeRunner:
         rules: str = "",
         bad: dict[int, str] | None = None,
         inline: int = 0,
+        only_timed: bool = False,
         more: Sequence[tuple[int, int]] = (),
     ) -> Ran:
         self.world.running.append((first, last))

@@ -1,5 +1,6 @@
 // Work: the task stream, then each job with its progress, time left, and failures by reason.
-import { html, list } from '../dom.js'
+import { html, list, part } from '../dom.js'
+import { call } from '../store.js'
 import { State, Command, Empty, SignIn, many, count, span, percent } from '../ui.js'
 import { Stream, colour } from './stream.js'
 
@@ -15,10 +16,31 @@ function Job(job, now) {
     <p class="left">${running ? left : html`${State(job.state, job.state === 'success' ? 'done' : job.state)} <span class="quiet">${span(now - job.finished)} ago</span>`}</p></li>`
 }
 
-export function Work({ data }) {
-  const { jobs, now, models, you } = data, running = jobs.filter(j => !j.finished), over = jobs.filter(j => j.finished).slice(0, 8)
-  if (!you.name) return SignIn('jobs')
-  if (!jobs.length) return Empty('No work yet', html`<p>A job is a folder of inputs for one model. It is cut into tasks, and finishes although machines die.</p>
+function Training({ training, model, owner, state, node, version, reason, submitted, finished }, now) {
+  const since = span(now - Date.parse(finished || submitted) / 1000)
+  return html`<li class="job"><div class="who"><h3>${model}</h3><p class="quiet">${training.slice(0, 14)}, ${owner}</p></div>
+    <div class="far"><p>${version ? `It became version ${version}.` : state === 'running' ? `On ${node}.` : reason}</p></div>
+    <p class="left">${State(state, state === 'success' ? 'done' : state)} <span class="quiet">${finished ? `${since} ago` : `for ${since}`}</span></p></li>`
+}
+
+// Trainings are not in the snapshot: they are asked for each fifth second while this view is open.
+export const Work = part((redraw, signal) => {
+  let trainings = [], asked = 0
+  const take = answer => { if (answer.trainings) { trainings = answer.trainings.reverse(); redraw() } }
+  return ({ data }) => {
+    if (!data.you.name) return SignIn('jobs')
+    if (Math.abs(data.now - asked) >= 5) {
+      asked = data.now
+      call('/api/trainings', {}, { signal }).then(take, () => {}) // the frame tells of a node that is gone
+    }
+    return html`${JobsAndTasks(data)}${trainings.length > 0 && html`<h2 class="part">Trainings</h2>
+      <ul class="jobs trainings">${list(trainings, t => t.training, t => Training(t, data.now))}</ul>`}`
+  }
+})
+
+function JobsAndTasks(data) {
+  const { jobs, now, models } = data, running = jobs.filter(j => !j.finished), over = jobs.filter(j => j.finished).slice(0, 8)
+  if (!jobs.length) return Empty('No job yet', html`<p>A job is a folder of inputs for one model. It is cut into tasks, and finishes although machines die.</p>
     ${Command({ text: models.length ? `idunno infer ${models[0].model} images/` : 'idunno deploy digits examples/digits/digits.onnx' })}`)
   const longest = running.some(j => j.seconds_left === null) ? null : Math.max(0, ...running.map(j => j.seconds_left))
   const Jobs = some => html`<ul class="jobs">${list(some, j => j.job, j => Job(j, now))}</ul>`
