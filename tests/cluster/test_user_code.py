@@ -106,14 +106,16 @@ def test_two_models_have_different_versions_of_a_package(cluster, ann, tmp_path)
 def test_a_training_deploys_its_model_with_its_packages(cluster, ann, tmp_path):
     wheel(tmp_path / "wheels", "tool", "3.0")
     write(tmp_path, {"train.py": TRAINS, "needs.txt": "tool", "my data.csv": "1,2", "more/a": "", "taught.py": ""})
-    lines = []
+    lines, scheduler = [], cluster.json("status")["scheduler"]
+    cluster.look("pause", scheduler)  # so that another node has to ask it for the deploy
     data = [tmp_path / name for name in ("my data.csv", "more", "taught.py")]
     done = ann.train(
         "taught", tmp_path / "train.py", requirements=tmp_path / "needs.txt", data=data, lines=lines.append
     )
+    cluster.look("resume", scheduler)
     assert "read 1,2 ['a'] at nice 19" in lines
-    assert (done.state, done.version, done.owner) == ("success", 1, "ann")
-    assert done.node != "n3"
+    assert (done.state, done.version, done.owner, done.attempt) == ("success", 1, "ann", 1)
+    assert done.node not in ("n3", scheduler)
     assert ask(cluster, "taught", {}) == "3.0"
     ann.undeploy("taught")  # it is hers
 

@@ -8,7 +8,6 @@ from typing import Final
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.machine.effects import Effect, RosterChanged, VersionMade
-from idunno.coordinator.ports import Coordination
 from idunno.node.directory.config import NodeConfig, parse_size
 from idunno.node.services.model_setups import ModelSetups
 from idunno.node.services.trainings import TrainingCalls
@@ -22,7 +21,7 @@ from idunno.worker.sandbox.limits import Limits
 from idunno.worker.sandboxes import Sandboxes
 from idunno.worker.training.attempt import Attempts
 from idunno.worker.training.records import Records
-from idunno.worker.training.trainer import Trainer
+from idunno.worker.training.trainer import Coordinator, Trainer
 
 MEMORY_PERCENT: Final = 80
 """Of what the node may use, for one process: a model that is tried alone must leave the node
@@ -47,7 +46,7 @@ class UserCode:
         me: NodeId,
         boot: int,
         config: NodeConfig,
-        cluster: Coordination,
+        cluster: Coordinator,
         applier: Applier,
         peers: Peers,
         server: Registrar,

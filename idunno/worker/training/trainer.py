@@ -12,15 +12,15 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
 from idunno.base import tasks
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
-from idunno.coordinator.ports import Coordination
-from idunno.scheduler.core.api import DEPLOY, GET_MODEL, DeployModel, GetModel
+from idunno.coordinator.ports import Cluster, Coordination
+from idunno.scheduler.core.api import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
 from idunno.scheduler.unconfined import present_actor
 from idunno.wire.calls import Caller
 from idunno.worker.protocol import one_line
@@ -42,6 +42,10 @@ FINAL: Final = (ModelFailed, InvalidArgument, PermissionDenied, NotFound)
 """The errors that no other attempt would mend."""
 
 
+class Coordinator(Cluster, Coordination, Protocol):
+    """What a trainer needs of the coordinator."""
+
+
 class Trainer:
     """`here`: calls this node. `eligible`: the nodes that work. `takes`: whether this node runs the code of
     that owner."""
@@ -50,7 +54,7 @@ class Trainer:
         self,
         me: NodeId,
         boot: int,
-        cluster: Coordination,
+        cluster: Coordinator,
         here: Caller,
         records: Records,
         attempts: Attempts,
@@ -167,7 +171,7 @@ class Trainer:
                 await self._records.end(training, state, self._cluster.now_ms(), reason=why, model_version=version)
             else:
                 await self._records.change(training, state="waiting", reason=why)
-            log.info("training ended", extra={**fields, "version": version})
+            log.info("training ended", extra={**fields, "version": version, "code": failure.code if failure else ""})
         except IdunnoError as error:  # it was cancelled or taken over, or it will be taken again
             log.info("end of a training not written", extra={**fields, "error": str(error)})
 
@@ -184,9 +188,12 @@ class Trainer:
                 workers_min=old.workers_min,
                 workers_max=old.workers_max,
             )
-        info = await self._here.call(
-            DEPLOY, request, timeout_s=CALL_S, actor=present_actor(machine.roster, training.owner)
-        )
+        owner = present_actor(machine.roster, training.owner)
+
+        async def here(timeout_s: float) -> ModelInfo:
+            return await self._here.call(DEPLOY, request, timeout_s=timeout_s, actor=owner)
+
+        info = await self._cluster.ask_leader(DEPLOY, request, here, timeout_s=CALL_S, actor=owner, again=True)
         version = info.version
         while info.version == version and info.state not in ("deployed", "failed"):
             info = await self._here.call(GET_MODEL, GetModel(training.model, POLL_S, info), timeout_s=CALL_S)
