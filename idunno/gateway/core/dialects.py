@@ -6,12 +6,15 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 
-DIALECTS: Final[dict[str, str]] = {}
+DIALECTS: Final[dict[str, str]] = {
+    "clipper": "idunno.gateway.api.clipper",
+    "hydro": "idunno.gateway.api.hydro",
+}
 """The module of each."""
 
 
 def check_dialect(name: str) -> None:
     """Raises InvalidArgument."""
     if name not in DIALECTS:
-        known = ", ".join(sorted(DIALECTS)) or "none yet"
+        known = ", ".join(sorted(DIALECTS))
         raise InvalidArgument(f"idunno does not know the system {name[:40]!r}, as which to answer; it knows {known}")

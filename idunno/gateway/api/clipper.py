@@ -1,0 +1,205 @@
+# idunno/gateway/api/clipper.py: answers as Clipper's query frontend does (docs/from-clipper.md).
+# Its management frontend is in clipper_admin.py; every address has both.
+#
+# Rule 1: clients compare the texts of Clipper's errors, so those are kept to the letter.
+from __future__ import annotations
+
+import base64
+import itertools
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.gateway.api.clipper_admin import LINK, MODEL, VERSION, Admin, Refused, parsed, version_name
+from idunno.gateway.api.models import HttpPrediction, Known, Models
+from idunno.gateway.api.people import People
+from idunno.gateway.api.router import Route
+from idunno.gateway.core.application_plans import Plan
+from idunno.gateway.core.application_runs import Answer
+from idunno.gateway.core.figures import BOUNDS_S, Figures
+from idunno.gateway.core.prediction import Body, Outputs
+from idunno.gateway.http.request import JSON, Request
+from idunno.wire.calls import Role
+
+LATE: Final = "Failed to retrieve a prediction response within the specified latency SLO"
+AWAY: Final = "No connected models found for query"
+SCHEMA: Final = (
+    '{"input" := [double] | [int] | [string] | [byte] | [float], "input_batch" := [input], "version" := string}'
+)
+JSON_BYTES_MAX: Final = 4 * 1024 * 1024
+"""All other requests wait while a query is read."""
+TYPES: Final[dict[str, Any]] = {
+    "integers": list[int],
+    "floats": list[float],
+    "doubles": list[float],
+    "strings": str,
+    "bytes": bytes,
+    "": Any,
+}
+
+
+class JsonError(InvalidArgument):
+    def __init__(self, cause: object) -> None:
+        super().__init__(f"Error parsing JSON: {cause}. Expected JSON schema: {SCHEMA}")
+
+
+class _Query(msgspec.Struct):
+    input: msgspec.Raw = msgspec.Raw()
+    input_batch: list[msgspec.Raw] | None = None
+    version: str | None = None
+
+
+class _Feedback(msgspec.Struct):
+    uid: int | str
+    input: msgspec.Raw
+    label: float
+
+
+def routes(models: Models, people: People) -> Iterator[Route]:
+    queries = Queries(models)
+    yield from Admin(people).routes()
+    yield Route("GET", "/metrics", queries.metrics)
+    yield Route("POST", "/{name}/predict", queries.predict, Role.USER)
+    yield Route("POST", "/{name}/update", queries.update, Role.USER)
+
+
+def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
+    if isinstance(error, Refused):
+        return 400, str(error).encode(), JSON  # Clipper calls plain texts JSON, too
+    what = "Json error" if isinstance(error, JsonError) else "Query processing error"
+    return error.http_status, msgspec.json.encode({"error": what, "cause": str(error)}), JSON
+
+
+class Queries:
+    def __init__(self, models: Models) -> None:
+        self._models, self._ids, self._began = models, itertools.count(), models.clock()
+
+    def predict(self, request: Request, name: str) -> None:
+        known, plan = self._application(name)
+        query = _read(request.body, _Query)
+        inputs = [query.input] if len(query.input) else query.input_batch
+        if not inputs:
+            raise JsonError("JSON object does not have required keys input or input_batch")
+        if query.version is not None:
+            known = Known(known.route, known.figures, known.breaker, self._of_version(plan, query.version))
+        prediction = _Prediction(self._models, request, known, _body(inputs, plan.application.input_type))
+        prediction.ids = [next(self._ids) for _ in inputs]
+        prediction.submit()
+
+    def update(self, request: Request, name: str) -> None:
+        """Clipper takes feedback and learns nothing from it, and so does this."""
+        _, plan = self._application(name)
+        _body([_read(request.body, _Feedback).input], plan.application.input_type)
+        request.answer(b"Feedback received? 1")
+
+    def metrics(self, request: Request) -> None:
+        """Of this node. Every value is a text."""
+        plans, seconds = self._models.applications.plans, max(self._models.clock() - self._began, 1e-3)
+        counts, ratios, histograms = {"internal:aggregate_num_predictions": 0}, {}, {}
+        for name, plan in sorted(plans.items()):
+            if VERSION in plan.application.labels:
+                continue
+            figures = self._models.asked(name).figures
+            counts[f"app:{name}:num_predictions"] = figures.rows
+            counts["internal:aggregate_num_predictions"] += figures.rows
+            share = plan.figures.defaults / plan.figures.answered if plan.figures.answered else "nan"
+            ratios[f"app:{name}:default_prediction_ratio"] = {"ratio": share}
+            histograms[f"app:{name}:prediction_latency"] = _histogram(figures)
+        meters = {
+            name.replace("aggregate_num_predictions", "aggregate_model_throughput").replace(
+                "num_predictions", "prediction_throughput"
+            ): {"unit": "events per second", "rate": count / seconds}
+            for name, count in counts.items()
+        }
+        counters = {name: {"count": count} for name, count in counts.items()}
+        groups: dict[str, Any] = {
+            "counters": counters,
+            "ratio_counters": ratios,
+            "meters": meters,
+            "histograms": histograms,
+        }
+        listed = {
+            group: [{name: {key: str(value) for key, value in values.items()}} for name, values in found.items()]
+            for group, found in groups.items()
+        }
+        request.answer(msgspec.json.encode(listed))
+
+    def _application(self, name: str) -> tuple[Known, Plan]:
+        plan = self._models.applications.plans.get(name)
+        if plan is None:
+            self._models.check_knows()
+            raise NotFound(f"No application with name '{name[:80]}' exists.")
+        return self._models.asked(name), plan
+
+    def _of_version(self, plan: Plan, version: str) -> Plan:
+        """The application, with that version in place of the current one."""
+        model = plan.application.labels.get(LINK, "")
+        found = self._models.applications.plans.get(version_name(model, version))
+        if model and (found is None or found.application.labels.get(MODEL) != model):
+            raise InvalidArgument(f"Requested version: {version[:80]} does not exist for model: {model}")
+        if found is None:
+            return plan
+        changed = Plan(msgspec.structs.replace(plan.application, stages=found.application.stages))
+        changed.figures = plan.figures
+        return changed
+
+
+class _Prediction(HttpPrediction):
+    __slots__ = ("ids",)
+    ids: list[int]
+
+    def answer(self, answer: Outputs) -> None:
+        assert isinstance(answer, Answer)
+        found: list[dict[str, Any]]
+        if answer.default:
+            why = {"default_explanation": LATE if answer.is_late else AWAY}
+            found = [{"output": msgspec.Raw(answer.values[0]), "default": True, **why}] * len(self.ids)
+        elif len(answer.values) == len(self.ids):
+            found = [{"output": _output(value), "default": False} for value in answer.values]
+        else:
+            self.request.refuse(InvalidArgument(f"the model has read {len(self.ids)} inputs as {len(answer.values)}"))
+            return
+        found = [{"query_id": number, **one} for number, one in zip(self.ids, found, strict=True)]
+        self.request.answer(msgspec.json.encode(found[0] if len(found) == 1 else {"batch_predictions": found}))
+
+
+def _output(value: bytes) -> Any:
+    """Clipper's models answer texts, which count as JSON where they can."""
+    return parsed(msgspec.json.decode(value, type=str)) if value[:1] == b'"' else msgspec.Raw(value)
+
+
+def _read(body: bytes | msgspec.Raw, kind: Any) -> Any:
+    if len(body) > JSON_BYTES_MAX:
+        raise JsonError(f"a query has at most {JSON_BYTES_MAX} bytes; POST /models/NAME takes more")
+    try:
+        return msgspec.json.decode(body, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise JsonError(error) from None
+
+
+def _body(inputs: Iterable[msgspec.Raw], input_type: str) -> Body:
+    """The inputs as rows for a model. A single file goes as it is, so that it may be a picture."""
+    values = [_read(one, TYPES[input_type]) for one in inputs]
+    if input_type == "bytes" and len(values) == 1:
+        return Body(values[0])
+    if input_type == "bytes":
+        values = [{"b64": base64.b64encode(value).decode()} for value in values]
+    return Body(msgspec.json.encode(values), "json")
+
+
+def _histogram(figures: Figures) -> dict[str, object]:
+    """Times are counted in classes, so all but the mean are the upper bounds of these."""
+    bounds_us = [round(bound * 1e6) for bound in (*BOUNDS_S, BOUNDS_S[-1])]
+    below = list(itertools.accumulate(figures.classes))
+
+    def at(share: float) -> int:
+        wanted = max(1.0, share * figures.answered)
+        return next((bound for bound, count in zip(bounds_us, below, strict=True) if count >= wanted), 0)
+
+    shares = {"min": 0.0, "max": 1.0, "p50": 0.5, "p95": 0.95, "p99": 0.99}
+    mean = round(1e6 * figures.answered_s / max(1, figures.answered))
+    return {"unit": "microseconds", "size": figures.answered, "mean": mean} | {
+        name: at(share) for name, share in shares.items()
+    }

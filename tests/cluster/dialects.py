@@ -1,0 +1,31 @@
+# A cluster of one node that also answers as other systems.
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.cluster.harness import Cluster
+
+
+@contextmanager
+def speaking(*dialects: str) -> Iterator[tuple[Cluster, list[str]]]:
+    """The cluster, and an address for each of at most four dialects."""
+    with Cluster(1) as cluster:
+        addresses = [f"127.0.0.1:{cluster.port + 1 + at}" for at in range(len(dialects))]
+        listed = [f"{dialect}@{address}" for dialect, address in zip(dialects, addresses, strict=True)]
+        settings = cluster.directory / "n1" / "node.toml"
+        others = re.sub(r"(?m)^http *=.*\n", "", settings.read_text())
+        settings.write_text(f"http = {json.dumps(listed)}\n{others}")
+        cluster.down()
+        cluster.up()
+        yield cluster, addresses
+
+
+if __name__ == "__main__":  # for tests in other environments: it runs until its input ends
+    with speaking(*sys.argv[1:]) as (_, found):
+        sys.stdout.write(" ".join(found) + "\n")
+        sys.stdout.flush()
+        sys.stdin.read()
