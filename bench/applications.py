@@ -80,13 +80,14 @@ def measure(client: Client) -> None:
     medians, p99s = map(sum, zip(*alone, strict=True))
     print(f"pipeline: median {median:.2f} ms, p99 {p99:.2f}; the three alone: {medians:.2f}, {p99s:.2f}")
 
-    found = client.in_turn(["plain", "shadowed"], SLOW_ROW, 20)
+    found = client.in_turn(["plain", "shadowed"], SLOW_ROW, 10)
     for name, asked in found.items():
         different = sum(answer["outputs"] != found["plain"][0][1]["outputs"] for _, answer in asked)
         print("{}: median {:.2f} ms, p99 {:.2f}; other answers: {}".format(name, *times(asked), different))
 
-    client.ask("slow", SLOW_ROW)  # after what the shadow has left
-    asked = [client.ask("bound", ROW if number % 10 else SLOW_ROW) for number in range(2_000)]
+    while client.ask("slow", ROW)[0] > 10:  # until the shadow has caught up
+        pass
+    asked = [client.ask("bound", ROW if number % 10 else SLOW_ROW) for number in range(1_500)]
     defaults = sum("default" in answer for _, answer in asked)
     worst = max(took_ms for took_ms, _ in asked)
     print(f"bound: p99 {times(asked)[1]:.2f} ms, worst {worst:.2f}; {defaults} defaults in {len(asked)}")

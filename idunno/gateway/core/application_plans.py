@@ -6,6 +6,7 @@
 # Rule 2: figures of a variant stay for as long as its stage names it.
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
@@ -22,10 +23,11 @@ and request and answer take their time, too."""
 
 
 class PlannedVariant:
-    __slots__ = ("_packer", "_route", "credit", "figures", "variant")
+    __slots__ = ("_packer", "_route", "credit", "figures", "owed", "variant")
 
     def __init__(self, variant: Variant, figures: VariantFigures) -> None:
         self.variant, self.figures, self.credit = variant, figures, 0
+        self.owed: deque[float] = deque()  # when it was asked as a shadow, and has not answered yet
         self._route: Route | None = None
         self._packer: Packer | None = None
 

@@ -32,7 +32,11 @@ from idunno.gateway.core.cache import Cache
 from idunno.gateway.core.prediction import DEADLINE_S, Body, Outputs, Packed, Prediction, Predictions, Relayed, Route
 from idunno.scheduler.core.application_api import Application, VariantFigures, trial_of
 
-SHADOWS_MAX: Final = 1_024
+SHADOWS_MAX: Final = 256
+"""Under way for one variant."""
+BEHIND_S: Final = 1.0
+"""A shadow that owes an answer for so long gets no more requests, because others may need its
+model."""
 SHADOW_BYTES_MAX: Final = 64 * 1024 * 1024
 LATE_MAX: Final = 8
 """Questions of one application that go on after its bound, so that the cache has their answers."""
@@ -66,7 +70,7 @@ class Applications:
         self.predictions, self.cache, self.clock, self.later = predictions, cache, clock, later
         self.plans: dict[str, Plan] = {}
         self._trials: dict[str, tuple[tuple[int, int], Plan]] = {}
-        self.shadows = self.shadow_bytes = 0  # under way
+        self.shadow_bytes = 0  # under way
 
     def change(self, changed: Iterable[Application], gone: Iterable[str]) -> None:
         for application in changed:
@@ -388,17 +392,19 @@ class _Shadow(Prediction):
         self._answer, self._figures = answer, figures
 
     def submit(self) -> None:
-        applications = self._applications
-        if applications.shadows >= SHADOWS_MAX or applications.shadow_bytes + self._size() > SHADOW_BYTES_MAX:
+        applications, owed = self._applications, self._planned.owed
+        self._began = applications.clock()
+        is_behind = bool(owed) and (len(owed) >= SHADOWS_MAX or self._began - owed[0] > BEHIND_S)
+        if is_behind or applications.shadow_bytes + self._size() > SHADOW_BYTES_MAX:
             self._figures.skipped += 1
             return
-        self._count(1)
-        self._began = applications.clock()
+        owed.append(self._began)
+        applications.shadow_bytes += self._size()
         self.content = self._planned.packed(self._given, applications.route(self.model, self.version))
         applications.predictions.submit(self)
 
     def done(self, answer: Outputs) -> None:
-        self._count(-1)
+        self._ended()
         figures = self._figures
         if figures.shadow:
             figures.answered += 1
@@ -409,15 +415,15 @@ class _Shadow(Prediction):
         figures.deviating += found.count("deviating")
 
     def failed(self, error: IdunnoError) -> None:
-        self._count(-1)
+        self._ended()
         if self._figures.shadow:
             self._figures.failed += 1
         else:
             self._figures.skipped += 1
 
-    def _count(self, change: int) -> None:
-        self._applications.shadows += change
-        self._applications.shadow_bytes += change * self._size()
+    def _ended(self) -> None:
+        self._planned.owed.popleft()
+        self._applications.shadow_bytes -= self._size()
 
     def _size(self) -> int:
         given, answer = self._given, self._answer
