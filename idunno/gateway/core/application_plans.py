@@ -17,7 +17,7 @@ from idunno.gateway.core.prediction import Body, Packed, Route
 from idunno.gateway.core.stage_rows import READ_BYTES_MAX
 from idunno.scheduler.core.application_api import Application, ApplicationFigures, Stage, Variant, VariantFigures
 
-MARGIN_S: Final = 0.002
+MARGIN_S: Final = 0.003
 """A default leaves so much before the bound, which holds for the client: timers count milliseconds,
 and request and answer take their time, too."""
 
@@ -67,7 +67,7 @@ class Plan:
         self.application = application
         self.default = b"" if application.default is None else msgspec.json.encode(application.default)
         bound_s = application.latency_ms / 1000
-        self.bound_s = bound_s - min(MARGIN_S, bound_s / 2)
+        self.bound_s = bound_s - min(MARGIN_S, bound_s / 3)
         self.late = 0  # questions that go on after their bound, for the cache
         self.figures: ApplicationFigures = before.figures if before is not None else ApplicationFigures()
         kept = {(one.stage, one.model, one.version, one.shadow): one for one in self.figures.variants}

@@ -158,7 +158,7 @@ def test_the_default_leaves_before_the_bound_and_when_a_model_is_away() -> None:
     gateway.work()
     ((after_s, late),) = gateway.timers
     late()
-    assert (after_s, client.outputs, gateway.waiting[0].over) == (pytest.approx(0.018), [-1, -1], True)
+    assert (after_s, client.outputs, gateway.waiting[0].over) == (pytest.approx(0.017), [-1, -1], True)
     assert client.outcome.default == "stage 2 (total) of application app: no answer came within the bound of 20 ms"
     del gateway.routes["double"]
     assert gateway.ask([[1], [2], [3]]) == [-1] * 3
