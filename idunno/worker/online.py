@@ -25,6 +25,7 @@ from idunno.base.errors import (
     InvalidArgument,
     ModelFailed,
     TooLarge,
+    Unavailable,
     from_code,
 )
 from idunno.base.memory_files import memory_file
@@ -304,6 +305,8 @@ def _read(question: AskBody, data: memoryview, model: Model) -> Batch:
 
 def _reason(error: IdunnoError | OSError | MemoryError) -> IdunnoError:
     """A new error, because the trace of the old one would keep the request's bytes in memory."""
+    if isinstance(error, Unavailable):  # a reader is not installed: a client would ask again in vain
+        return InvalidArgument(str(error))
     if isinstance(error, IdunnoError):
         return from_code(error.code, str(error))
     if isinstance(error, OSError):

@@ -1,6 +1,7 @@
 # What a model's process does with people's requests, without the process.
 from __future__ import annotations
 
+import sys
 import time
 import weakref
 from types import SimpleNamespace
@@ -15,6 +16,7 @@ from idunno.worker.door_protocol import AskBody
 from idunno.worker.online import Batch, Online
 from idunno.worker.runtimes import Answered
 from idunno.worker.tensors.feeds import Group
+from tests.unit.worker.tables import FOUR
 
 
 def test_an_answer_that_grows_too_large_is_refused_before_all_is_computed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -42,3 +44,12 @@ def test_the_error_for_a_file_that_cannot_be_read_does_not_keep_its_bytes() -> N
     del content
     assert batch.errors[0].code == "invalid-argument"
     assert kept() is None
+
+
+def test_a_file_whose_reader_is_not_installed_is_refused_for_good(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "pyarrow", None)
+    content = b"PAR1" + bytes(40)
+    question = SimpleNamespace(sizes=[len(content)], kind="parquet")
+    error = online._read(question, memoryview(content), SimpleNamespace(contract=FOUR)).errors[0]
+    assert "install idunno[tables]" in str(error)
+    assert not error.retryable
