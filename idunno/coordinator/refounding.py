@@ -72,6 +72,7 @@ def what_is_there(machine: Machine) -> str:
         (versions, "versions of files"),
         (machine.namespace.trash.versions, "versions in the trash"),
         (len(machine.registry.models()), "models"),
+        (len(machine.applications.each()), "applications"),
         (sum(1 for _ in machine.ledger.jobs()), "jobs"),
     ]
     return ", ".join(f"{count} {what}" for count, what in found if count)
