@@ -63,13 +63,20 @@ def _how_to_reach(path: Path) -> str:
     help="Its port for HTTP. [default: a free one from 8000 on]",
 )
 @click.option("--restart", is_flag=True, help="Start nodes again when they die, until `idunno down`.")
-def up(nodes: int | None, directory: str | None, port: int | None, http: int | None, restart: bool) -> None:
+@click.option("--models", type=LOCAL, metavar="DIR", help="Deploy what lies in DIR, and what is copied there later.")
+def up(
+    nodes: int | None, directory: str | None, port: int | None, http: int | None, restart: bool, models: str | None
+) -> None:
     """Start a cluster on this machine, or those of its nodes that are not running, and wait until
     it is ready."""
+    from idunno.cli import model_folder
     from idunno.node.offline import up_and_down
 
     path = local_directory(directory)
+    folder = None if models is None else model_folder.checked(models, path)
     answer = up_and_down.up(path, nodes, port, http, restart=restart)
+    if folder is not None:
+        answer["models"] = model_folder.deploy_folder(path, folder)
     first = next((member["name"] for member in answer["members"] if member["http"]), "")
     answer["dashboard"] = first and dashboard.link_of(path / first if (path / first).is_dir() else path)
     export = "" if directory is None and settings().cluster is None else _how_to_reach(path)

@@ -13,6 +13,7 @@ from typing import Final
 
 from idunno.base.errors import Incompatible
 from idunno.base.open_files import raise_limit
+from idunno.base.tasks import begin, end
 from idunno.grep.log_tail import LogTail
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import DirectoryLock, Identity
@@ -21,6 +22,7 @@ from idunno.node.node import Node
 from idunno.node.platform import real_platform
 from idunno.node.services import announcements
 from idunno.node.services.announcements import Say, silent, waits_for
+from idunno.node.services.model_folder import follow_folder
 from idunno.node.system.logs import start_logging
 from idunno.node.system.loop_delay import BUSY_S, IDLE_S, SNAPSHOT_S, watch
 
@@ -86,11 +88,13 @@ async def run_node(
     if attended:
         loop.add_reader(0, read)
     loop.add_signal_handler(signal.SIGHUP, lambda: log.warning("hangup: the node goes on"))
+    models = begin(follow_folder(directory), "folder of models")
     while True:
         node = Node(config, real_platform(directory, config, identity, tail), seed)
         ended = await _until(wanted, node, say)
         if not node.again or wanted.is_set() or not ended:
             break
+    await end(models)
     lock.release()
     if node.problem:
         raise Incompatible(node.problem)

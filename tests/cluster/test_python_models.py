@@ -4,10 +4,12 @@ from __future__ import annotations
 import http.client
 import json
 import struct
+from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import Cluster, until
+from tests.models.reader import blocks
 from tests.unit.worker.helpers import png
 from tests.unit.worker.python_models import write
 
@@ -39,12 +41,13 @@ def tensors(answer):
     return {one["name"]: (one["datatype"], one["shape"], one["data"]) for one in answer["outputs"]}
 
 
-def test_python_models_answer_at_every_door(tmp_path):
+def test_python_models_of_a_folder_answer_at_every_door(tmp_path):
     write(tmp_path, MODELS)
     with Cluster(1) as cluster:
-        (address,) = (member["http"] for member in cluster.json("members"))
-        cluster.command("deploy", "double", str(tmp_path / "double.py"))
-        cluster.command("deploy", "sizes", str(tmp_path / "sizes.py"))
+        up = cluster.json("up", "--dir", str(cluster.directory), "--models", str(tmp_path))
+        states = {Path(entry["path"]).name: entry["state"] for entry in up["models"]}
+        assert states == dict.fromkeys(MODELS, "passed by") | dict.fromkeys(("double.py", "sizes.py"), "deployed")
+        address = up["members"][0]["http"]
         cluster.command("deploy", "echo", str(tmp_path / "echo.py"), "--api", "answer")
         assert cluster.json("models", "double")["kind"] == "python"
 
@@ -71,3 +74,12 @@ def test_python_models_answer_at_every_door(tmp_path):
         assert post(address, "/models/echo", {"a": [1]})["outputs"] == [{"a": [1]}]
         request = {"inputs": [{"name": "value", "datatype": "BYTES", "shape": [1], "data": ['{"a": 1}']}]}
         assert tensors(post(address, "/v2/models/echo/infer", request))["output"][2] == ['{"a":1}']
+
+        cluster.down()
+        address = cluster.up()["members"][0]["http"]
+        for block in blocks("python-models.md", "A model in ten lines")[:2]:
+            name, _, content = block.removeprefix("# ").partition("\n")
+            write(tmp_path, {name: content})
+        until(lambda: post(address, "/models/prices", [2, 1, 1]).get("outputs") == [13], "the model that was copied")
+        assert {model["version"] for model in cluster.json("models")} == {1}
+        assert "echo.py has no function predict" in cluster.command("grep", "folder of models")

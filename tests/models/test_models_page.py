@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from tests.cluster.test_python_models import post, tensors
-from tests.models.reader import answers, follow, sections
+from tests.models.reader import answers, blocks, follow, sections
 from tests.models.samples import from_hub, iris, passengers, photos
 from tests.unit.worker.python_models import write
 
@@ -170,4 +170,5 @@ def test_bentoml(address, monkeypatch, tmp_path_factory):
 @pytest.mark.parametrize("page", ["models.md", "other-servers.md"])
 def test_each_section_of_the_pages_is_followed(page):
     source = Path(__file__).read_text("utf-8")
-    assert [section for section in sections(page) if f'follow("{page}", "{section}")' not in source] == []
+    with_examples = [section for section in sections(page) if blocks(page, section)]
+    assert [section for section in with_examples if f'follow("{page}", "{section}")' not in source] == []

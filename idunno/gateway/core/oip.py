@@ -126,6 +126,10 @@ class Reader:
             if found is not None:
                 return found
         request, tensors = raw_request(body, self._route) if json_size == 0 else read(body, json_size)
+        if takes_requests(self._route.contract):
+            if tensors:
+                raise InvalidArgument(f"{self._route.model} reads its requests itself, as JSON: send tensors as data")
+            return request, Body(body[:json_size], "json")
         if request.outputs and self._outputs:
             for wanted in request.outputs:
                 if wanted.name not in self._outputs:
@@ -422,6 +426,11 @@ def _nested(items: list[Any], shape: Sequence[int]) -> Any:
 
 def datatype(type_: str) -> str:
     return DATATYPES.get(type_, "BYTES")
+
+
+def takes_requests(contract: Contract | None) -> bool:
+    """Whether a whole request is one query of the model, and its answer a whole response."""
+    return contract is not None and contract.inputs[0].meaning == "request"
 
 
 def answers_one(contract: Contract) -> bool:

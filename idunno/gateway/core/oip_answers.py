@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from idunno.base.errors import ModelFailed
 from idunno.gateway.core.oip import (
     ITEM_BYTES,
     ITEM_CODES,
@@ -23,6 +24,7 @@ from idunno.gateway.core.oip import (
     datatype,
     no_output,
     swapped,
+    takes_requests,
 )
 from idunno.gateway.core.prediction import Outputs, Route, Tensor
 from idunno.models.contract import TEXT
@@ -38,11 +40,14 @@ class Writer:
         outputs = route.contract.outputs if route.contract is not None else ()
         self._axes = {port.name: port.batch_axis for port in outputs if port.batch_axis}
         self._one = route.contract is not None and answers_one(route.contract)
+        self._whole_of = route.model if takes_requests(route.contract) else ""
         self._start = b'{"model_name":%b,"model_version":"' % _encode(route.model)
         self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
 
     def write(self, request: Asked, outputs: Outputs) -> tuple[bytes, int | None]:
         """The body, and how much of it is JSON if tensors follow. Raises InvalidArgument."""
+        if self._whole_of:
+            return _response(self._whole_of, outputs), None
         every = request.parameters is not None and request.parameters.get("binary_data_output") is True
         listed, parts = [], []
         for wanted in request.outputs or outputs.tensors:
@@ -75,6 +80,15 @@ class Writer:
             self._heads.clear()
         made = self._heads[tensor.name, tensor.type, tensor.shape] = _encode(said)[:-1] + b",", _reader(tensor)
         return made
+
+
+def _response(model: str, outputs: Outputs) -> bytes:
+    """The response that a model has written itself. Raises ModelFailed."""
+    try:
+        (response,) = msgspec.json.decode(outputs.tensors[0].data, type=list[dict[str, Any]])
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise ModelFailed(f"{model} did not answer with a response: {error}") from error
+    return _encode(response | {"model_name": model, "model_version": str(outputs.version)})
 
 
 def _as_in_model(tensor: Tensor, axis: int) -> Tensor:

@@ -94,7 +94,8 @@ def plugins() -> dict[str, str]:
 
 
 def find_model(path: Path, api: str = "") -> FoundModel:
-    """The model at `path`, a file or a folder. `api`: its entry point. Raises InvalidArgument, OSError."""
+    """The model at `path`, a file or a folder. `api`: its entry point. Raises InvalidArgument,
+    OSError."""
     path.stat()  # first, so that a missing file is reported as missing
     notes: list[str] = []
     for one in _kinds(notes):

@@ -35,7 +35,8 @@ def tail(path: Path, size: int = 4096) -> bytes:
 
 
 def pieces(path: Path) -> Iterator[bytes]:
-    """A file that may be packed as joblib does it, in pieces that overlap. Raises InvalidArgument."""
+    """A file that may be packed as joblib does it, in pieces that overlap. Raises
+    InvalidArgument."""
     start, last = head(path, 8), b""
     opened = next((how for magic, how in _PACKED.items() if start.startswith(magic)), None)
     with readable(path), opened(path) if opened else open(path, "rb") as file:

@@ -1,11 +1,13 @@
 # idunno/models/kinds/files.py: which local files go with a model.
 #
-# Rule 1: beside a single dog.pkl count only the files that carry its name, and those that they name.
+# Rule 1: beside a single dog.pkl count only the files that carry its name, and those that they
+#         name.
 # Rule 2: of a folder counts all but hidden files, caches and virtual environments.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -29,23 +31,28 @@ def made_file(name: str, content: bytes) -> ModelFile:
 
 
 def files_in(folder: Path, below: str = "") -> list[ModelFile]:
-    """The files of a folder. `below`: what their names begin with. Raises InvalidArgument, OSError."""
+    """The files of a folder. `below`: what their names begin with. Raises InvalidArgument,
+    OSError."""
+    paths = list(islice(walk(folder), FILES_MAX + 1))
+    if len(paths) > FILES_MAX:
+        raise InvalidArgument(
+            f"{folder} has more than {FILES_MAX} files: move those that the model does not need, or pack them"
+        )
+    return [model_file(path, below + path.relative_to(folder).as_posix()) for path in paths]
+
+
+def walk(folder: Path) -> Iterator[Path]:
+    """The files that count below a folder, and broken links. Raises OSError."""
 
     def fail(error: OSError) -> None:
         raise error
 
-    found: list[ModelFile] = []
     for top, folders, names in os.walk(folder, onerror=fail, followlinks=True):
         here = Path(top)
         folders[:] = sorted(name for name in folders if _is_meant(here / name))
         for path in (here / name for name in sorted(names)):
-            if _is_meant(path) and (path.is_file() or not path.exists()):  # a broken link is an error
-                found.append(model_file(path, below + path.relative_to(folder).as_posix()))
-        if len(found) > FILES_MAX:
-            raise InvalidArgument(
-                f"{folder} has more than {FILES_MAX} files: move those that the model does not need, or pack them"
-            )
-    return found
+            if _is_meant(path) and (path.is_file() or not path.exists()):
+                yield path
 
 
 def _is_meant(path: Path) -> bool:
@@ -64,7 +71,8 @@ def files_beside(model: Path) -> list[ModelFile]:
 
 
 def toml_files(toml: Path) -> list[ModelFile]:
-    """A model.toml, if it is there, and the file with labels that it names. Raises InvalidArgument."""
+    """A model.toml, if it is there, and the file with labels that it names. Raises
+    InvalidArgument."""
     if not toml.is_file():
         return []
     try:

@@ -1,7 +1,7 @@
 # idunno/models/kinds/mlserver.py: recognises the folder of a model of MLServer.
 #
-# Rule 1: models of its runtimes for scikit-learn, XGBoost, LightGBM and MLflow are served by our own
-#         kinds, without MLServer. Every other runtime is run by the package mlserver.
+# Rule 1: models of its runtimes for scikit-learn, XGBoost, LightGBM and MLflow are served by our
+#         own kinds, without MLServer. Every other runtime is run by the package mlserver.
 from __future__ import annotations
 
 import json

@@ -1,8 +1,8 @@
 # idunno/models/kinds/python.py: recognises a module with `load(folder)` and `predict(batch)`, or a
 # folder with one. The code is parsed, never run.
 #
-# Rule 1: a single dog.py is sent with the files that carry its name (dog.npy), the files and folders
-#         beside it that it names in a text, and the modules beside it that it imports.
+# Rule 1: a single dog.py is sent with the files that carry its name (dog.npy), the files and
+#         folders beside it that it names in a text, and the modules beside it that it imports.
 # Rule 2: a folder with an .onnx file is ours only if its model.py has both functions.
 from __future__ import annotations
 

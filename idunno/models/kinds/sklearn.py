@@ -1,6 +1,8 @@
-# idunno/models/kinds/sklearn.py: recognises scikit-learn's models in files of skops, joblib and pickle.
+# idunno/models/kinds/sklearn.py: recognises scikit-learn's models in files of skops, joblib and
+# pickle.
 #
-# Rule 1: a pickle is code. Here its bytes are only searched for versions and the names of libraries.
+# Rule 1: a pickle is code. Here its bytes are only searched for versions and the names of
+#         libraries.
 from __future__ import annotations
 
 import re

@@ -85,6 +85,9 @@ class NodeConfig:
     gateway_port: int = 0
     """The TCP port at which the gateways of other nodes ask this one, at the host of `listen`. 0:
     any free one. Where it is blocked, requests take the slower way through the nodes."""
+    models: str = ""
+    """A folder whose models this node deploys, also those that are copied there later. A relative
+    path begins at the node's directory."""
     log_level: str = "info"
 
     def __post_init__(self) -> None:

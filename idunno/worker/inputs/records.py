@@ -1,7 +1,7 @@
 # idunno/worker/inputs/records.py: tables for a model that does not say the types of its columns.
 #
-# Rule 1: the head of the table settles which columns are text, so all workers of a job read alike. A
-#         column is text if a cell is no number, or has a zero in front, as 01067 has.
+# Rule 1: the head of the table settles which columns are text, so all workers of a job read alike.
+#         A column is text if a cell is no number, or has a zero in front, as 01067 has.
 # Rule 2: a row becomes an object by the header's names, and a list if there is no header.
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ _ZERO_IN_FRONT: Final = re.compile(r"\s*0\d+\s*")
 
 
 class Records:
-    """`reader` opens the table, of which `head` are the first records, for the columns that it gets."""
+    """`reader` opens the table, of which `head` are the first records, for the columns that it
+    gets."""
 
     def __init__(self, head: Sequence[Record], contract: Contract, reader: Callable[[Wanted], Source]) -> None:
         self._want = _columns([record for record in head if not is_blank(record)], contract)

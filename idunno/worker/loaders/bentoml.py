@@ -1,7 +1,7 @@
 # idunno/worker/loaders/bentoml.py: bentos of BentoML 1, run by BentoML without its server.
 #
-# Rule 1: a query is what a client sends to the entry point: an object with its arguments. For an only
-#         argument the value will do. Services that it depends on run in the same process.
+# Rule 1: a query is what a client sends to the entry point: an object with its arguments. For an
+#         only argument the value will do. Services that it depends on run in the same process.
 from __future__ import annotations
 
 import inspect

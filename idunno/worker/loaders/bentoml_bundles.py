@@ -1,7 +1,7 @@
 # idunno/worker/loaders/bentoml_bundles.py: saved bundles of BentoML 0.x.
 #
-# Rule 1: that BentoML cannot be imported by Python 3.11, so the bundle's module imports a stand-in. It
-#         has the decorators, and records which adapters and artifacts they name.
+# Rule 1: that BentoML cannot be imported by Python 3.11, so the bundle's module imports a stand-in.
+#         It has the decorators, and records which adapters and artifacts they name.
 # Rule 2: an adapter or an artifact that is not known here is refused by its name.
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 # idunno/worker/loaders/boosters.py: models of XGBoost and LightGBM.
 #
-# Rule 1: a model answers as the class that saved it: an XGBClassifier stops at its best iteration and
-#         has labels, a Booster does neither.
-# Rule 2: a column of categories is read by the names that the model has stored. Without them, it takes
-#         their numbers: names in another order would be other categories.
+# Rule 1: a model answers as the class that saved it: an XGBClassifier stops at its best iteration
+#         and has labels, a Booster does neither.
+# Rule 2: a column of categories is read by the names that the model has stored. Without them, it
+#         takes their numbers: names in another order would be other categories.
 from __future__ import annotations
 
 import json

@@ -1,9 +1,9 @@
 # idunno/worker/loaders/mlserver.py: models of MLServer.
 #
-# Rule 1: its runtimes for tables answer `predict`, with a column for a single value, and classifiers
-#         `predict_proba` too.
-# Rule 2: another runtime gets a request of the Open Inference Protocol as its client wrote it. A row
-#         is made into one, and is answered by the values of the outputs.
+# Rule 1: its runtimes for tables answer `predict`, with a column for a single value, and
+#         classifiers `predict_proba` too.
+# Rule 2: another runtime gets a request of the Open Inference Protocol as its client wrote it. A
+#         row is made into one, and is answered by the values of the outputs.
 from __future__ import annotations
 
 import json

@@ -1,7 +1,7 @@
 # idunno/worker/loaders/python.py: a module with `load(folder)` and `predict(batch)`.
 #
-# Rule 1: the annotation of `batch` says what the batch is. It is read as a text, so a module need not
-#         import what it names. One that is not understood is refused.
+# Rule 1: the annotation of `batch` says what the batch is. It is read as a text, so a module need
+#         not import what it names. One that is not understood is refused.
 from __future__ import annotations
 
 import importlib.util

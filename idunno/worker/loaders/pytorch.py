@@ -1,7 +1,7 @@
 # idunno/worker/loaders/pytorch.py: exported programs of PyTorch, and TorchScript.
 #
-# Rule 1: a program says types and shapes of its inputs. A script says only their names, so they have
-#         the type of its weights unless model.toml says another.
+# Rule 1: a program says types and shapes of its inputs. A script says only their names, so they
+#         have the type of its weights unless model.toml says another.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence

@@ -59,8 +59,8 @@ def _batch_size(config: Path) -> int:
 
 
 def _do_without_captum() -> None:
-    """TorchServe's handlers import it for explanations, which nobody can ask for here. It would bring
-    matplotlib, and some of its releases an old numpy."""
+    """TorchServe's handlers import it for explanations, which nobody can ask for here. It would
+    bring matplotlib, and some of its releases an old numpy."""
     if "captum" not in sys.modules and importlib.util.find_spec("captum") is None:
         unused: Any = SimpleNamespace(IntegratedGradients=lambda *_: None, LayerIntegratedGradients=lambda *_: None)
         sys.modules.update({"captum": unused, "captum.attr": unused})
@@ -77,7 +77,8 @@ def _answers(service: Any, batch: Sequence[bytes]) -> list[Any]:
         for one in types
     ]
     try:
-        # A body is called `data` if it came in a form, and some handlers know only one of the names.
+        # A body is called `data` if it came in a form, and some handlers know only one of the
+        # names.
         answers = service._entry_point([{"body": body, "data": body} for body in bodies], context)
     finally:
         context.metrics.store = []  # nobody collects them

@@ -1,10 +1,10 @@
 # idunno/worker/runtimes/predictor.py: loads a model by its kind, and serves one that is a Python
 # function (models/kinds/interface.py).
 #
-# Rule 1: what the model's code raises is told in one line, with the place in the model's own files. It
-#         ends neither the process nor the answers to other queries.
-# Rule 2: made-up queries are tried only for inputs of numbers and text. An alarm ends them when their
-#         time is over, but never within an import, which would stay half done.
+# Rule 1: what the model's code raises is told in one line, with the place in the model's own files.
+#         It ends neither the process nor the answers to other queries.
+# Rule 2: made-up queries are tried only for inputs of numbers and text. An alarm ends them when
+#         their time is over, but never within an import, which would stay half done.
 from __future__ import annotations
 
 import os

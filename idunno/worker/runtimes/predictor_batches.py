@@ -1,9 +1,10 @@
-# idunno/worker/runtimes/predictor_batches.py: the batch that a Python function gets, and the answer to
-# each query in what it returns.
+# idunno/worker/runtimes/predictor_batches.py: the batch that a Python function gets, and the answer
+# to each query in what it returns.
 #
 # Rule 1: the function gets a copy: it may change its batch, and the same queries may be run again.
 # Rule 2: it must return as many answers as it got queries. Nothing is guessed if it does not.
-# Rule 3: pandas, torch and TensorFlow are known by their methods, and imported only if they are asked for.
+# Rule 3: pandas, torch and TensorFlow are known by their methods, and imported only if they are
+#         asked for.
 from __future__ import annotations
 
 import base64
@@ -52,7 +53,8 @@ def _frame(ports: Sequence[Port], given: Mapping[str, Array]) -> object:
 
     if ports[0].type == JSON:
         frame = pandas.DataFrame(deepcopy(given[ports[0].name].tolist()))
-        # A gap is NaN, as read_csv has it, also where no neighbour shows that the column has numbers.
+        # A gap is NaN, as read_csv has it, also where no neighbour shows that the column has
+        # numbers.
         return frame.astype(dict.fromkeys(frame.columns[frame.isna().all()], float)).fillna(np.nan)
     columns: dict[str, Any] = {}
     for port in ports:
@@ -150,7 +152,8 @@ def as_tensor(column: Column) -> Column:
 
 
 def port_of(name: str, column: Column, *, fixed: bool) -> Port:
-    """The output that gives such a column. `fixed`: all queries have one shape, so answers may, too."""
+    """The output that gives such a column. `fixed`: all queries have one shape, so answers may,
+    too."""
     tensor = as_tensor(column)
     if isinstance(tensor, np.ndarray):
         return Port(name, tensor.dtype.name, (None, *(n if fixed else None for n in tensor.shape[1:])), 0)

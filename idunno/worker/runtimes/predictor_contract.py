@@ -1,7 +1,7 @@
 # idunno/worker/runtimes/predictor_contract.py: the contract of a model that is a Python function.
 #
-# Rule 1: what the library knows of the inputs counts as the signature of an ONNX model does. Where it
-#         knows nothing, model.toml says types and shapes. Where nobody does, any rows are taken.
+# Rule 1: what the library knows of the inputs counts as the signature of an ONNX model does. Where
+#         it knows nothing, model.toml says types and shapes. Where nobody does, any rows are taken.
 # Rule 2: the outputs are what made-up queries have shown. Without them there is one, of any value,
 #         unless model.toml names several.
 from __future__ import annotations

@@ -2,8 +2,8 @@
 # values, rows with any columns, files or pictures.
 #
 # Rule 1: a query that cannot be used is a Bad of its own.
-# Rule 2: within JSON a file is {"b64": "..."}. Another text stands for its UTF-8, and another value for
-#         its JSON. A picture may be a text in base64 as well.
+# Rule 2: within JSON a file is {"b64": "..."}. Another text stands for its UTF-8, and another value
+#         for its JSON. A picture may be a text in base64 as well.
 from __future__ import annotations
 
 import base64
@@ -23,7 +23,8 @@ from idunno.worker.tensors.decoding import decode
 from idunno.worker.tensors.values import RowError
 
 PIXELS_KEPT: Final = 32_000_000
-"""Of the decoded pictures of a chunk: 128 MB. Those after them stay files until the model wants them."""
+"""Of the decoded pictures of a chunk: 128 MB. Those after them stay files until the model wants
+them."""
 
 
 def read(chunk: Chunk, contract: Contract) -> tuple[list[int], Array, dict[int, Bad]]:
