@@ -91,6 +91,18 @@ def test_xgboost_answers_as_the_class_that_saved_it(tmp_path, serve, table):
     assert needs(tmp_path / "all.ubj")[0] == needs(tmp_path / "best.json")[0] == f"xgboost-cpu=={xgboost.__version__}"
 
 
+def test_xgboost_refuses_categories_that_it_does_not_know_or_has_stored_damaged(tmp_path, serve):
+    import xgboost
+
+    for name, towns in (("plain.ubj", ["Bonn", "Ulm"]), ("cut.ubj", ["Köln", "Ulm"])):
+        rows = pandas.DataFrame({"town": pandas.Categorical(towns * 5), "n": range(10)})
+        xgboost.XGBRegressor(enable_categorical=True).fit(rows, [1, 2] * 5).save_model(tmp_path / name)
+    known, unknown = serve(tmp_path / "plain.ubj")("town,n\nUlm,1\nRom,1\n", "csv")
+    assert (round(known), "the category 'Rom'" in unknown) == (2, True)
+    with pytest.raises(ValueError, match="categories of town damaged"):
+        serve(tmp_path / "cut.ubj")
+
+
 def test_lightgbm_finds_its_categories_and_columns_with_blanks(tmp_path, serve, table):
     import joblib
     import lightgbm

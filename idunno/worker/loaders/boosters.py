@@ -77,15 +77,20 @@ def with_inputs(booster: Any, answer: Callable[[Any], Any]) -> Predictor:
         return numbers(answer, width, names)
     texts = {name for name, known in categories.items() if any(isinstance(one, str) for one in known)}
     ports = [Port(name, TEXT, (None,), 0, "text") if name in texts else number_column(name) for name in names]
-    return Predictor(partial(_with_categories, answer, categories), "frame", ports)
+    return Predictor(partial(_with_categories, answer, categories, not _is_lightgbm(booster)), "frame", ports)
 
 
-def _with_categories(answer: Callable[[Any], Any], categories: Mapping[str, Sequence[Any]], frame: Any) -> Any:
-    """A category that the model does not know is a gap."""
+def _with_categories(
+    answer: Callable[[Any], Any], categories: Mapping[str, Sequence[Any]], strict: bool, frame: Any
+) -> Any:
+    """XGBoost is `strict`: it refuses a category that it does not know. LightGBM takes it for a
+    gap."""
     import pandas
 
     for name, known in categories.items():
         places = {one: at for at, one in enumerate(known)}
+        if strict and (unknown := [cell for cell in frame[name].dropna() if cell not in places]):
+            raise ValueError(f"{name} has the category {unknown[0]!r}, which the model does not know")
         frame[name] = pandas.Categorical.from_codes([places.get(cell, -1) for cell in frame[name]], list(known))
     return answer(frame)
 
@@ -115,6 +120,11 @@ def _of_xgboost(booster: Any) -> dict[str, Sequence[Any]]:
     for name, kind, one in zip(booster.feature_names, booster.feature_types, encodings, strict=True):
         if kind == "c" and "offsets" in one:
             text, ends = bytes(byte % 256 for byte in one["values"]), one["offsets"]
+            if not text.isascii():  # it counts letters, and cuts the bytes there
+                raise ModelFailed(
+                    f"XGBoost has stored the categories of {name} damaged, as it does with letters outside ASCII: rename "
+                    "them before the training, or write a model.py"
+                )
             found[name] = [text[start:end].decode() for start, end in pairwise(ends)]
         elif kind == "c":
             found[name] = one["values"]
