@@ -6,7 +6,8 @@ tasks     tasks of one query
 first     the first job of a new model, with its answers read
 large     a million rows of a stored input
 deaths    how long a job is slow after a worker or the scheduler was killed
-pictures  a convolutional net on two workers, beside a pool of two processes
+arrays    a convolutional net on two workers, beside a pool of two processes
+photos    the same from JPEG files
 
 The processor time is that of all nodes and their models together.
 """
@@ -20,7 +21,7 @@ import os
 import signal
 import time
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import numpy as np
@@ -127,8 +128,11 @@ def deaths(port: int) -> None:
                 times, done = progress(there, job, 2.0)
                 rate = (done[-1] - done[0]) / (times[-1] - times[0])
                 os.kill(running_pid(directory / victim), signal.SIGKILL)
-                took_s = slow_s(*progress(there, job, 5.0), done[-1], rate)
+                before, (times, done) = done[-1], progress(there, job, 4.0)
+            took_s = slow_s(times, done, before, rate)
+            halves = np.diff(np.interp(np.arange(0.0, 4.1, 0.5), [0.0, *times], [before, *done])) * 2 / rate
             print(f"{role} killed: back to {NORMAL:.0%} of {rate:,.0f} queries/s after {took_s:.2f} s")
+            print("    of that rate in each half second:", *(f"{one:.2f}" for one in halves))
             up(directory)
 
 
@@ -152,35 +156,49 @@ def _answer(path: Path, begin: int) -> np.ndarray:
     return SESSION.run(None, {"x": batch})[0]
 
 
-def _save_pictures(folder: Path) -> tuple[Path, Path]:
-    """Arrays of the model's size, and photos of 500 x 375."""
-    rng, photos = np.random.default_rng(3), []
-    np.save(folder / "pictures.npy", rng.integers(0, 256, (PICTURES, *SHAPE), np.uint8))
-    for _ in range(20):
-        photos.append(io.BytesIO())
-        Image.fromarray(rng.integers(0, 256, (75, 100, 3), np.uint8)).resize((500, 375)).save(photos[-1], "JPEG")
+def _save_arrays(folder: Path) -> Path:
+    np.save(folder / "pictures.npy", np.random.default_rng(3).integers(0, 256, (PICTURES, *SHAPE), np.uint8))
+    return folder / "pictures.npy"
+
+
+def _save_photos(folder: Path) -> Path:
+    rng, files = np.random.default_rng(3), [io.BytesIO() for _ in range(20)]
+    for file in files:
+        Image.fromarray(rng.integers(0, 256, (75, 100, 3), np.uint8)).resize((500, 375)).save(file, "JPEG")
     with zipfile.ZipFile(folder / "photos.zip", "w") as archive:
         for at in range(PICTURES):
-            archive.writestr(f"{at}.jpg", photos[at % len(photos)].getvalue())
-    return folder / "pictures.npy", folder / "photos.zip"
+            archive.writestr(f"{at}.jpg", files[at % len(files)].getvalue())
+    return folder / "photos.zip"
 
 
-def pictures(port: int) -> None:
+def _beside_a_pool(port: int, save: Callable[[Path], Path]) -> None:
     with cluster_of(2, port) as (cluster, directory):
-        model = save_net(directory.parent / "net.onnx")
+        model, path = save_net(directory.parent / "net.onnx"), save(directory.parent)
         cluster.deploy("net", model)
+        cluster.put(path, path.name)
+        os.sync()  # or the system writes these files during the job
         with multiprocessing.get_context("spawn").Pool(2, _open_session, (model,)) as pool:
-            for path in _save_pictures(directory.parent):
-                cluster.put(path, path.name)
-                pool.starmap(_answer, [(path, 0)] * 4, chunksize=1)
-                began = time.monotonic()
-                pool.starmap(_answer, [(path, at) for at in range(0, PICTURES, 16)], chunksize=1)
-                pool_s, began = time.monotonic() - began, time.monotonic()
-                info = cluster.infer("net", f"sdfs:{path.name}").wait()
-                job_s = time.monotonic() - began
-                assert (info.done, info.errors) == (PICTURES, 0)
-                print(f"{path.name}: {PICTURES / job_s:.0f}/s, a pool {PICTURES / pool_s:.0f}/s: {pool_s / job_s:.2f}")
+            pool.starmap(_answer, [(path, 0)] * 4, chunksize=1)
+            began = time.monotonic()
+            pool.starmap(_answer, [(path, at) for at in range(0, PICTURES, 16)], chunksize=1)
+            pool_s = time.monotonic() - began
+        for which in ("the workers fetch it", "they have it"):
+            began = time.monotonic()
+            info = cluster.infer("net", f"sdfs:{path.name}").wait()
+            job_s = time.monotonic() - began
+            assert (info.done, info.errors) == (PICTURES, 0)
+            print(
+                f"{path.name}, {which}: {PICTURES / job_s:.0f}/s, a pool {PICTURES / pool_s:.0f}/s: {pool_s / job_s:.2f}"
+            )
+
+
+def arrays(port: int) -> None:
+    _beside_a_pool(port, _save_arrays)
+
+
+def photos(port: int) -> None:
+    _beside_a_pool(port, _save_photos)
 
 
 if __name__ == "__main__":
-    run(__doc__, [tasks, first, large, deaths, pictures])
+    run(__doc__, [tasks, first, large, deaths, arrays, photos])
