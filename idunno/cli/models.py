@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     metavar="W",
     help="Its share of the query rate.",
 )
-@click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Never fewer workers than this.")
-@click.option("--max-workers", type=Count(min=1), metavar="N", help="Never more workers than this.")
+@click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Keep it loaded on so many workers.")
+@click.option("--max-workers", type=Count(min=1), metavar="N", help="Use at most so many workers.")
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
 @click.option("--canary", type=click.IntRange(1, 99), metavar="PERCENT", help="Try it on so many of the requests.")
 @click.option("--shadow", is_flag=True, help="Try it on all requests, but answer with the version that serves.")
