@@ -43,6 +43,9 @@ async def test_tasks_get_as_many_processes_as_fill_the_cores(tmp_path: Path, use
         w.scheduler.lend(*(w.lease(task, model="a") for task in range(9)))
         await until(lambda: len(processes.running) == at_once and len(w.agent.running) == at_once + 1)
         assert processes.threads == [4] + [round(used)] * (at_once - 1)
+        processes.automatic = True  # else the agent waits for its tasks when it stops
+        for runner in processes.runners[-at_once:]:
+            processes.finish(runner, 10)
 
 
 def test_slots_or_threads_in_the_settings_are_not_measured() -> None:
