@@ -132,7 +132,7 @@ class Runner(Protocol):
     ) -> Loaded:
         """Load the model from the absolute `folder`. Without a contract the process makes it, and
         tries made-up queries for it if `prove`. `ended` is called when the process has ended, for
-        whatever reason, and hears whether it had answered requests of people."""
+        whatever reason, and hears whether it had taken requests of people."""
         ...
 
     async def settle(self, contract: Contract, *, timeout_s: float) -> Loaded:
@@ -467,7 +467,8 @@ class ChildRunner:
             # The last lines may hold a user's data, which does not belong into the log.
             log.warning("model's process ended", extra={"model": self._model, "error": self._how()})
         if door is not None:
-            was_useful = door.activity.requests_s > 0
+            # Otherwise a few deadly requests in a row would keep all others waiting for half a minute.
+            was_useful = door.activity.requests_s > 0 or self._in_request
             if self._in_request:
                 door.tell_death(self._how() + self._last())
             self._doors.ended(door)
