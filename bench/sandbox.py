@@ -41,6 +41,8 @@ async def one_process(factory: ChildFactory, folder: Path) -> dict[str, float]:
     for rows, count in ((1, 1000), (1000, 50), (100_000, 1)):
         for _ in range(count):
             await runner.run(f"{folder}/rows.npy", "npy", 0, rows, f"{folder}/out", timeout_s=60, inline=4096)
+            if rows > 1:
+                (folder / "out").unlink()  # as the agent does
         note(f"task of {rows:,}", count)
     await runner.close()
     return took
