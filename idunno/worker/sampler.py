@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, Final
 
 import numpy as np
@@ -21,6 +22,7 @@ from idunno.worker.tensors.feeds import Group
 
 DAY_S: Final = 86_400
 COLUMNS_MAX: Final = 200
+ANSWERS_MAX: Final = 16
 VALUES_MAX: Final = 1024
 """The mean and deviation of a picture are taken from about so many of its values."""
 LABEL_CHARACTERS_MAX: Final = 40
@@ -85,6 +87,9 @@ def _columns(port: Port, table: Array, places: list[int], room: int, *, is_alone
     width, name = table.shape[1], port.name
     if table.dtype.kind not in "biuf":
         rows = table[places, :room].tolist()
+        if width == 1 and all(isinstance(one, dict) for (one,) in rows):  # objects of JSON
+            keys = list(dict.fromkeys(key for (one,) in rows for key in islice(one, room)))[:room]
+            return {_name(key): [_cell(one.get(key)) for (one,) in rows] for key in keys}
         columns: dict[str, list[Any]] = {name: [[_cell(value, port.missing) for value in row] for row in rows]}
         if is_alone and width == 1:
             columns[f"length of {name}"] = [len(one) if isinstance(one, str | bytes) else None for (one,) in rows]
@@ -96,6 +101,10 @@ def _columns(port: Port, table: Array, places: list[int], room: int, *, is_alone
     with np.errstate(all="ignore"):  # what is not finite counts as missing
         columns = {f"mean of {name}": values.mean(1).tolist(), f"deviation of {name}": values.std(1).tolist()}
     return columns | {f"length of {name}": [width] * len(places)} if is_open else columns
+
+
+def _name(key: object) -> str:
+    return str(key)[:LABEL_CHARACTERS_MAX].encode(errors="replace").decode()
 
 
 def _cell(value: object, missing: str | None = None) -> Cell:
@@ -111,7 +120,7 @@ def _cell(value: object, missing: str | None = None) -> Cell:
 def _answers(outputs: Mapping[str, Any], labels: Sequence[str]) -> dict[str, Cell]:
     """The same cells, whether the outputs are tensors or were made JSON values."""
     cells: dict[str, Cell] = {}
-    for name, value in outputs.items():
+    for name, value in islice(_parts(outputs), ANSWERS_MAX):
         if isinstance(value, np.ndarray | np.generic):
             value = np.squeeze(value)
             value = value.tolist() if value.ndim < 2 else [None] * len(value)
@@ -124,6 +133,19 @@ def _answers(outputs: Mapping[str, Any], labels: Sequence[str]) -> dict[str, Cel
         else:  # a whole number is mostly a class
             cells[name] = _cell(str(value) if isinstance(value, int) and abs(value) < 1e18 else value)
     return cells
+
+
+def _parts(outputs: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    """An object is taken apart, unless it has the probabilities of classes."""
+    for name, value in outputs.items():
+        if isinstance(value, dict) and not _are_shares(value.values()):
+            yield from ((_name(key if len(outputs) == 1 else f"{name}.{key}"), part) for key, part in value.items())
+        else:
+            yield _name(name), value
+
+
+def _are_shares(values: Collection[Any]) -> bool:
+    return all(isinstance(value, float) for value in values) and abs(sum(values) - 1) < 0.01
 
 
 def _best(value: object, labels: Sequence[str]) -> tuple[str, object] | None:

@@ -51,7 +51,12 @@ def test_a_new_day_begins_a_new_sample(page):
 
 def test_tensors_and_values_of_json_give_the_same_cells(page):
     contract = Contract("onnx", NUMBERS.inputs, NUMBERS.outputs, labels=("a", "b", "c"))
-    forms = [np.array([0.25, 0.5, 0.25]), [0.25, 0.5, 0.25], [{"label": "b", "score": 0.5}], {"a": 0.25, "b": 0.5}]
+    forms = [
+        np.array([0.25, 0.5, 0.25]),
+        [0.25, 0.5, 0.25],
+        [{"label": "b", "score": 0.5}],
+        {"a": 0.25, "b": 0.5, "c": 0.25},
+    ]
     show(Sampler(page, lambda: 0.0, random.Random(1)), contract, {"x": np.zeros((4, 2))}, lambda row: {"y": forms[row]})
     assert [row.answers for row in sample_of(page.copy()).rows] == [{"y": "b", "highest of y": 0.5}] * 4
 
@@ -62,6 +67,16 @@ def test_pictures_and_long_texts_become_a_few_figures(page):
     show(Sampler(page, lambda: 0.0, random.Random(1)), Contract("onnx", ports, ()), rows)
     [row] = sample_of(page.copy()).rows
     assert row.inputs == {"mean of photo": 7, "deviation of photo": 0, "words": ["red", None, "(a long text)"]}
+
+
+def test_objects_of_a_python_function_are_taken_apart(page):
+    contract = Contract("python", (Port("x", "json", (None,), 0),), ())
+    rows = {"x": np.array([{"age": 3, "town": "Ulm"}, {"age": 4}], object)}
+    answer = {"output": {"mood": "good", "price": 2.5}}
+    show(Sampler(page, lambda: 0.0, random.Random(1)), contract, rows, lambda row: answer)
+    first, second = sample_of(page.copy()).rows
+    assert (first.inputs, second.inputs) == ({"age": 3, "town": "Ulm"}, {"age": 4, "town": None})
+    assert first.answers == {"mood": "good", "price": 2.5}
 
 
 def test_a_row_that_is_half_written_is_passed_over(page):
