@@ -38,6 +38,10 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
     """Host and port for the gateways of other nodes; 0: any free one."""
 
 
+GRPC: Final = "grpc"
+"""In place of a dialect: the Open Inference Protocol over gRPC."""
+
+
 class Address(msgspec.Struct, frozen=True):
     """Of a socket."""
 

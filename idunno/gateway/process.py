@@ -24,7 +24,7 @@ from idunno.gateway import application_answers
 from idunno.gateway.api.models import Models
 from idunno.gateway.core.access import Key, Keys
 from idunno.gateway.core.prediction import Prediction
-from idunno.gateway.messages import AskApplication, Invitation, Invite, Listen, Look, Routes, Seen
+from idunno.gateway.messages import GRPC, AskApplication, Invitation, Invite, Listen, Look, Routes, Seen
 from idunno.gateway.node_link import NodeLink
 from idunno.gateway.predictions import Dispatcher
 from idunno.gateway.server import HttpServer
@@ -69,11 +69,11 @@ class Process:
 
     def listen(self, told: Listen, sockets: Sequence[socket.socket]) -> None:
         self.dispatcher.node, self.dispatcher.guests.place = told.node, told.place
-        tls = None
-        if any(address.is_open for address in told.addresses):
-            tls = http_context(told.certificate, told.key)
-            self._tasks.begin(follow(tls, told.certificate, told.key), "certificate")
         for address, listener in zip(told.addresses, sockets, strict=True):
+            tls = None
+            if address.is_open:
+                tls = http_context(told.certificate, told.key, "h2" if address.dialect == GRPC else "http/1.1")
+                self._tasks.begin(follow(tls, told.certificate, told.key), "certificate")
             http = HttpServer(
                 self.dispatcher,
                 hosts=told.hosts,
@@ -85,7 +85,7 @@ class Process:
                 share=len(sockets),
             )
             self._servers.append(http)
-            self._tasks.begin(http.listen(listener, tls if address.is_open else None), "listening")
+            self._tasks.begin(http.listen(listener, tls), "listening")
 
     def change_keys(self, keys: Sequence[Key]) -> None:
         self._keys.change(keys)

@@ -26,7 +26,7 @@ from idunno.gateway.core.access import Keys
 from idunno.gateway.core.prediction import Predictions
 from idunno.gateway.http import config, request
 from idunno.gateway.http.server import Server
-from idunno.gateway.messages import Address
+from idunno.gateway.messages import GRPC, Address
 from idunno.wire.calls import A, Actor, Method, Q
 
 OTHER_DESCRIPTORS: Final = 64
@@ -63,7 +63,7 @@ class HttpServer(Server):
         models = models or Models(predictions, clock)
         access = Access(keys or Keys(), clock, own_user)
         people, refusal = People(access, connect), request.refusal
-        if address.dialect:
+        if address.dialect not in ("", GRPC):
             spoken = dialect(address.dialect)
             routes, refusal = [*spoken.routes(models, people)], spoken.refusal
         else:
@@ -88,6 +88,10 @@ class HttpServer(Server):
             bytes_max=min(config.MEMORY_BYTES_MAX, memory) // share,
         )
         self._site.refusal = refusal
+        if address.dialect == GRPC:
+            from idunno.gateway.grpc.connection import GrpcConnection  # its libraries are an extra
+
+            self._connection = GrpcConnection
 
 
 def own_routes(models: Models, access: Access, node: Node) -> list[Route]:

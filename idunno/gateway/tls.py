@@ -19,11 +19,11 @@ log = logging.getLogger("idunno.gateway")
 LOOK_S: Final = 30.0
 
 
-def http_context(certificate: str, key: str) -> ssl.SSLContext:
+def http_context(certificate: str, key: str, protocol: str = "http/1.1") -> ssl.SSLContext:
     """Raises OSError (ssl.SSLError too) for files that are no certificate with its key."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # 1.3 is what the nodes speak; many programs are older
-    context.set_alpn_protocols(["http/1.1"])
+    context.set_alpn_protocols([protocol])
     context.load_cert_chain(certificate, key)
     return context
 

@@ -144,6 +144,7 @@ class Child:
         """Give the memory that the largest task so far needed back to the machine."""
         if self._model is not None:
             self._model.free_memory()
+        gc.collect(0)  # what refused requests have left
         malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # only glibc has it
         if malloc_trim is not None:
             malloc_trim(0)

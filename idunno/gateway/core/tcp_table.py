@@ -16,10 +16,12 @@ NOBODY: Final = 65_534
 
 def user_of(rows: Iterable[str], client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """The user that holds the client's end of the connection; None: the table does not say."""
-    ends = [_written(*client), _written(*server)]
+    # Clients in Java and of gRPC reach an address of IPv4 from a socket of IPv6.
+    prefixes = [""] if ":" in client[0] else ["", "::ffff:"]
+    ends = [[_written(prefix + host, port) for host, port in (client, server)] for prefix in prefixes]
     for row in rows:
         columns = row.split()
-        if columns[1:3] == ends:
+        if columns[1:3] in ends:
             state, user, inode = columns[3], int(columns[7]), columns[9]
             return user if state == ESTABLISHED and inode != "0" and user != NOBODY else None
     return None

@@ -55,6 +55,7 @@ def unpack(body: bytes, encoding: bytes) -> bytes:
         except zlib.error:
             continue
         if len(found) > config.BODY_BYTES_MAX:
+            del found  # the error's trace would keep it
             raise TooLarge(f"the body has more than {config.BODY_BYTES_MAX >> 20} MiB when it is unpacked")
         if unpacker.eof:
             return found

@@ -15,6 +15,9 @@ from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.request import Router
 
 BACKLOG: Final = 1024
+ACCEPTORS: Final = 8
+"""Copies of a listening socket. The loop takes one connection from each in a turn, and under load a
+turn is so long that with a single one new clients would wait for seconds."""
 
 
 class Server:
@@ -30,6 +33,7 @@ class Server:
         self._site = Site(router, Memory(bytes_max))
         self._site.connections_max = connections_max
         self._wall_time = wall_time
+        self._connection: Callable[[Site], asyncio.Protocol] = Connection
         self._servers: list[asyncio.Server] = []
         self._timer: asyncio.TimerHandle | None = None
 
@@ -41,10 +45,11 @@ class Server:
         times: dict[str, Any] = (
             {} if tls is None else {"ssl_handshake_timeout": config.SLOW_S, "ssl_shutdown_timeout": config.LINGER_S}
         )
-        made = await loop.create_server(
-            lambda: Connection(self._site), sock=listener, backlog=BACKLOG, ssl=tls, **times
-        )
-        self._servers.append(made)
+        for copy in [listener, *(listener.dup() for _ in range(ACCEPTORS - 1))]:
+            made = await loop.create_server(
+                lambda: self._connection(self._site), sock=copy, backlog=BACKLOG, ssl=tls, **times
+            )
+            self._servers.append(made)
 
     async def close(self, within_s: float) -> None:
         """Take no new requests, answer those that have begun to arrive, and end all connections."""

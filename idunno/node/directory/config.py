@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.gateway.core.dialects import check_dialect
+from idunno.gateway.messages import GRPC
 from idunno.node.system.disk import replace_file
 
 CONFIG_FILE: Final = "node.toml"
@@ -164,7 +165,7 @@ def http_addresses(text: str) -> list[HttpAddress]:
     found = []
     for one in text.split(","):
         name, at, address = one.strip().rpartition("@")
-        if at:
+        if at and name != GRPC:
             check_dialect(name)
         host, port = parse_address(address.removesuffix("+"))
         found.append(HttpAddress(host, port, address.endswith("+"), name))

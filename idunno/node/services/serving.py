@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
+from importlib.util import find_spec
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
@@ -12,7 +13,7 @@ from idunno.base.os_errors import reason
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.machine.effects import ApplicationChanged, ModelChanged, RosterChanged
 from idunno.coordinator.machine.machine import Machine
-from idunno.gateway.messages import Address, Listen
+from idunno.gateway.messages import GRPC, Address, Listen
 from idunno.gateway.spawn import Spawn
 from idunno.gateway.tls import http_context
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
@@ -78,8 +79,10 @@ class Serving:
     def start(self) -> None:
         """Raises Conflict if a port is taken, and InvalidArgument for a bad certificate."""
         config = self._config
-        sockets = listen(config.http)
         spoken = [one.dialect for one in http_addresses(config.http)]
+        if GRPC in spoken and find_spec("h2") is None:
+            raise InvalidArgument(f"an address for {GRPC} needs an extra: pip install 'idunno[grpc]'")
+        sockets = listen(config.http)
         own = [one for name, one in zip(spoken, sockets, strict=True) if not name]
         self._addresses = addresses(own, parse_address(config.address)[0])
         schemes = ["https" if is_open(one) else "http" for one in own]

@@ -154,13 +154,14 @@ class FakeNode:
         return ModelInfo(request.model, route.version, state, [], 0, 1.0, "onnx")
 
 
-async def serve(port: int) -> None:
+async def serve(port: int, dialect: str = "") -> None:
     import socket
 
+    from idunno.gateway.messages import Address
     from idunno.gateway.server import HttpServer
 
     predictions = FakePredictions()
-    server = HttpServer(predictions, node=FakeNode(predictions))
+    server = HttpServer(predictions, node=FakeNode(predictions), address=Address(dialect))
     listener = socket.create_server(("127.0.0.1", port))
     await server.listen(listener)
     sys.stdout.write(f"{listener.getsockname()[1]}\n")
@@ -171,4 +172,4 @@ async def serve(port: int) -> None:
 if __name__ == "__main__":
     import uvloop
 
-    uvloop.run(serve(int(sys.argv[1])))
+    uvloop.run(serve(int(sys.argv[1]), *sys.argv[2:]))

@@ -188,6 +188,12 @@ def test_the_kernel_says_whose_a_connection_is(host: str) -> None:
         server.close()
 
 
+def test_a_socket_of_ipv6_that_asks_an_address_of_ipv4_has_its_user() -> None:
+    mapped = "0000000000000000FFFF00000100007F"
+    row = f"0: {mapped}:9C40 {mapped}:1F40 01 0:0 00:0 0 1000 0 77"
+    assert user_of([row], ("127.0.0.1", 40_000), ("127.0.0.1", 8000)) == 1000
+
+
 def test_wrong_keys_wait_longer_each_time_and_are_forgiven() -> None:
     wrong = WrongKeys()
     assert [wrong.add("a", 0.0) for _ in range(8)][-1] == (8, access.DELAY_MAX_S)

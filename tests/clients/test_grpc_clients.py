@@ -1,0 +1,66 @@
+# The clients of Triton and KServe over gRPC. Each runs in a process of its own, because both name
+# their messages alike. IDUNNO_GRPC=127.0.0.1:8001 asks a cluster, as IDUNNO_HTTP does.
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+TRITON = """
+import sys, numpy, pytest, tritonclient.grpc as triton
+client = triton.InferenceServerClient(sys.argv[1])
+assert client.is_server_live() and client.is_server_ready() and client.is_model_ready("digits")
+assert not client.is_model_ready("none")
+assert client.get_server_metadata().name == "idunno"
+(port,) = client.get_model_metadata("digits").inputs
+rows = triton.InferInput(port.name, [3000, *port.shape[1:]], port.datatype)
+rows.set_data_from_numpy(numpy.ones(rows.shape(), "float32"))
+answer = client.infer("digits", [rows], request_id="mine", timeout=20_000_000)
+assert answer.get_response().id == "mine" and answer.as_numpy("label").shape == (3000,)
+assert len(client.infer("digits", [rows], outputs=[triton.InferRequestedOutput("label")]).get_response().outputs) == 1
+with pytest.raises(triton.InferenceServerException, match="NOT_FOUND.*there is no model 'none'"):
+    client.infer("none", [rows])
+client.unload_model("digits")
+assert {one.name: one.state for one in client.get_model_repository_index().models}["digits"] == "UNAVAILABLE"
+client.load_model("digits")
+assert client.is_model_ready("digits")
+"""
+KSERVE = """
+import asyncio, sys, numpy, kserve
+async def main():
+    async with kserve.InferenceGRPCClient(sys.argv[1]) as client:
+        assert await client.is_server_live() and await client.is_server_ready() and await client.is_model_ready("digits")
+        side = int(sys.argv[2])
+        for binary in (True, False):
+            rows = kserve.InferInput("image", [2, 1, side, side], "FP32")
+            rows.set_data_from_numpy(numpy.ones(rows.shape, "float32"), binary_data=binary)
+            answer = await client.infer(kserve.InferRequest("digits", [rows]))
+            assert answer.get_output_by_name("label").as_numpy().shape == (2,)
+asyncio.run(main())
+"""
+REAL = os.environ.get("IDUNNO_GRPC", "")
+
+
+@pytest.fixture(scope="module")
+def address() -> Iterator[str]:
+    if REAL:
+        yield REAL
+        return
+    python = os.environ.get("IDUNNO_PYTHON", ROOT / ".venv/bin/python")
+    command = [python, "-m", "tests.unit.gateway.fake_models", "0", "grpc"]
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as server:
+        yield f"127.0.0.1:{int(server.stdout.readline())}"
+        server.terminate()
+
+
+@pytest.mark.parametrize("program", [TRITON, KSERVE], ids=["triton", "kserve"])
+def test_a_client_asks_over_grpc(address: str, program: str) -> None:
+    pytest.importorskip("grpc")
+    command = [sys.executable, "-c", program, address, "8" if REAL else "2"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
