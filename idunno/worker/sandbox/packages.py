@@ -68,7 +68,11 @@ class _Lender:
         """For `importlib.metadata`: libraries ask for the versions of others, and idunno for plug-ins."""
         if context.name is not None and context.name.lower().replace("-", "_") not in LENT.values():
             return
-        for found in PathFinder.find_distributions(type(context)(name=context.name, path=self._path)):
+        # Not PathFinder's: the package importlib_metadata, which MLflow imports, deletes that one.
+        from importlib.metadata import DistributionFinder, MetadataPathFinder
+
+        asked = DistributionFinder.Context(name=context.name, path=self._path)
+        for found in MetadataPathFinder.find_distributions(asked):
             modules = {point.module.partition(".")[0] for point in found.entry_points.select(group=PLUG_INS)}
             self._modules |= modules
             if modules or context.name is not None:
