@@ -52,6 +52,7 @@ def written(models: Iterable[Served], of_node: Iterable[Metric] = ()) -> bytes:
     executions = _Family("nv_inference_exec_count", "counter", "Questions to processes of the model.")
     pending = _Family("nv_inference_pending_request_count", "gauge", "Requests that wait.")
     duration = _Family("nv_inference_request_duration_us", "counter", "Time of all answered requests.")
+    queued = _Family("nv_inference_queue_duration_us", "counter", "Time that answered requests have waited.")
     busiest = sorted(models, key=lambda one: -one.figures.answered - one.figures.failed)
     left_out = _Family(
         "idunno_models_left_out", "gauge", "Models that have no series here, because there are too many."
@@ -78,11 +79,12 @@ def written(models: Iterable[Served], of_node: Iterable[Metric] = ()) -> bytes:
             (executions, tritons, load.batches),
             (pending, tritons, load.waiting),
             (duration, tritons, round(figures.answered_s * 1e6)),
+            (queued, tritons, round(figures.waited_s * 1e6)),
         ):
             family.add(value, labels)
     families = (
         *(requests, seconds, rows, batches, waiting),
-        *(success, failure, count, executions, pending, duration),
+        *(success, failure, count, executions, pending, duration, queued),
         left_out,
         *map(_family, of_node),
     )

@@ -160,7 +160,7 @@ class Rows:
         counts = self._machine.ledger.counts(record.job)
         done = counts.done + counts.errors
         # A rate is that of ten seconds, also when the job has run for less.
-        rate = max(rate, done / max(1.0, now_s - record.submitted_ms / 1000)) if rate else 0.0
+        rate = max(rate, done / max(1.0, now_s - record.submitted_ms / 1000)) if rate and done else 0.0
         return JobRow(
             job=record.job,
             client=record.client,
