@@ -60,12 +60,17 @@ class Cluster(Log, Protocol):
         ...
 
 
+def passed_on(call: Call[Any]) -> bool:
+    """Whether another node passed the call on."""
+    return call.peer.node is not None and not call.peer.local
+
+
 async def at_leader(
     cluster: Cluster, leads: bool, method: Method[Q, A], call: Call[Q], here: Callable[[float], Awaitable[A]]
 ) -> A:
     """Run `here(timeout_s)` at the leader, on behalf of the same actor. Use this only for calls
     that may be sent twice. Raises NotLeader."""
-    if call.peer.node is not None:
+    if passed_on(call):
         if not leads:
             raise NotLeader("this node is not the scheduler; the node that asked will find the right one")
         return await here(left_s(call))

@@ -87,7 +87,7 @@ def test_every_node_answers_over_http_whatever_process_dies(tmp_path: Path) -> N
 
         assert change(addresses[other], "unload") == 200  # this test runs as the nodes' user
         assert cluster.json("models")[0]["state"] == "undeployed"
-        assert change(addresses[other], "load") == 200
+        assert change(addresses[holder], "load") == 200  # only one of the two is the scheduler
         assert ask(addresses[other], zeros) == label
         cluster.kill(other)
         assert ask(addresses[holder], zeros) == label
