@@ -55,7 +55,7 @@ class Keys:
             return
         left, then = self._left.get(key.id, (float(rate), now))
         left = min(float(rate), left + (now - then) * rate)
-        self._left[key.id] = max(0.0, left - 1), now
+        self._left[key.id] = left if left < 1 else left - 1, now  # a refused request costs nothing
         if left < 1:
             raise Exhausted(f"key {key.id} may send {rate} requests/s to this node: wait, or ask another node, too")
 

@@ -82,6 +82,14 @@ async def test_a_revoked_key_ends_at_once_though_its_requests_are_known_by_heart
     assert (status, "it was revoked" in answer["error"]) == (401, True)
 
 
+async def test_a_key_that_asks_too_often_still_gets_its_rate() -> None:
+    world, answered = World(is_open=True), 0
+    for _ in range(16):
+        answered += (await world.ask("GET", "/models", authorization=f"Bearer {SHOP}"))[0] == 200
+        world.now += 0.125
+    assert answered == 3 + 5  # those of a second at once, and three a second after them
+
+
 async def test_a_key_has_its_rate_and_the_role_of_its_user() -> None:
     world = World(is_open=True)
     found = [(await world.ask("GET", "/models", authorization=f"Bearer {SHOP}"))[0] for _ in range(5)]
