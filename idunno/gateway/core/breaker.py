@@ -2,7 +2,8 @@
 # waits for it, and tries it again now and then.
 #
 # Rule 1: only failures of the model count, in a row and whoever asked. Wrong input does not, nor
-#         does a request that gave the model little time.
+#         does a request that gave the model little time. Nor does a quick failure of a model that
+#         has answered before: it held up nobody, and the rows of one client must not lock out all.
 # Rule 2: after each pause one request is let through. If it succeeds, all are; else the pause
 #         doubles. The longest one is short, because the input of one client may be what fails.
 from __future__ import annotations
@@ -16,15 +17,17 @@ PAUSE_S: Final = 1.0
 PAUSE_MAX_S: Final = 15.0
 SLOW_S: Final = 5.0
 """Whoever gives a model less time than this learns nothing of its health."""
+QUICK_S: Final = 0.5
 
 
 class Breaker:
     """Of one version of a model, as one node sees it."""
 
-    __slots__ = ("_count", "_pause_s", "_until", "_why")
+    __slots__ = ("_count", "_has_worked", "_pause_s", "_until", "_why")
 
     def __init__(self) -> None:
         self._count, self._pause_s, self._until, self._why = 0, PAUSE_S, 0.0, ""
+        self._has_worked = False
 
     def check(self, model: str, now: float) -> None:
         """Raises NotReady while the model is not asked."""
@@ -38,12 +41,13 @@ class Breaker:
         self._until = now + self._pause_s  # for all but this one
 
     def worked(self) -> None:
+        self._has_worked = True
         if self._count:
             self._count, self._pause_s = 0, PAUSE_S
 
     def failed(self, error: IdunnoError, took_s: float, now: float) -> bool:
         """Whether the model is not asked from now on."""
-        if isinstance(error, ModelFailed):
+        if isinstance(error, ModelFailed) and not (self._has_worked and took_s < QUICK_S):
             # Its text may hold data of the one who asked.
             self._why = "it cannot answer what it is asked; the node's log has the last error"
         elif isinstance(error, DeadlineExceeded) and took_s >= SLOW_S:

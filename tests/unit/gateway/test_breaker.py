@@ -4,7 +4,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, InvalidArgument, ModelFailed, NotReady
-from idunno.gateway.core.breaker import FAILURES, PAUSE_MAX_S, PAUSE_S, SLOW_S, Breaker
+from idunno.gateway.core.breaker import FAILURES, PAUSE_MAX_S, PAUSE_S, QUICK_S, SLOW_S, Breaker
 from tests.unit.gateway.test_api import World
 
 
@@ -53,6 +53,15 @@ def test_only_the_models_own_failures_in_a_row_count() -> None:
         breaker.failed(ModelFailed("no"), 0.1, 0.0)
         breaker.worked()
     assert [breaker.failed(DeadlineExceeded("silent"), SLOW_S, 0.0) for _ in range(FAILURES)][-1]
+
+
+def test_rows_that_a_working_model_rejects_at_once_lock_nobody_out() -> None:
+    breaker = Breaker()
+    breaker.worked()
+    for _ in range(2 * FAILURES):
+        breaker.failed(ModelFailed("the model rejects this query"), 0.01, 0.0)
+        breaker.check("m", 0.0)
+    assert [breaker.failed(ModelFailed("it died"), QUICK_S, 0.0) for _ in range(FAILURES)][-1]
 
 
 def test_a_model_that_fails_all_requests_is_not_asked_any_more(caplog: pytest.LogCaptureFixture) -> None:
