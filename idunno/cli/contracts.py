@@ -50,6 +50,8 @@ def _json(found: ModelContract) -> dict[str, Any]:
 
 def _page(found: ModelContract, days: Quality | None) -> Iterator[str]:
     yield f"{found.model} version {found.version} ({found.kind}) is {found.state}"
+    if others := [str(version) for version in found.versions if version != found.version]:
+        yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
     unknown = found.sources.get("missing")
     for what, ports in (("takes", found.inputs), ("gives", found.outputs)):
         yield f"{what}{_source(found, 'inputs' if what == 'takes' else 'outputs')}"

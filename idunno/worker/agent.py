@@ -426,7 +426,7 @@ class Agent:
                 self._set_up(assignment)
             else:
                 if assignment.load:
-                    host_known.may_load()
+                    host_known.may_load(is_untried=assignment.is_untried)
                 # The scheduler may have missed the report, or assigned the model again.
                 self._report(host_known)
 

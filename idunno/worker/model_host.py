@@ -102,7 +102,7 @@ class Host:
         self._measured_ms = self._cores_ms = 0  # when the memory and the cores of a process were looked at
         self._load_ms = 0  # how long the last load took
         self._rests = 0  # how often in a row there was no memory for the model
-        self._may_load = asyncio.Event()
+        self._may_load, self._is_untried = asyncio.Event(), assignment.is_untried
         if assignment.load:
             self._may_load.set()
         self._waking: asyncio.Task[None] | None = None
@@ -135,8 +135,9 @@ class Host:
                 self._cores_used, self._cores_ms = self._first.cores_used or self._cores_used, now_ms
         return self._cores.processes(self._cores_used)
 
-    def may_load(self) -> None:
-        """It is this worker's turn to load a version that nobody has loaded yet."""
+    def may_load(self, *, is_untried: bool) -> None:
+        """It is this worker's turn to load the version, or another worker has done that."""
+        self._is_untried = is_untried
         self._may_load.set()
 
     @asynccontextmanager
@@ -305,7 +306,7 @@ class Host:
             await self._loads.hold(self.key, sum(file.size for file in self._files), self)
             self._stored = StoredContract(self._store, *self.key, self._files)
             self._contract = await self._stored.read()
-            if self._contract is None:
+            if self._contract is None or self._is_untried:
                 await self._set_up()
             else:
                 self._step("known")
@@ -328,13 +329,13 @@ class Host:
             await self._end_all()
 
     async def _set_up(self) -> None:
-        """Load a version that nobody has loaded yet, and store its contract."""
+        """Load a version that nobody has loaded yet, and store its contract if it has none."""
         assert self._stored is not None
         if not self._may_load.is_set():  # another worker goes first
             await self._cache.prefetch(self._parts())
             await self._may_load.wait()
             self._contract = await self._stored.read()
-            if self._contract is not None:
+            if self._contract is not None and not self._is_untried:
                 self._step("known")
                 return
         self._pin = await self._cache.pin(self._parts())

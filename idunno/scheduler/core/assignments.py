@@ -9,6 +9,8 @@
 #         version only when they need it. So a deploy costs the cluster one load, and where there is no
 #         room for two versions, the old one goes on serving on the others. When the first worker has
 #         failed, those with room try all together, and those without one after another.
+# Rule 3: That also holds for a version that comes back, although its contract is known. Otherwise all
+#         requests would wait for its load, and it would serve even if it cannot be loaded any more.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
@@ -64,11 +66,11 @@ class Assigned:
             self.changed(model, records)
 
     def changed(self, model: str, versions: Iterable[ModelRecord]) -> None:
-        """Take in the present versions of the model."""
+        """Take in the present versions of the model. The one that serves comes first."""
         now = {
             (node, (model, record.version)): row
-            for record in versions
-            for node, row in _rows(record, self._may_load(record)).items()
+            for place, record in enumerate(versions)
+            for node, row in _rows(record, self._may_load(record), serves=place == 0).items()
         }
         for node, key in self._workers.pop(model, ()):
             if (node, key) not in now:
@@ -128,8 +130,11 @@ def _fitting(rows: list[_Row]) -> list[Assignment]:
     return told
 
 
-def _rows(record: ModelRecord, may_load: Collection[NodeId]) -> dict[NodeId, _Row]:
-    assignment = Assignment(record.model, record.version, record.runtime, list(record.files), owner=record.owner)
+def _rows(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool) -> dict[NodeId, _Row]:
+    is_untried = not serves and all(worker.state != "ready" for worker in record.workers)
+    assignment = Assignment(
+        record.model, record.version, record.runtime, list(record.files), owner=record.owner, is_untried=is_untried
+    )
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))
     later, later_bare = (msgspec.structs.replace(one, load=False) for one in (assignment, bare))

@@ -42,6 +42,7 @@ class Assignment(msgspec.Struct, frozen=True):
     files: list[ModelFile]
     load: bool = True  # False: let others load the version first, because there is no room for two
     owner: str = ""
+    is_untried: bool = False  # nobody has it ready, and it is to replace another: load it before reporting
 
 
 class AskFiles(msgspec.Struct, frozen=True):

@@ -59,3 +59,13 @@ def test_a_worker_hears_of_it_when_its_turn_comes() -> None:
     before = world.assigned.of(NodeId("b"))[0]
     world.may_load(a="ready")
     assert world.assigned.of(NodeId("b"))[0] != before
+
+
+def test_a_version_that_is_to_replace_another_is_untried_until_a_worker_is_ready() -> None:
+    def record(version: int, first: str) -> ModelRecord:
+        workers = WorkerRecord(NodeId("a"), first, 7), WorkerRecord(NodeId("b"), "assigned", 7)
+        return ModelRecord("m", version, "ann", "onnx", (), 0, 0, 1000, 0, 0, "undeployed", 7, "r", workers)
+
+    for first, untried in (("assigned", [1]), ("failed", [1]), ("ready", [])):
+        told = Assigned([record(2, "assigned"), record(1, first)]).of(NodeId("b"))[1]
+        assert [one.version for one in told if one.is_untried] == untried

@@ -238,6 +238,22 @@ async def test_a_version_rolls_where_there_is_no_room_for_two(tmp_path: Path) ->
         assert len([state for _, _, state in w.agent.models if state == "ready"]) == 1
 
 
+async def test_a_version_that_comes_back_is_ready_only_when_one_worker_has_loaded_it(tmp_path: Path) -> None:
+    processes = Processes()
+    async with full_world(tmp_path, processes, "a", room_for=2) as w:
+        back = msgspec.structs.replace(w.scheduler.assignments[0], is_untried=True)
+        for error, told in (("its library is gone", back), ("", msgspec.structs.replace(back, is_untried=False))):
+            w.scheduler.assign()
+            await until(lambda: not w.agent.models)
+            w.scheduler.reports.clear()
+            processes.load_errors = [ModelFailed("its library is gone")]
+            w.scheduler.assign(msgspec.structs.replace(back, load=False))  # another worker goes first
+            await until(lambda: states(w) == {"a": "fetching"})
+            w.scheduler.assign(told)  # it has failed, or it is ready
+            await until(lambda: bool(w.scheduler.reports))
+            assert w.scheduler.reports[0].error == error
+
+
 async def test_a_sleeping_model_that_needs_more_than_the_user_allows_is_reported_when_it_is_needed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
