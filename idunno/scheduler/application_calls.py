@@ -11,6 +11,7 @@ from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.coordinator.machine import commands as c
 from idunno.coordinator.machine.applications import ApplicationRecord, StageRecord, check_application, variants
 from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.machine.registry import reason_of
 from idunno.coordinator.ports import Cluster
 from idunno.scheduler.core.api import FileVersion, ModelInfo
 from idunno.scheduler.core.application_api import (
@@ -168,7 +169,7 @@ def _reason(machine: Machine, application: Application) -> str:
         if record is None:
             reasons.append(f"{variant} is not deployed")
         elif record.state != "deployed":
-            reasons.append(f"{variant} is {record.state}: {record.reason[:200]}")
+            reasons.append(f"{variant} is {record.state}: {reason_of(record)[:200]}")
     return "; ".join(dict.fromkeys(reasons))
 
 

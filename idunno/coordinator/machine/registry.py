@@ -168,7 +168,7 @@ class Registry:
         the reason."""
         record = self.get(model)
         if record.state != "deployed":
-            raise NotReady(f"model {model} is {record.state}: {record.reason}; see `idunno models`")
+            raise NotReady(f"model {model} is {record.state}: {reason_of(record)}; see `idunno models`")
         return record
 
     def models(self) -> list[ModelRecord]:
@@ -331,7 +331,7 @@ class Registry:
         held = self._models[command.model]
         record = held.others[trial.version]
         if record.state == "failed":
-            raise Conflict(f"version {record.version} of {command.model} has failed: {record.reason}")
+            raise Conflict(f"version {record.version} of {command.model} has failed: {reason_of(record)}")
         if command.percent < 100:
             held.trial = Trial(trial.version, command.percent)
         else:
@@ -493,6 +493,14 @@ def judge(record: ModelRecord, name_of: NameOf, lost: str = "") -> ModelRecord:
     else:
         reason = record.reason or "no worker is assigned yet"
     return msgspec.structs.replace(record, state="undeployed", reason=reason)
+
+
+def reason_of(record: ModelRecord) -> str:
+    """Why it does not serve, for people. `record.reason` counts each failure as a worker, although
+    a lone one tries again. It stays so, because nodes of all releases must write it alike."""
+    if record.state != "failed" or not record.failures:
+        return record.reason
+    return f"no worker could set it up: {'; '.join(dict.fromkeys(record.failures))}"
 
 
 def _unloaded(record: ModelRecord) -> str:

@@ -16,6 +16,7 @@ from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import ModelRecord
+from idunno.coordinator.machine.registry import reason_of
 from idunno.gateway.core.prediction import Route
 from idunno.models.contract import Contract, rules_of
 from idunno.worker.contracts import Store, StoredContract
@@ -87,7 +88,7 @@ class GatewayRoutes:
             model=record.model,
             version=record.version,
             state=record.state,
-            reason=record.reason,
+            reason=reason_of(record),
             is_unloaded=bool(record.unloaded_by),
             # The gateway needs no labels, and there may be 20,000.
             contract=None if contract is None else msgspec.structs.replace(contract, labels=()),

@@ -35,6 +35,7 @@ from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import ModelRecord
+from idunno.coordinator.machine.registry import reason_of
 from idunno.gateway.core.prediction import BYTES_MAX, DEADLINE_S
 from idunno.gateway.messages import Predict, Predicted
 from idunno.node.services.application_questions import ApplicationQuestions
@@ -194,7 +195,7 @@ class ModelQuestions:
             if changed(record):
                 return Predicted(asked.id, again=True), b""
             if record.state != "deployed":
-                last = NotReady(f"it is {record.state}: {record.reason}")
+                last = NotReady(f"it is {record.state}: {reason_of(record)}")
             question = Predict(0, record.model, record.version, asked.question, wake)
             nodes = [worker.node for worker in record.workers if worker.state == "ready"]
             self._rng.shuffle(nodes)

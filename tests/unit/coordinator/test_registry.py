@@ -46,6 +46,16 @@ def test_a_worker_added_later_does_not_stop_it() -> None:
         world.do(c.Assign("digits", 1, NodeId("f" * 16), "nobody"), SYSTEM)
 
 
+def test_a_lone_worker_that_failed_three_times_is_named_once() -> None:
+    world = World()
+    world.deploy(assign=(N1,))
+    for _ in range(3):
+        world.do(c.Assign("digits", 1, N1, "no other worker is left"), SYSTEM)
+        report(world, N1, "bad graph")
+    with pytest.raises(NotReady, match="is failed: no worker could set it up: n1: bad graph; see"):
+        world.machine.registry.serving("digits")
+
+
 def test_after_three_failed_workers_and_none_ready_it_failed_with_each_reason() -> None:
     world = World()
     world.deploy(assign=(N1, N2, N3))
@@ -55,7 +65,7 @@ def test_after_three_failed_workers_and_none_ready_it_failed_with_each_reason() 
     assert report(world, N3, "no memory") == "failed"
     reason = "3 workers could not set it up: n1: no memory; n2: bad graph; n3: no memory"
     assert record(world).reason == reason
-    with pytest.raises(NotReady, match="model digits is failed: 3 workers"):
+    with pytest.raises(NotReady, match="model digits is failed: no worker could set it up: n1: no memory; n2"):
         world.machine.registry.serving("digits")
     world.do(c.Assign("digits", 1, N1, "an admin added memory"), SYSTEM)
     assert report(world, N1) == "deployed"
