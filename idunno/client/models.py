@@ -5,7 +5,6 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
@@ -14,6 +13,7 @@ from idunno.client.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
 from idunno.client.contracts import to_know
 from idunno.client.model_files import ModelFiles
 from idunno.client.setup_progress import setup_told
+from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
 from idunno.scheduler.core.api import (
     ASSIGNMENTS,
@@ -74,7 +74,8 @@ class Models(ModelFiles):
 
         An earlier version serves until then, and goes on if the new one cannot be set up.
         `path` is a model's file, which is sent with the files that it names and the .toml file of
-        the same name, or its folder (docs/models.md). `api` names the entry point of a model that
+        the same name, or its folder (docs/models.md), or "example:echo", "example:iris" or
+        "example:diabetes", which come with idunno. `api` names the entry point of a model that
         has several. If a number is zero, the scheduler chooses it. With `canary` the earlier
         version goes on serving, and this one answers so many percent of the requests; as a `shadow`
         it is only compared. `promote` or `rollback` ends that trial (docs/applications.md).
@@ -89,7 +90,7 @@ class Models(ModelFiles):
         check_label("model", model)
         if canary and shadow:
             raise InvalidArgument("a version is a canary, which answers, or a shadow, which does not: choose one")
-        found = await asyncio.to_thread(find_model, Path(path), api)
+        found = await asyncio.to_thread(find_model, example_or_path(path), api)
         tell = told or log.warning
         for text in found.notes:
             tell(text)

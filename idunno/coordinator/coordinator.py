@@ -54,7 +54,7 @@ NEEDS_REQUEST: Final = (c.DeleteFile, c.Deploy, c.Undeploy, c.Rollback, c.Forget
 something that may be set twice."""
 
 
-FILLS: Final = (c.BeginPut, c.PutSmall, c.Deploy, c.SubmitJob)
+FILLS: Final = (c.BeginPut, c.PutSmall, c.Deploy, c.SubmitJob, c.SubmitRequest)
 """Commands that bring contents. They are refused while the disks of most voters are nearly full;
 adding a node helps then."""
 BEGINS: Final = (*FILLS, c.AddNode, c.AddUser, c.AddToken)

@@ -12,6 +12,7 @@ from idunno.base.errors import Unavailable
 from idunno.gateway.api.access import Access, OwnUser
 from idunno.gateway.api.dashboard import Dashboard
 from idunno.gateway.api.dialects import dialect
+from idunno.gateway.api.durable import Durable
 from idunno.gateway.api.guard import Guard
 from idunno.gateway.api.models import Models
 from idunno.gateway.api.oip import Oip
@@ -68,6 +69,10 @@ class HttpServer(Server):
             routes, refusal = [*spoken.routes(models, people)], spoken.refusal
         else:
             routes = own_routes(models, access, node or NoNode())
+        if connect is not no_node:
+            durable = Durable(access, connect)
+            models.durably = durable.submit
+            routes.append(durable.route())
         dashboard = None
         if connect is not no_node and not address.dialect:
             dashboard = Dashboard(models, people, is_open=address.is_open)

@@ -21,6 +21,7 @@ RULES: Final = "2"
 """The present rules of reading. A job's full rules add what its model wants: see `rules_of`."""
 BYTES_MAX: Final = 2 * 1024 * 1024
 """The limit for a contract: 21,000 labels of 30 characters take 0.7 MB."""
+DESCRIPTION_CHARACTERS_MAX: Final = 4_000
 TEXT: Final = "text"
 """The type of inputs and outputs that hold text. Types of numbers have numpy's names."""
 JSON: Final = "json"
@@ -101,6 +102,7 @@ class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     top_k: int = 0  # answer only so many labels with the highest values; 0: all values, without labels
     sources: dict[str, str] = {}  # part -> where it comes from
     files: str = ""  # a digest of the model's files: another model may get the same name and version
+    description: str = ""  # what the model's file says of it
 
 
 def contract_name(model: str, version: int) -> str:

@@ -32,8 +32,12 @@ _INSIDE: Final[dict[str, dict[int, str]]] = {
 }
 """The messages of onnx.proto in which a tensor can be: for each, the numbers of the fields that
 lead there, and the message in each."""
-_GRAPH: Final = 7  # of the model
-_NODE: Final = 1  # of the graph
+_DOC_STRING, _GRAPH = 6, 7  # of the model
+_NODE, _INITIALIZER, _GRAPH_INPUT = 1, 5, 11  # of the graph
+_TENSOR_NAME: Final = 8
+_INPUT_NAME: Final = 1
+_AXES: Final = (2, 1, 2, 1)  # from an input by its type, tensor and shape
+_LENGTH: Final = 1  # of an axis
 _INPUT, _OUTPUT, _OPERATOR, _ATTRIBUTE = 1, 2, 4, 5  # of a node
 _EXTERNAL_DATA: Final = 13  # of a tensor: pairs of a key and a value
 _DATA_LOCATION: Final = 14
@@ -122,6 +126,27 @@ def nodes(view: memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], l
                 elif field == _ATTRIBUTE:
                     attributes.append((first, last))
             yield operator, takes, gives, attributes
+
+
+def description(view: memoryview) -> str:
+    return "".join(str(view[at:end], errors="replace") for at, end in _below(view, 0, len(view), _DOC_STRING))
+
+
+def first_shape(view: memoryview) -> list[int]:
+    """Of the model's first input; 0 stands for any length. Old models list their weights, too."""
+    weights = {bytes(view[at:end]) for at, end in _below(view, 0, len(view), _GRAPH, _INITIALIZER, _TENSOR_NAME)}
+    for place in _below(view, 0, len(view), _GRAPH, _GRAPH_INPUT):
+        if all(bytes(view[at:end]) not in weights for at, end in _below(view, *place, _INPUT_NAME)):
+            axes = _below(view, *place, *_AXES)
+            return [sum(value for number, value, _, _ in fields(view, *axis) if number == _LENGTH) for axis in axes]
+    return []
+
+
+def _below(view: memoryview, start: int, end: int, *path: int) -> Iterator[tuple[int, int]]:
+    """Where the fields are to which these numbers lead, from message to message."""
+    for number, _, first, last in fields(view, start, end):
+        if number == path[0]:
+            yield from _below(view, first, last, *path[1:]) if path[1:] else [(first, last)]
 
 
 def fields(view: memoryview, start: int, end: int) -> Iterator[tuple[int, int, int, int]]:

@@ -53,6 +53,7 @@ from idunno.coordinator.machine_snapshots import Keeper
 from idunno.coordinator.messages import LEFT
 from idunno.coordinator.service import CoordinatorService
 from idunno.diagnosis.checkup import Checkups
+from idunno.gateway.core.node_api import STOP_NODE
 from idunno.grep.copy_sender import CopySender
 from idunno.grep.copy_store import CopyStore
 from idunno.grep.service import GrepService
@@ -76,8 +77,10 @@ from idunno.node.services.address_check import Reach
 from idunno.node.services.backup import Backups
 from idunno.node.services.clock import ClockCalls
 from idunno.node.services.dump import Dumping, consensus_state, software, work_under_way
+from idunno.node.services.durable_requests import DurableRequests
 from idunno.node.services.serving import Serving
 from idunno.node.services.status import Seat
+from idunno.node.services.stop_call import stop_node
 from idunno.node.services.trace_export import export_traces
 from idunno.node.services.traces import Traces
 from idunno.node.services.user_code import UserCode
@@ -295,7 +298,10 @@ class Node:
             available_memory=platform.available_memory,
             code=self.user_code.of_models,
         )
+        self.requests: DurableRequests | None = None
         if platform.spawn_gateway is not None:
+            self.requests = DurableRequests(me, self.coordinator, applier, self.peers.to(me), stored)
+            self.server.register(STOP_NODE, stop_node)
             self.serving = Serving(
                 me,
                 config,
@@ -524,6 +530,8 @@ class Node:
         if self.serving is not None:
             self.serving.start()
             self._to_stop.add("gateway", self.serving.stop)
+        if self.requests is not None:
+            self._to_stop.add("durable requests", self.requests.stop)
         if self.dashboard is not None:
             self.dashboard.start()
             self._to_stop.add("dashboard", self.dashboard.stop)
@@ -640,6 +648,8 @@ class Node:
         self.digests.role_changed(is_leader, term)
         self.files.role_changed(is_leader, term)
         self.scheduler.role_changed(is_leader, term)
+        if self.requests is not None:
+            self.requests.role_changed(is_leader)
 
     def _leader_changed(self, leader: NodeId | None, term: Term) -> None:
         log.info("leader changed", extra={"leader": self.known.name(leader) if leader else None, "term": term})

@@ -16,7 +16,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument, NotLeader, PermissionDenied
 from idunno.base.ids import begun_by
-from idunno.coordinator.machine.commands import CancelJob, ForgetJob, SubmitJob
+from idunno.coordinator.machine.commands import CancelJob, ForgetJob, SubmitJob, SubmitRequest
 from idunno.coordinator.machine.ledger import FINISHED
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.names import output_name
@@ -41,6 +41,7 @@ from idunno.scheduler.core.api import (
     TaskCounts,
 )
 from idunno.scheduler.core.config import SchedulerConfig
+from idunno.scheduler.core.request_api import SUBMIT_REQUEST, DurableRequest
 from idunno.scheduler.leader import Leading
 from idunno.scheduler.long_polls import Waiters
 from idunno.scheduler.model_calls import check_batch_size
@@ -91,6 +92,7 @@ class JobCalls:
 
     def register(self, registrar: Registrar) -> None:
         registrar.register(SUBMIT, self.submit)
+        registrar.register(SUBMIT_REQUEST, self.submit_request)
         registrar.register(GET_JOB, self.get)
         registrar.register(JOBS, self.jobs)
         registrar.register(CANCEL, self.cancel)
@@ -116,6 +118,12 @@ class JobCalls:
             input_kind=request.input_kind,
             batch_size=request.batch_size,
         )
+        await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
+        return await self._read(call, request.job)
+
+    async def submit_request(self, call: Call[DurableRequest]) -> JobInfo:
+        request = call.request
+        command = SubmitRequest(request.job, request.name, request.input_version, request.input_kind, request.digest)
         await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
         return await self._read(call, request.job)
 

@@ -165,6 +165,8 @@ class Leading:
         """`task`: the task of which an attempt ended. A completion is also reported to
         `task_completed`."""
         record, known = self._cluster.machine.ledger.find(job), self.dispatch.queues.head(job)
+        if record is not None and record.digest:
+            return  # a durable request gets no lease
         if record is not None and task is not None:
             self._judge_failure(record, task)
         if record is None or record.state in FINISHED:

@@ -204,7 +204,7 @@ class SchedulerService:
 
     def _job_changed(self, job: str) -> None:
         record = self._cluster.machine.ledger.find(job)
-        if record is not None:
+        if record is not None and not record.digest:
             self._look_at_work(record.model)
         if record is None or record.state in FINISHED:
             self._waiters.tell(f"end of {job}")

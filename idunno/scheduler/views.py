@@ -147,6 +147,7 @@ def job_info(machine: Machine, record: JobRecord, work: Work | None, now_ms: int
         seconds=max(0, (record.finished_ms if finished else now_ms) - record.submitted_ms) / 1000,
         reason=record.reason if finished else job_waits_for(machine, record, work),
         note=record.note,
+        is_request=bool(record.digest),
         kept_until=iso_time(time_after(machine.leaps, record.finished_ms, record.kept_ms))
         if finished and record.kept_ms
         else None,
@@ -158,6 +159,8 @@ def job_waits_for(machine: Machine, record: JobRecord, work: Work | None) -> str
     finish."""
     if record.state in FINISHED:
         return ""
+    if record.digest:
+        return f"it is a durable request, and waits for the answer of {record.model}"
     model = machine.registry.find(record.model)
     if model is None:
         return f"model {record.model} is no longer deployed"

@@ -324,6 +324,16 @@ class SubmitJob(Record, frozen=True, tag="submit-job"):
     batch_size: int = 0  # 0: use the model's batch size
 
 
+class SubmitRequest(Record, frozen=True, tag="submit-request"):
+    """A durable request: a job of one query, whose input was put under the job's own name."""
+
+    job: str
+    name: str  # of a model or an application
+    input_version: int
+    input_kind: str
+    digest: str  # of the input: a retry has the same
+
+
 class PlanJob(Record, frozen=True, tag="plan-job"):
     """The number of queries in the input (a worker's child counted them), and the number in each
     task."""
@@ -417,6 +427,7 @@ Command: TypeAlias = (
     | SetApplication
     | RemoveApplication
     | SubmitJob
+    | SubmitRequest
     | PlanJob
     | CompleteTask
     | FailAttempt
@@ -436,6 +447,7 @@ SINCE: Final[dict[type[Any], int]] = {
     Rollback: 5,
     PauseNode: 5,
     ExpireJob: 5,
+    SubmitRequest: 5,
     AddKey: 5,
     SetLoaded: 5,
     Promote: 5,

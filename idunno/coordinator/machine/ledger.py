@@ -7,6 +7,8 @@
 #         A failed attempt counts only if it names how many attempts had ended before it.
 # Rule 3: A job may have a million tasks, so no method here walks over all of them (job_tasks.py).
 # Rule 4: Every method either raises and has changed nothing, or has done all of it.
+# Rule 5: A durable request is a job with one task from its beginning. No worker gets a lease for it
+#         (node/services/durable_requests.py), so it is not among the `unfinished` jobs.
 from __future__ import annotations
 
 from collections import Counter
@@ -19,8 +21,9 @@ import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound
 from idunno.base.ids import NodeId, check_label
-from idunno.coordinator.machine.commands import CompleteTask, FailAttempt, PlanJob, SubmitJob
+from idunno.coordinator.machine.commands import CompleteTask, FailAttempt, PlanJob, SubmitJob, SubmitRequest
 from idunno.coordinator.machine.job_tasks import FAILED, READY, SUCCESS, HeldJob, JobState, task_count
+from idunno.coordinator.machine.names import check_request, input_name
 from idunno.coordinator.machine.records import (
     NOTE_CHARACTERS_MAX,
     RULES_CHARACTERS_MAX,
@@ -38,12 +41,16 @@ from idunno.coordinator.machine.snapshot_rows import Row, runs
 
 JOBS_MAX: Final = 100_000
 """The limit for all jobs. Finished jobs count until they are forgotten."""
+REQUESTS_MAX: Final = JOBS_MAX // 2
+"""The limit for durable requests, which leaves room for other jobs."""
 TASKS_MAX: Final = 1_000_000  # of one job
 QUERIES_MAX: Final = 10**12
 ATTEMPTS_ALLOWED: Final = 3
+KIND_CHARACTERS_MAX: Final = 64
 ERROR_MAX: Final = 1_000  # characters kept of an attempt's error
 KEPT_MS: Final = 30 * 86_400_000
 """How long a finished job is kept that was submitted under machine version 5."""
+REQUEST_KEPT_MS: Final = 86_400_000
 PLANNING: Final = -1  # the task number that stands for counting a job's queries
 
 _STATES_WEIGHT: Final = 1_000  # so many states are as heavy in a snapshot as one record
@@ -79,6 +86,8 @@ class _Totals:
     def add(self, held: HeldJob, sign: int) -> None:
         """Add the job to the totals (1), or take it out (-1). Each change of a job has to be made
         between the two: take it out, change it, add it again."""
+        if held.record.digest:
+            return
         ready = len(held.states) - held.success - held.failed
         self.ready += sign * ready
         self.success += sign * held.success
@@ -100,7 +109,14 @@ class Ledger:
         for name, job in self._jobs.items():
             self._of_client.setdefault(job.record.client, {})[name] = None
         self._captures = 0
-        self._unfinished = {name: None for name, job in self._jobs.items() if job.record.state not in FINISHED}
+        self._unfinished: dict[str, None] = {}
+        self._requests: dict[str, None] = {}  # all durable requests, in their order
+        self._open_requests: dict[str, dict[str, None]] = {}  # by model or application
+        for name, job in self._jobs.items():
+            if job.record.digest:
+                self._list_request(job.record)
+            elif job.record.state not in FINISHED:
+                self._unfinished[name] = None
         self._totals = _Totals()
         # How many unfinished jobs each version of a model has.
         self._of_version: Counter[tuple[str, int]] = Counter()
@@ -153,6 +169,11 @@ class Ledger:
         """The jobs in planning or running, in the order in which they were submitted. Do not hold
         the iterator across awaits."""
         return (self._jobs[job].record for job in self._unfinished)
+
+    def open_requests(self, limit: int) -> Iterator[JobRecord]:
+        """For each model and application the oldest durable requests without an answer, at most
+        `limit`. Do not hold the iterator across awaits."""
+        return (self._jobs[job].record for jobs in self._open_requests.values() for job in islice(jobs, limit))
 
     def counts(self, job: str) -> Counts:
         held = self._job(job)
@@ -243,12 +264,9 @@ class Ledger:
             raise InvalidArgument(
                 f"the batch size is {command.batch_size}: it must be 1 to 1000000, or 0 to have it chosen"
             )
-        if not 1 <= len(command.input_kind) <= 64:
+        if not 1 <= len(command.input_kind) <= KIND_CHARACTERS_MAX:
             raise InvalidArgument(f"{command.input_kind[:80]!r} is not a kind of input")
-        if len(self._jobs) >= JOBS_MAX:
-            raise Exhausted(
-                f"there are {JOBS_MAX} jobs, which is the limit; `idunno forget JOB` removes a finished one"
-            )
+        self._check_room()
         self._jobs[command.job] = HeldJob(
             JobState(
                 JobRecord(
@@ -274,6 +292,65 @@ class Ledger:
         self._of_version[command.model, model.version] += 1
         self._of_client.setdefault(client, {})[command.job] = None
         return JobResult(command.job, "planning")
+
+    def requested(self, command: SubmitRequest, client: str) -> JobResult | None:
+        """As `submitted`, for a durable request."""
+        old = self.find(command.job)
+        if old is None:
+            return None
+        if (old.client, old.digest) != (client, command.digest):
+            raise Conflict(f"this key was used for another request, job {command.job}: a new request needs a new key")
+        return JobResult(old.job, old.state, changed=False)
+
+    def submit_request(self, command: SubmitRequest, client: str, given: VersionRecord, now_ms: int) -> JobResult:
+        """Add a durable request. Ask `requested` first."""
+        check_label("job", command.job)
+        check_request("input", command.digest)
+        if len(command.input_kind) > KIND_CHARACTERS_MAX:
+            raise InvalidArgument(f"{command.input_kind[:80]!r} is not a kind of input")
+        if len(self._requests) >= REQUESTS_MAX:
+            raise Exhausted(
+                f"there are {REQUESTS_MAX} durable requests, which is the limit: each is forgotten a day after its "
+                "answer, or by `idunno forget JOB`"
+            )
+        self._check_room()
+        last = next(reversed(self._requests), None)
+        record = JobRecord(
+            job=command.job,
+            client=client,
+            model=command.name,
+            model_version=0,
+            input_name=input_name(command.job),
+            input_version=command.input_version,
+            input_size=given.size,
+            input_kind=command.input_kind,
+            input_blocks=given.blocks,
+            input_small=given.small,
+            batch_size=1,
+            state="running",
+            submitted_ms=now_ms,
+            queries=1,
+            kept_ms=REQUEST_KEPT_MS,
+            digest=command.digest,
+            number=self.job(last).number + 1 if last is not None else 0,
+        )
+        held = self._jobs[command.job] = HeldJob(JobState(record), self._captures)
+        held.task_queries = 1
+        held.cut(1)
+        self._list_request(record)
+        self._of_client.setdefault(client, {})[command.job] = None
+        return JobResult(command.job, "running")
+
+    def _list_request(self, record: JobRecord) -> None:
+        self._requests[record.job] = None
+        if record.state not in FINISHED:
+            self._open_requests.setdefault(record.model, {})[record.job] = None
+
+    def _check_room(self) -> None:
+        if len(self._jobs) >= JOBS_MAX:
+            raise Exhausted(
+                f"there are {JOBS_MAX} jobs, which is the limit; `idunno forget JOB` removes a finished one"
+            )
 
     def plan(self, command: PlanJob, now_ms: int) -> JobResult:
         """Cut the job into tasks. Only the first plan counts. A plan for a job that is planned,
@@ -317,6 +394,7 @@ class Ledger:
         if record.state not in FINISHED:
             raise Conflict(f"job {job} is {record.state}; cancel it first: `idunno cancel {job}`")
         del self._jobs[job]
+        self._requests.pop(job, None)
         of_client = self._of_client[record.client]
         del of_client[job]
         if not of_client:
@@ -422,6 +500,11 @@ class Ledger:
 
     def _finish(self, held: HeldJob, state: str, reason: str, now_ms: int) -> None:
         held.record = msgspec.structs.replace(held.record, state=state, reason=reason, finished_ms=now_ms)
+        if held.record.digest:
+            del self._open_requests[held.record.model][held.record.job]
+            if not self._open_requests[held.record.model]:
+                del self._open_requests[held.record.model]
+            return
         del self._unfinished[held.record.job]
         version = _version(held.record)
         self._of_version[version] -= 1

@@ -33,7 +33,15 @@ from idunno.coordinator.machine.latency import check_timing
 from idunno.coordinator.machine.leaps import VOID_MS, Leaps, time_before, with_leap
 from idunno.coordinator.machine.ledger import FINISHED, KEPT_MS, Ledger
 from idunno.coordinator.machine.length_limits import check_lengths
-from idunno.coordinator.machine.names import job_directory, job_of, model_directory, model_of, output_name
+from idunno.coordinator.machine.names import (
+    description_name,
+    input_name,
+    job_directory,
+    job_of,
+    model_directory,
+    model_of,
+    output_name,
+)
 from idunno.coordinator.machine.namespace import Namespace
 from idunno.coordinator.machine.recent_requests import Recent
 from idunno.coordinator.machine.records import (
@@ -444,9 +452,16 @@ class Machine:
         job, model = job_of(name), model_of(name)
         if job is not None:
             return self.ledger.find(job) is None
+        if model is not None and name == self._description(model):
+            return self.registry.find(model) is None
         return model is not None and all(
             file.name != name for record in self.registry.versions(model) for file in record.files
         )
+
+    def _description(self, model: str) -> str | None:
+        """The name of the model's description, if it has one."""
+        name = description_name(model)
+        return name if self.roster.machine_version >= 5 and self.namespace.find(name) is not None else None
 
     def _remove_orphan(self, command: c.RemoveOrphan, asked: _Asked) -> Done:
         current = self.namespace.find(command.name)
@@ -508,6 +523,8 @@ class Machine:
                 )
             old = self.registry.versions(command.model)
             done = self.registry.undeploy(command.model)
+            if (description := self._description(command.model)) is not None:
+                self._remove([description])
             self._tell(e.ModelChanged(command.model))
             self._follow_versions(command.model, old)
             return done
@@ -636,6 +653,17 @@ class Machine:
         self.references.add(_blocks(given), asked.actor.name)
         return self._told(done, e.JobChanged(command.job))
 
+    def _submit_request(self, command: c.SubmitRequest, asked: _Asked) -> msgspec.Struct:
+        before = self.ledger.requested(command, asked.actor.name)
+        if before is not None:
+            return before
+        if self.applications.find(command.name) is None:
+            self.registry.get(command.name)
+        given = self.namespace.version(input_name(command.job), command.input_version)
+        done = self.ledger.submit_request(command, asked.actor.name, given, self.now_ms)
+        self.references.add(_blocks(given), asked.actor.name)
+        return self._told(done, e.JobChanged(command.job))
+
     def _plan_job(self, command: c.PlanJob, asked: _Asked) -> msgspec.Struct:
         return self._told(self.ledger.plan(command, self.now_ms), e.JobChanged(command.job))
 
@@ -666,12 +694,13 @@ class Machine:
         made = self.namespace.add(name, command.size, blocks, job.client, command.put, self.now_ms, small=small)
         self.references.add(() if small else blocks, job.client)
         done = self.ledger.complete(command, Output(name, command.size, blocks, small), self.now_ms)
-        queries = command.done + command.errors
-        self.registry.count_queries(job.model, queries, command.timing)
         self._tell(e.VersionMade(name, made.version, blocks))
-        self._tell(
-            e.TaskCompleted(command.job, command.task, job.model, queries, self.now_ms, command.node, command.errors)
-        )
+        if not job.digest:  # a durable request counts as other requests do
+            queries = command.done + command.errors
+            self.registry.count_queries(job.model, queries, command.timing)
+            self._tell(
+                e.TaskCompleted(job.job, command.task, job.model, queries, self.now_ms, command.node, command.errors)
+            )
         self._tell(e.JobChanged(command.job))
         return done
 
@@ -793,6 +822,7 @@ _APPLY: Final[dict[type[Any], Callable[[Machine, Any, _Asked], msgspec.Struct]]]
     c.SetApplication: Machine._set_application,
     c.RemoveApplication: Machine._remove_application,
     c.SubmitJob: Machine._submit_job,
+    c.SubmitRequest: Machine._submit_request,
     c.PlanJob: Machine._plan_job,
     c.CompleteTask: Machine._complete_task,
     c.FailAttempt: Machine._fail_attempt,

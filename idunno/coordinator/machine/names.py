@@ -56,6 +56,11 @@ def model_directory(model: str) -> str:
     return f"{MODELS}{model}/"
 
 
+def description_name(model: str) -> str:
+    """The name of what people say about the model. It lasts until the model is undeployed."""
+    return f"{model_directory(model)}description/text"
+
+
 def model_of(name: str) -> str | None:
     """The model to which the file `name` belongs; None if it is not a file of a model."""
     parts = name.split("/")

@@ -176,6 +176,10 @@ def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, 
 
 def _submit(command: c.SubmitJob, actor: Actor, machine: Machine) -> None:
     check_read(command.input_name, actor, machine)
+    _own_input(command, actor, machine)
+
+
+def _own_input(command: c.SubmitJob | c.SubmitRequest, actor: Actor, machine: Machine) -> None:
     given = machine.namespace.find(input_name(command.job))
     # Forgetting a job removes its files. So they must not belong to another user that put them for
     # a job with the same id.
@@ -225,6 +229,7 @@ RULES: Final[dict[type[Any], tuple[Role, Owns | None]]] = {
     c.SetApplication: (Role.USER, _application),
     c.RemoveApplication: (Role.USER, _application),
     c.SubmitJob: (Role.USER, _submit),
+    c.SubmitRequest: (Role.USER, _own_input),
     c.PlanJob: (Role.NODE, None),
     c.CompleteTask: (Role.NODE, None),
     c.FailAttempt: (Role.NODE, None),

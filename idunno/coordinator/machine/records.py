@@ -246,6 +246,10 @@ class JobRecord(Record, frozen=True):
     # How long the job is kept after its end; 0: until somebody forgets it. Written from machine
     # version 5 on.
     kept_ms: int = 0
+    # Only a durable request has these two: the digest of its input, and how many came before it.
+    # Its `model` may be an application, and it has no version.
+    digest: str = ""
+    number: int = 0
 
 
 class Timing(Record, frozen=True):

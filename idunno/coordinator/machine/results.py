@@ -134,6 +134,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     commands.SetApplication: Done,
     commands.RemoveApplication: Done,
     commands.SubmitJob: JobResult,
+    commands.SubmitRequest: JobResult,
     commands.PlanJob: JobResult,
     commands.CompleteTask: TaskResult,
     commands.FailAttempt: TaskResult,

@@ -26,6 +26,8 @@ from idunno.gateway.http.request import Handler, Request
 CONTRACT_S: Final = 0.01
 """How often a request looks whether the contract that it needs has come."""
 _CACHE: Final = b"cache-control"
+KEY: Final = b"idempotency-key"
+PREFER: Final = b"prefer"
 
 log = logging.getLogger("idunno.gateway")
 
@@ -55,6 +57,8 @@ class Models:
         self.applications = Applications(
             predictions, self.cache, clock, lambda after_s, call: asyncio.get_running_loop().call_later(after_s, call)
         )
+        self.durably: Callable[[HttpPrediction], None] | None = None
+        """Has a prediction answered as a durable request (durable.py)."""
         self._known: dict[str, Known] = {}
         self._known_applications: dict[str, Known] = {}
 
@@ -143,6 +147,9 @@ class HttpPrediction(Prediction):
 
     def submit(self) -> None:
         """Raises NotReady for a model that keeps failing."""
+        if type(self.content) is Body and self._models.durably is not None and self.is_durable():
+            self._models.durably(self)
+            return
         max_age_s = max_age(self.request.headers[_CACHE]) if _CACHE in self.request.headers else 0
         if self.known.plan is not None and not self.version:
             self.request.left = self._models.applications.submit(self, self.known.plan, max_age_s).cancel
@@ -153,6 +160,12 @@ class HttpPrediction(Prediction):
             self._models.cache.submit(self, self.version or self.known.route.version, max_age_s)
         else:
             self._models.predictions.submit(self)
+
+    def is_durable(self) -> bool:
+        """Whether it is to be stored before it is answered (docs/durable-requests.md)."""
+        plan, request = self.known.plan, self.request
+        is_wanted = KEY in request.headers or wants_no_wait(request) or (plan is not None and plan.application.durable)
+        return is_wanted and self.values and not self.version
 
     def _cancel(self) -> None:
         self._models.cache.cancel(self)
@@ -211,6 +224,10 @@ class HttpPrediction(Prediction):
 
     def answer(self, answer: Outputs) -> None:
         raise NotImplementedError
+
+
+def wants_no_wait(request: Request) -> bool:
+    return b"respond-async" in request.headers.get(PREFER, b"").lower()
 
 
 def when_contract_is_here(request: Request, again: Handler) -> None:

@@ -23,6 +23,7 @@ SUMMARIES: Final = {
     "GET /models": "All models and their states",
     "GET /models/{model}": "What a model takes and gives",
     "POST /models/{model}": "Answer a row, a list of rows, a CSV or a picture",
+    "GET /jobs/{job}": "State and answer of a durable request",
     "GET /v2": "Name, version and extensions of the server",
     "GET /v2/health/live": "Whether the server lives",
     "GET /v2/health/ready": "Whether the server is ready",

@@ -45,8 +45,8 @@ async def no_node(person: str, timeout_s: float) -> Connection:
 
 
 class People:
-    def __init__(self, access: Access, connect: Connect) -> None:
-        self.access = access
+    def __init__(self, access: Access, connect: Connect, connections_max: int = CONNECTIONS_MAX) -> None:
+        self.access, self._connections_max = access, connections_max
         self._connect, self._tasks, self._connections = connect, Tasks(), 0
 
     def action(self, work: Callable[..., Coroutine[Any, Any, None]]) -> Action:
@@ -83,8 +83,8 @@ class People:
         from idunno.client.api import open_cluster
         from idunno.client.locate import Place, SocketDoor
 
-        if self._connections >= CONNECTIONS_MAX:
-            raise Exhausted(f"{CONNECTIONS_MAX} requests wait for the cluster at this address: try again later")
+        if self._connections >= self._connections_max:
+            raise Exhausted(f"{self._connections} requests wait for the cluster at this address: try again later")
         place = Place("this node", (SocketDoor(Path(), "this node"),), "ask another node")
         self._connections += 1
         try:

@@ -9,7 +9,7 @@ import msgspec
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.version import VERSION
 from idunno.gateway.api.bodies import body_of, lost_lines
-from idunno.gateway.api.models import HttpPrediction, Known, Models, when_contract_is_here
+from idunno.gateway.api.models import KEY, PREFER, HttpPrediction, Known, Models, when_contract_is_here
 from idunno.gateway.api.router import Route
 from idunno.gateway.core import metrics, prediction
 from idunno.gateway.core.application_runs import Answer
@@ -70,10 +70,10 @@ class Plain:
         return _answer(request, _summary(route) | said)
 
     def predict(self, request: Request, model: str) -> None:
-        body = request.body
+        body, headers = request.body, request.headers
         known = self._models.asked(model)
         packed = None
-        if known.packer is not None and len(body) <= PACKED_BYTES_MAX:
+        if known.packer is not None and len(body) <= PACKED_BYTES_MAX and KEY not in headers and PREFER not in headers:
             packed = known.packer.pack(body)
         _Values(self._models, request, known, packed or body_of(request)).submit()
 
@@ -103,6 +103,7 @@ class _Values(HttpPrediction):
         if type(answer) is Answer:
             note += b',"variants":%b' % msgspec.json.encode(answer.variants)
             note += b',"default":true,"why":%b' % msgspec.json.encode(answer.default) if answer.default else b""
+            note += b',"job":"%b"' % answer.job.encode() if answer.job else b""
         self.request.answer(
             b'{"model":%b,"version":%d,"outputs":[%b]%b}'
             % (self.known.name, answer.version, b",".join(answer.values), note)

@@ -6,10 +6,9 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 from urllib.parse import unquote
 
-from idunno.base.errors import NotFound
 from idunno.gateway.api.guard import Guard
 from idunno.gateway.http.encodings import unpacking
-from idunno.gateway.http.errors import MethodNotAllowed
+from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
 from idunno.gateway.http.request import Handler, Request
 from idunno.wire.calls import Role
 
@@ -67,7 +66,7 @@ class Router:
             if action is None:
                 raise MethodNotAllowed(method, path[:80], ", ".join(actions))
             return partial(action, **names)
-        raise NotFound(f"there is no {path[:80]!r} here: /openapi.json lists what there is")
+        raise NoRoute(f"there is no {path[:80]!r} here: /openapi.json lists what there is")
 
 
 def _match(pattern: tuple[str, ...], parts: list[str]) -> dict[str, Any] | None:

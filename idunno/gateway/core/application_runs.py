@@ -51,6 +51,10 @@ class Answer(Outputs, frozen=True):
     default: str = ""
     """Why the values are the default. "": they are not."""
     is_late: bool = False
+    job: str = ""
+    """Of a durable request."""
+    number: int = 0
+    """Of a durable request: how many came before it."""
 
 
 class Timer(Protocol):

@@ -7,8 +7,10 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 
 DIALECTS: Final[dict[str, str]] = {
+    "boat": "idunno.gateway.api.boat",
     "clipper": "idunno.gateway.api.clipper",
     "hydro": "idunno.gateway.api.hydro",
+    "mlbuffet": "idunno.gateway.api.mlbuffet",
 }
 """The module of each."""
 

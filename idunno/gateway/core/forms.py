@@ -11,6 +11,9 @@ from idunno.base.errors import DecodeError
 
 _boundary: Final = re.compile(rb'boundary="?([^";,\s]+)', re.IGNORECASE).search
 _filename: Final = re.compile(rb"^content-disposition:[^\r\n]*;\s*filename", re.IGNORECASE | re.MULTILINE).search
+_file_name: Final = re.compile(
+    rb'^content-disposition:[^\r\n]*;\s*filename=(?:"([^"\r\n]*)"|([^;\r\n]*))', re.IGNORECASE | re.MULTILINE
+).search
 _name: Final = re.compile(rb'^content-disposition:[^\r\n]*;\s*name="?([^";\r\n]*)', re.IGNORECASE | re.MULTILINE).search
 _type: Final = re.compile(rb"^content-type:\s*([^\r\n;]*)", re.IGNORECASE | re.MULTILINE).search
 # Possessive, because what does not fit would be tried at each of its bytes.
@@ -27,6 +30,7 @@ class Field(NamedTuple):
     """As the client says: curl goes by the file's name. b"": not said."""
     is_file: bool
     name: str = ""
+    file_name: str = ""
 
 
 def fields(body: bytes, content_type: bytes) -> list[Field]:
@@ -43,13 +47,14 @@ def fields(body: bytes, content_type: bytes) -> list[Field]:
     for part in parts[:-1]:
         head, _, content = part.partition(b"\r\n\r\n")
         said = _type(head)
-        name = _name(head)
+        name, file_name = _name(head), _file_name(head)
         found.append(
             Field(
                 content,
                 said[1].strip().lower() if said else b"",
                 _filename(head) is not None,
                 name[1].decode(errors="replace") if name else "",
+                (file_name[1] or file_name[2] or b"").decode(errors="replace") if file_name else "",
             )
         )
     return found

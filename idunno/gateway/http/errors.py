@@ -2,7 +2,7 @@
 # argument, and a status of their own.
 from __future__ import annotations
 
-from idunno.base.errors import InvalidArgument, Unauthenticated
+from idunno.base.errors import InvalidArgument, NotFound, Unauthenticated
 
 
 class MethodNotAllowed(InvalidArgument):
@@ -21,6 +21,10 @@ class WrongKey(Unauthenticated):
     def __init__(self, text: str, delay_s: float) -> None:
         super().__init__(text)
         self.delay_s = delay_s
+
+
+class NoRoute(NotFound):
+    """No route has this path."""
 
 
 class TooSlow(InvalidArgument):

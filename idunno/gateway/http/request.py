@@ -18,9 +18,12 @@ log: Final = logging.getLogger(__name__)
 
 JSON: Final = b"application/json"
 """Without a charset: some clients show an error's text only for exactly this type."""
+TEXT: Final = b"text/plain; charset=utf-8"
 RETRY_AFTER: Final = b"retry-after: 1\r\n"
 REASONS: Final = {
     200: b"OK",
+    201: b"Created",
+    202: b"Accepted",
     303: b"See Other",
     400: b"Bad Request",
     401: b"Unauthorized",

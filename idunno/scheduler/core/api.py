@@ -178,6 +178,7 @@ class JobInfo(msgspec.Struct, AsDataclass, frozen=True):
     note: str = ""  # what the user must hear about how the input was read
     # When the finished job is forgotten with its results; None: when somebody forgets it.
     kept_until: str | None = None
+    is_request: bool = False  # it is a durable request
 
 
 class GetJob(msgspec.Struct, frozen=True):

@@ -20,9 +20,10 @@ import msgspec
 import onnxruntime as ort
 
 from idunno.base.errors import ModelFailed
-from idunno.models.contract import TEXT, Contract, Port
+from idunno.models.contract import DESCRIPTION_CHARACTERS_MAX, TEXT, Contract, Port
 from idunno.models.kinds.interface import Setup
 from idunno.models.onnx_categories import categories_known
+from idunno.models.onnx_files import description
 from idunno.worker.inputs.rows import Array, Bad, Chunk
 from idunno.worker.runtimes import (
     Answered,
@@ -90,6 +91,9 @@ class OnnxModel(BatchedModel):
                             why = f"a run answers one query: {contract.why}"
                             contract = msgspec.structs.replace(one, batched=False, why=why)
                 contract = with_right_labels(contract)
+                with _mapped(path) as view:
+                    said = description(view)[:DESCRIPTION_CHARACTERS_MAX]
+                contract = msgspec.structs.replace(contract, description=said)
         self.contract = contract
         self._rows_max = rows_max(contract)
 

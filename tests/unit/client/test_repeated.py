@@ -20,7 +20,7 @@ def _methods() -> list[Method[Any, Any]]:
 
 
 REPEATED = {
-    "job": {"job.submit"},
+    "job": {"job.submit", "job.submit-request"},
     "put": {"block.write", "file.abort", "file.commit", "file.put-small"},
     "request": {
         "cluster.set-clock",

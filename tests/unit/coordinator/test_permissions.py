@@ -76,6 +76,7 @@ COMMANDS: list[c.Command] = [
     c.SetApplication(ApplicationRecord("digits", default="0")),
     c.RemoveApplication("digits"),
     c.SubmitJob("job2", "digits", "file", 1, "lines"),
+    c.SubmitRequest("job2", "digits", 1, "json", "digest"),
     c.PlanJob("job1", 1, 1),
     done("job1", 0, 4),
     c.FailAttempt("job1", 0, N1, 0, ""),
