@@ -99,7 +99,7 @@ def test_boats_manual(cluster) -> None:
     assert curl(f"-d 'any text' {boats[0]}/predict")[1] == {"query_id": 1, "output": "b'any text'", "default": False}
     for line in ("-X POST %s/predict", "%s/predict", "%s/other", """-d '{"cmd": "x"}' %s/control""", "-d { %s/control"):
         assert curl(line % boats[0]) == (400, "")
-    key = cluster.json("token", "new", "--http", "ann")["key"]
+    key = cluster.json("token", "new", "--http", "ann")["token"]
     exit_as_ann = f"""-d '{{"cmd": "exit"}}' -H 'Authorization: Bearer {key}' {boats[0]}/control"""
     assert until(lambda: (status := curl(exit_as_ann)[0]) != 401 and status, "the key") == 403
 
@@ -188,7 +188,7 @@ def test_a_key_finds_its_answer_at_every_node_and_only_for_its_user(cluster) -> 
     assert cluster.job(job)["queries"] == 1
     assert ask(own[0], ["b"])[0] == 409
     assert ask(own[0], key=" ")[0] == 400
-    bob = {"Authorization": f"Bearer {cluster.json('token', 'new', '--http', 'bob')['key']}"}
+    bob = {"Authorization": f"Bearer {cluster.json('token', 'new', '--http', 'bob')['token']}"}
     assert until(lambda: ask(own[0], **bob)[1].get("job"), "the key") != job
     assert call(own[0], "GET", f"/jobs/{job}", **bob)[0] == 403
 
