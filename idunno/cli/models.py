@@ -53,6 +53,7 @@ def deploy(
     PATH is a model's file or folder: ONNX, a .py with load(folder) and predict(batch), or what
     scikit-learn, XGBoost, LightGBM, PyTorch, TensorFlow, MLflow, BentoML, MLServer or TorchServe
     have saved. A .toml file of the same name says what the model's own files do not.
+    example:echo, example:iris and example:diabetes come with idunno.
     """
     if max_workers and max(workers or 0, min_workers) > max_workers:
         raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers asked for")

@@ -64,15 +64,14 @@ class HttpServer(Server):
         models = models or Models(predictions, clock)
         access = Access(keys or Keys(), clock, own_user)
         people, refusal = People(access, connect), request.refusal
+        durable = Durable(access, connect)
         if address.dialect not in ("", GRPC):
             spoken = dialect(address.dialect)
-            routes, refusal = [*spoken.routes(models, people)], spoken.refusal
+            routes, refusal = [*spoken.routes(models, people), durable.route()], spoken.refusal
         else:
-            routes = own_routes(models, access, node or NoNode())
+            routes = own_routes(models, access, node or NoNode(), durable)
         if connect is not no_node:
-            durable = Durable(access, connect)
             models.durably = durable.submit
-            routes.append(durable.route())
         dashboard = None
         if connect is not no_node and not address.dialect:
             dashboard = Dashboard(models, people, is_open=address.is_open)
@@ -99,5 +98,6 @@ class HttpServer(Server):
             self._connection = GrpcConnection
 
 
-def own_routes(models: Models, access: Access, node: Node) -> list[Route]:
-    return with_document([*Plain(models).routes(), *Oip(models).routes(), *Repository(access, node).routes()])
+def own_routes(models: Models, access: Access, node: Node, durable: Durable) -> list[Route]:
+    routes = [*Plain(models).routes(), *Oip(models).routes(), *Repository(access, node).routes(), durable.route()]
+    return with_document(routes)

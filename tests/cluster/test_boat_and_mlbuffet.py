@@ -225,7 +225,7 @@ def test_what_is_acknowledged_survives_nodes_that_die_and_is_answered_once(clust
     for name in dying:
         cluster.kill(name)
     cluster.scheduler()
-    until(lambda: call(living[0], "POST", "/v2/repository/models/dice/load")[0] == 200, "the loaded model")
+    assert call(living[0], "POST", "/v2/repository/models/dice/load") == (200, {})
 
     for number, (_, body) in enumerate(stored, 1):
         path = f"/jobs/{body['job']}"

@@ -5,4 +5,4 @@ from typing import Final
 
 from idunno.wire.calls import Empty, Method, Role
 
-STOP_NODE: Final = Method("node.stop", Empty, Empty, Role.ADMIN, provisional=True)
+STOP_NODE: Final = Method("node.stop", Empty, Empty, Role.ADMIN)

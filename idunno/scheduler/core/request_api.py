@@ -32,6 +32,4 @@ class StoredAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     code: str = ""
 
 
-SUBMIT_REQUEST: Final = Method(
-    "job.submit-request", DurableRequest, JobInfo, Role.USER, known_by="job", provisional=True
-)
+SUBMIT_REQUEST: Final = Method("job.submit-request", DurableRequest, JobInfo, Role.USER, known_by="job")
