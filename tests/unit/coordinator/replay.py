@@ -73,6 +73,11 @@ def _story(rng: random.Random, world: World, job: str) -> None:
         steps += [(c.ExpireJob(job, 2, 10**12), SYSTEM)] * 3
     if rng.random() < 0.3:
         steps += [(c.Rollback("story", 0, (N1,)), ALICE), (c.ReportWorker("story", version - 1, N1), SYSTEM)]
+    steps += [
+        (c.PutSmall(f"in-r{job}", f".idunno/jobs/r{job}/input", small_block(b"in").block, b"in"), ALICE),
+        (c.SubmitRequest(f"r{job}", "story", 1, "json", "digest"), ALICE),
+        *[(done(f"r{job}", 0, 1), SYSTEM)] * (version % 2),
+    ]
     for command, actor in steps:
         for _ in range(2):
             world.now_ms += rng.randrange(10)

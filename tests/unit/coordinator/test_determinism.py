@@ -29,7 +29,7 @@ SNAPSHOT = history(5, 200).machine.snapshot()
 
 def test_the_random_log_does_something_of_every_kind() -> None:
     seen, machine = Counter[str](), Machine()
-    for index, payload in enumerate(history(6, 2_000).log, 1):
+    for index, payload in enumerate(history(9, 2_000).log, 1):
         command = c.decode_entry(payload).command
         if machine.apply(Index(index), payload).error is None:
             seen[type(command).__name__] += 1
