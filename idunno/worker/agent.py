@@ -48,7 +48,7 @@ from idunno.scheduler.core.messages import (
     PollAnswer,
     WorkerReport,
 )
-from idunno.wire.attempts import Attempts, pause_s
+from idunno.wire.attempts import PAUSE_MIN_S, Attempts, pause_s
 from idunno.wire.calls import Method
 from idunno.worker.cache import BYTES_MAX, Cache
 from idunno.worker.code_of_models import CodeOfModels
@@ -87,6 +87,9 @@ UNWELL_S: Final = 10.0
 """Long enough that other workers get a task's remaining attempts, short enough for a user who has
 just freed space."""
 RETRY_MAX_S: Final = 2.0
+BEGINS_S: Final = 1.0
+"""A new leader refuses calls until its first entry is applied. For so long pauses are short, however
+many tries have failed during the election."""
 ASKED_AT_ONCE: Final = 4
 """Requests for the list of a model's files: an answer may have 1 MiB, and the scheduler has many
 workers."""
@@ -171,7 +174,7 @@ class Agent:
         self._reports: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._term, self._mark = Term(0), 0
-        self._leader_news = asyncio.Event()
+        self._leader_news, self._leader_since_s = asyncio.Event(), -math.inf
         self._poll_news = asyncio.Event()
         self._offered = 0  # `free` of the poll under way
         self._polling: asyncio.Task[None] | None = None
@@ -231,7 +234,7 @@ class Agent:
     def leader_changed(self) -> None:
         """There is a new leader, so calls that wait for their next try are repeated now."""
         self._leader_news.set()
-        self._leader_news = asyncio.Event()
+        self._leader_news, self._leader_since_s = asyncio.Event(), asyncio.get_running_loop().time()
         self._poll_news.set()
 
     async def wake(self, model: str, version: int) -> None:
@@ -536,6 +539,8 @@ class Agent:
 
     async def _pause(self, seconds: float) -> None:
         """Wait so long, or until there is a new leader."""
+        if asyncio.get_running_loop().time() < self._leader_since_s + BEGINS_S:
+            seconds = min(seconds, 2 * PAUSE_MIN_S)
         try:
             async with asyncio.timeout(seconds):
                 await self._leader_news.wait()

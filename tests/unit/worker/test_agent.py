@@ -477,6 +477,18 @@ async def test_a_result_is_reported_until_a_leader_takes_it_and_never_computed_t
         assert len(processes.runners) == 1
 
 
+async def test_a_new_leader_that_has_not_begun_is_asked_again_soon_after_a_long_election(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(agent, "pause_s", lambda *_, **__: 3600.0)
+    monkeypatch.setattr(agent, "BEGINS_S", 3600.0)
+    async with world(tmp_path) as w:
+        w.scheduler.poll_refusals = [NotLeader("its first entry is not applied")] * 2
+        w.agent.leader_changed()
+        w.scheduler.lend(w.lease(0))
+        await until(lambda: not w.scheduler.poll_refusals and len(w.scheduler.done) == 1)
+
+
 async def test_after_a_change_of_leader_the_first_poll_names_what_is_held(tmp_path: Path) -> None:
     processes = Processes()
     async with world(tmp_path, processes) as w:
