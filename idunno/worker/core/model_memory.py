@@ -273,6 +273,8 @@ class ModelMemory:
                 found.append((0, one.used_ms, now_ms, other))
             else:
                 until_ms = one.loaded_ms + stay_ms(one.load_ms)
+                if not one.tasks and not one.kept:  # nobody tells when its requests have ceased
+                    until_ms = min(until_ms, one.online_ms + ONLINE_MS)
                 found.append((2 if one.kept else 1, until_ms, until_ms, other))
         for _, _, since_ms, other in sorted(found):
             yield other, since_ms

@@ -152,3 +152,12 @@ def test_people_count_as_tasks() -> None:
     made.online(key("a"), 500)
     assert made.make_room(key("b"), 600, PLENTY) == Step(again_ms=1_000)
     assert made.make_room(key("b"), 1_000, PLENTY) == Step(unload=(key("a"),))
+
+
+def test_a_model_that_was_asked_once_does_not_keep_others_waiting_for_its_whole_stay() -> None:
+    made = memory(GB, a=GB, b=GB)
+    made.reserve(key("a"))
+    made.loaded(key("a"), 0, load_ms=1_000)
+    for asked_ms, again_ms in ((100, 1_100), (1_000, 2_000), (9_500, 10_000)):
+        made.online(key("a"), asked_ms)
+        assert made.make_room(key("b"), asked_ms + 100, PLENTY) == Step(again_ms=again_ms)
