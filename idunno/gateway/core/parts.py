@@ -2,26 +2,30 @@
 # in between.
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from idunno.base.errors import Conflict, IdunnoError, TooLarge
+from idunno.base.errors import Conflict, IdunnoError, ModelFailed, TooLarge
 from idunno.gateway.core.prediction import ANSWER_BYTES_MAX, Outputs, Packed, Prediction, Tensor
 
 FEWER: Final = "send fewer rows, or use `idunno infer`, which is made for many"
+_row: Final = re.compile(r"row (\d+): ").match
+"""How a process names a row of a request that has several (worker/online.py)."""
 
 
 class Part(Prediction):
     """Some rows of another prediction."""
 
-    __slots__ = ("_place", "_whole")
+    __slots__ = ("_first", "_place", "_rows", "_whole")
 
-    def __init__(self, whole: Whole, place: int, content: Packed) -> None:
+    def __init__(self, whole: Whole, place: int, first: int, content: Packed) -> None:
+        """`place`: among the parts. `first`: the number of its first row."""
         of = whole.prediction
         super().__init__(
             of.model, content, client=of.client, deadline=of.deadline, version=of.version, values=of.values
         )
-        self._whole, self._place = whole, place
+        self._whole, self._place, self._first, self._rows = whole, place, first, content.rows
 
     @property
     def of(self) -> Prediction:
@@ -37,6 +41,12 @@ class Part(Prediction):
 
     def failed(self, error: IdunnoError) -> None:
         self.of.trip = self.trip
+        if isinstance(error, ModelFailed):  # the client counts the rows of its whole request
+            text = str(error)
+            if found := _row(text):
+                error = ModelFailed(f"row {self._first + int(found[1])}: {text[found.end() :]}")
+            elif self._rows == 1:
+                error = ModelFailed(f"row {self._first}: {text}")
         self._whole.fail(error)
 
 
@@ -45,7 +55,7 @@ class Whole:
 
     def __init__(self, prediction: Prediction, content: Packed, rows: int) -> None:
         self.prediction = prediction
-        self.parts = [Part(self, at, part) for at, part in enumerate(_cut(content, rows))]
+        self.parts = [Part(self, at, at * rows, part) for at, part in enumerate(_cut(content, rows))]
         self._answers: list[Outputs | None] = [None] * len(self.parts)
         self._size = 0
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument
+from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, ModelFailed
 from idunno.gateway.core import queueing
 from idunno.gateway.core.parts import Whole
 from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Tensor
@@ -113,6 +113,14 @@ def test_the_tensors_of_parts_are_one_tensor() -> None:
     number, text = large.answer.tensors
     assert (number.shape, number.data) == ((40, 1), bytes(range(40)))
     assert (text.shape, text.data) == ((40,), b"[" + b",".join(b'"%d"' % number for number in range(40)) + b"]")
+
+
+@pytest.mark.parametrize(("size", "said", "told"), [(8, "row 3: no", "row 19: no"), (1, "no", "row 2: no")])
+def test_a_rejected_row_has_its_number_in_the_whole_request(size: int, said: str, told: str) -> None:
+    large = Large()
+    assert isinstance(large.content, Packed)
+    Whole(large, large.content, size).parts[2].failed(ModelFailed(said))
+    assert str(large.error) == told
 
 
 def test_a_large_request_ends_with_its_first_error_and_when_its_client_leaves() -> None:
