@@ -103,9 +103,9 @@ def deploy(
     for worker in info.workers:
         if worker.error:
             note(f"{worker.node} could not set it up: {render.printable(worker.error)}")
-    if workers is not None and len(info.workers) < workers:
+    if len(info.workers) < (asked := max(workers or 0, min_workers)):
         nodes = render.counted(len(info.workers), "node")
-        note(f"{workers} workers were asked for, but only {nodes} can hold {info.model} now")
+        note(f"{asked} workers were asked for, but only {nodes} can hold {info.model} now")
     if canary or shadow:
         note(
             f"version {info.version} is on trial: `idunno app show {name}` compares it, `idunno promote {name}` lets it "
