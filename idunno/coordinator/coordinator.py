@@ -39,6 +39,7 @@ from idunno.coordinator.machine.length_limits import check_lengths
 from idunno.coordinator.machine.machine import Applied, Machine
 from idunno.coordinator.machine.results import convert
 from idunno.coordinator.messages import PROPOSE, READ_INDEX, Propose, Proposed, ReadIndex, ReadIndexAnswer
+from idunno.coordinator.ports import passed_on
 from idunno.coordinator.read_rounds import PASSES, ROUND_S, ReadRounds
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import A, Actor, Call, Method, Peers, Q, left_s
@@ -333,11 +334,6 @@ class Coordinator:
             await asyncio.wait({change}, timeout=max(0.0, timeout_s))
         finally:
             self._waiters.discard(change)
-
-
-def passed_on(call: Call[Any]) -> bool:
-    """Whether another node passed the call on."""
-    return call.peer.node is not None and not call.peer.local
 
 
 def _now_s() -> float:

@@ -17,11 +17,12 @@ from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotLeade
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import NODE_LEAVE, NODE_REMOVE, GoneNode, LeaveNode, RemoveDead
-from idunno.coordinator.coordinator import Coordinator, passed_on
+from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.leader.voter_changes import Elector
 from idunno.coordinator.machine.commands import RemoveNode
 from idunno.coordinator.machine.records import NodeRecord
 from idunno.coordinator.messages import LEFT
+from idunno.coordinator.ports import passed_on
 from idunno.wire.calls import Actor, Call, Empty, Lane, Peers, Registrar, left_s
 
 log = logging.getLogger("idunno.coordinator")
