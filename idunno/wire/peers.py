@@ -189,6 +189,7 @@ class _Line:
         self._attempt: asyncio.Task[None] | None = None
         self._dropped = False
         self._error: IdunnoError | None = None  # of the last attempt
+        self._logged = ""  # why there is no connection: said once, or a dead node would fill the log
         # Loop times: when the last attempt began, and when the next one may begin at the earliest.
         self._begun_s = self._not_before = 0.0
         self._backoff_s = BACKOFF_FIRST_S
@@ -239,12 +240,14 @@ class _Line:
                 self._pool.tell(self._pool.refused, self._node)
             elif isinstance(error.__cause__, ConnectionRefusedError) and self._pool.is_at(self._node, endpoint):
                 self._pool.tell(self._pool.vacant, self._node)
-            log.info("no connection", extra={"node": self._node, "lane": self._lane.value, "error": str(error)})
+            if self._logged != str(error):
+                self._logged = str(error)
+                log.info("no connection", extra={"node": self._node, "lane": self._lane.value, "error": str(error)})
         else:
             if connection.closed:
                 self._error = Unavailable("the connection was lost at once")
                 return
-            self.connection, self._backoff_s = connection, BACKOFF_FIRST_S
+            self.connection, self._backoff_s, self._logged = connection, BACKOFF_FIRST_S, ""
             connection.on_lost.append(self._gone)
             self._pool.tell(self._pool.connected, self._node)
         finally:

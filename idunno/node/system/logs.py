@@ -45,13 +45,13 @@ class JsonFormatter(logging.Formatter):
         }
         for name, value in vars(record).items():
             if name not in _STANDARD:
-                line[name] = value
+                line[f"other_{name}" if name in line else name] = value  # "node" stays the one that writes
         if record.exc_info and record.exc_info[1] is not None:
             line["error"] = repr(record.exc_info[1])
             line["trace"] = "".join(traceback.format_exception(*record.exc_info))
         text = json.dumps(line, default=str, ensure_ascii=False)
         if len(text) > LINE_BYTES_MAX:
-            text = json.dumps({"cut": len(text), **{k: str(v)[:1000] for k, v in line.items()}})[:LINE_BYTES_MAX]
+            text = json.dumps({k: str(v)[:1000] for k, v in line.items()} | {"cut": len(text)})[:LINE_BYTES_MAX]
         return text
 
 

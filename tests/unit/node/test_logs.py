@@ -95,3 +95,13 @@ def test_a_log_that_cannot_be_written_costs_lines_not_the_node(tmp_path: Path, m
         logging.basicConfig(handlers=before or [logging.NullHandler()], force=True)
         logging.captureWarnings(False)
     assert json.loads((tmp_path / "node.jsonl").read_text().splitlines()[0])["text"] == "fine"
+
+
+def test_a_line_about_another_node_still_names_its_writer() -> None:
+    line = json.loads(JsonFormatter("n1").format(logging.makeLogRecord({"name": "wire", "node": "n2"})))
+    assert (line["node"], line["other_node"]) == ("n1", "n2")
+
+
+def test_a_line_that_is_cut_begins_with_its_time() -> None:
+    record = logging.makeLogRecord({"name": "wire", "msg": "x" * LINE_BYTES_MAX})
+    assert JsonFormatter("n1").format(record).startswith('{"time": "')

@@ -177,6 +177,20 @@ async def test_back_off_ends_by_itself(loop: str) -> None:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.parametrize("loop", LOOPS[:1])
+async def test_a_node_that_stays_unreachable_is_logged_once(
+    loop: str, caplog: pytest.LogCaptureFixture, monkeypatch
+) -> None:
+    monkeypatch.setattr("idunno.wire.peers.BACKOFF_FIRST_S", 0.0)
+    caplog.set_level("INFO", "idunno.wire")
+    async with pooled() as (pool, endpoints, _, _, _):
+        endpoints[A_NODE] = Endpoint("127.0.0.1", endpoints[A_NODE].port, b"\x00" * 32)
+        for _ in range(3):
+            with pytest.raises(Unavailable):
+                await pool.to(A_NODE).call(ECHO, Text(), timeout_s=5)
+    assert caplog.messages.count("no connection") == 1
+
+
 @EITHER_LOOP
 async def test_another_machine_at_a_nodes_address_gets_nothing(loop: str) -> None:
     async with pooled() as (pool, endpoints, server, _, _):
