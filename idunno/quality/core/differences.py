@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from idunno.quality.api import ColumnDifference
-from idunno.quality.core.profile import QUANTILES, Column, Profile, different_rows, least, merged_columns
+from idunno.quality.core.profile import QUANTILES, Column, Profile, column_in, different_rows, least, merged_columns
 
 ROWS_MIN: Final = 50
 """Different ones, of the day and of those before it."""
@@ -39,10 +39,13 @@ def differences(day: Profile, before: Sequence[Profile]) -> list[ColumnDifferenc
         if min(rows, earlier_rows) < ROWS_MIN:
             continue
         is_compared = True
-        for name, earlier in merged_columns(tables).items():
-            if (column := columns.get(name)) is not None:
+        usual = merged_columns(tables)
+        for name in {**usual, **columns}:
+            column, earlier = column_in(columns, name), column_in(usual, name)
+            if column is not None and earlier is not None:
                 sizes = min(rows, column.sampled), min(earlier_rows, earlier.sampled)
-                for size, how in sorted(_changes(column, earlier, *sizes))[-1:]:
+                changes = sorted(_changes(column, earlier, *sizes)) or list(_turned_to_text(column, earlier, *sizes))
+                for size, how in changes[-1:]:
                     found.append((size, ColumnDifference(name, side, how)))
     found.sort(key=lambda one: (one[1].side != "input", -one[0]))
     return [difference for _, difference in found[:TOLD_MAX]] if is_compared else None
@@ -73,6 +76,13 @@ def _changes(now: Column, before: Column, size: float, earlier_size: float) -> I
     by_chance = min(1.0, 2 / (earlier_size * before.numbers))
     if beyond > by_chance and _are_apart(beyond, by_chance, error):
         yield beyond, f"from {now.low:.4g} to {now.high:.4g}, before only from {before.low:.4g} to {before.high:.4g}"
+
+
+def _turned_to_text(now: Column, before: Column, size: float, earlier_size: float) -> Iterator[tuple[float, str]]:
+    """Numbers that come as "1,5" are too many different texts for any to be named."""
+    share, earlier = (max(0.0, 1 - one.missing - one.numbers) for one in (now, before))
+    if _are_apart(share, earlier, math.sqrt(1 / size + 1 / earlier_size)):
+        yield abs(share - earlier), f"text in {_percent(share)}, before in {_percent(earlier)}"
 
 
 def _are_apart(share: float, other: float, error: float) -> bool:

@@ -17,6 +17,8 @@ import msgspec
 
 QUANTILES: Final = 32
 COLUMNS_MAX: Final = 240
+COLUMNS_SAMPLED: Final = 200
+"""Where worker/sampler.py cuts a row. A profile with fewer columns has all that there were."""
 LABELS_MAX: Final = 64
 LABEL_ROWS_MIN: Final = 3
 LABEL_CHARACTERS_MAX: Final = 60
@@ -113,7 +115,15 @@ def merged(profiles: Sequence[Profile]) -> Profile:
 
 def merged_columns(tables: Sequence[Mapping[str, Column]]) -> dict[str, Column]:
     names = list(dict.fromkeys(name for table in tables for name in table))[:COLUMNS_MAX]
-    return {name: _merged([table[name] for table in tables if name in table]) for name in names}
+    return {name: _merged([part for table in tables if (part := column_in(table, name))]) for name in names}
+
+
+def column_in(table: Mapping[str, Column], name: str) -> Column | None:
+    """A key that no row had is missing in all of them. None: the table cannot tell."""
+    if name in table or not 0 < len(table) < COLUMNS_SAMPLED:
+        return table.get(name)
+    other = next(iter(table.values()))
+    return Column(other.rows, other.sampled, 1.0, 0.0, 0.0, 0.0, [], {}, 0.0)
 
 
 def _merged(parts: Sequence[Column]) -> Column:

@@ -53,6 +53,7 @@ def test_the_same_distribution_never_differs_however_it_was_sampled():
     [
         ("normal", lambda row: row["normal"] + 0.01, "median"),
         ("gaps", lambda row: row["gaps"] if row["skewed"] < 4 else None, "missing in"),
+        ("skewed", lambda row: str(row["skewed"]).replace(".", ","), "text in 100 %, before in 0 %"),
         ("colour", lambda row: "RED" if row["flag"] else row["colour"], "'RED' in"),
         (
             "normal",
@@ -67,6 +68,19 @@ def test_a_change_is_found_in_its_column_alone(column, change, words):
     [found] = differences(today, [before])
     assert (found.column, found.side) == (column, "input")
     assert words in found.how
+
+
+def test_a_key_that_no_row_has_any_more_is_missing():
+    rng = random.Random(7)
+    before, whole = profile(drawn(rng, 512)), profile(drawn(rng, 512), 2)
+    renamed = profile(
+        [{name.replace("flag", "Flag"): cell for name, cell in usual(rng).items()} for _ in range(512)], 2
+    )
+    assert {one.column: one.how for one in differences(renamed, [before])} == {
+        "flag": "missing in 100 %, before in 0 %",
+        "Flag": "missing in 0 %, before in 100 %",
+    }
+    assert merged([renamed, whole]).inputs["flag"].missing == 0.5  # also if only one process saw that
 
 
 def test_a_few_rows_that_come_again_and_again_prove_nothing():
