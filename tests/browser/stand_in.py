@@ -59,7 +59,8 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         self.server.posted.append(self.rfile.read(int(self.headers["Content-Length"])))
         best = [{"label": f"cat{self.server.scene.mark}", "score": 0.9}, {"label": "dog", "score": 0.1}]
-        self.answer({"model": "m", "version": 2, "outputs": [best], "workers": ["n1"], "seconds": 0.1})
+        output = [2**53 + 1] if self.path.endswith("/iris") else best
+        self.answer({"model": "m", "version": 2, "outputs": [output], "workers": ["n1"], "seconds": 0.1})
 
     def events(self, scene):
         self.head("text/event-stream")

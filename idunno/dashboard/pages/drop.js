@@ -6,7 +6,7 @@ import { Ring } from './ring.js'
 import { taker } from './views/try.js'
 
 const BYTES_MAX = 64 * 2 ** 20
-const nameOf = file => file.name.replace(/\.[a-z0-9]+$/i, '').toLowerCase().replace(/[^a-z0-9._-]+/g, '-').replace(/^[-._]+/, '').slice(0, 63) || 'model'
+const nameOf = file => file.name.replace(/\.[a-z0-9]+$/i, '').toLowerCase().replace(/[^a-z0-9._-]+/g, '-').slice(0, 63).replace(/^[-._]+|[-._]+$/g, '') || 'model'
 const hasFiles = event => [...event.dataTransfer?.types || []].includes('Files')
 const deployer = { start: null }
 
@@ -75,7 +75,7 @@ export const Drop = part((redraw, signal) => {
 
   const Form = (may, you, old) => html`<form .onsubmit=${deploy}><h2 id="deploy-title">Deploy ${file.name}</h2>
     <label class="field"><span>Name</span><input .value=${name} .oninput=${rename} required autocomplete="off" spellcheck="false"></label>
-    <p class="note">${!you.name ? 'Sign in to deploy: idunno dashboard prints a link.' : !may ? 'You are signed in as a reader: ask an admin to deploy.' : old ? `Replaces version ${old.version}, which serves until the new one is ready.` : `A new model, ${count(Math.ceil(file.size / 1024))} kB.`}</p>
+    <p class="note">${!you.name ? 'Sign in to deploy: idunno dashboard prints a link.' : !may ? 'You are signed in as a reader: ask an admin to deploy.' : old ? `Replaces version ${old.version}${old.state === 'deployed' ? ', which serves until the new one is ready' : ''}.` : `A new model, ${count(Math.ceil(file.size / 1024))} kB.`}</p>
     ${error && html`<p class="bad" role="alert">✕ ${error}</p>`}
     ${sent !== null && html`<p class="sent">${Bar({ value: sent, label: 'sent' })}</p>`}
     <p class="actions"><button type="button" .onclick=${close}>Cancel</button>

@@ -28,13 +28,17 @@ takeProof()
 const url = (path, args = {}) => Object.keys(args).length ? `${path}?${new URLSearchParams(args)}` : path
 const send = (path, options = {}) => fetch(path, { ...options, headers: { ...options.headers, ...proof && { 'X-Idunno-Proof': proof } } })
 
-async function content(response) {
-  const data = await response.json().catch(() => ({ error: `${response.status} ${response.statusText}` }))
+// JavaScript would round whole numbers above 2^53, such as ids. They stay as written, where the browser can do that.
+const exact = (key, value, { source } = {}) => JSON.rawJSON && !Number.isSafeInteger(value) && /^-?\d+$/.test(source) ? JSON.rawJSON(source) : value
+
+async function content(response, reviver) {
+  const data = await response.text().then(text => JSON.parse(text, reviver)).catch(() => ({ error: `${response.status} ${response.statusText}` }))
   if (!response.ok || data.error) throw Object.assign(new Error(data.error || `status ${response.status}`), { status: response.status })
   return data
 }
 
 export const call = async (path, args, options) => content(await send(url(path, args), options))
+export const callExactly = async (path, options) => content(await send(path, options), exact)
 
 // As call, for a file: only the older XMLHttpRequest tells how much of it is sent.
 export function upload(path, file, onProgress, signal) {

@@ -33,7 +33,7 @@ const Details = part(redraw => {
         <dt>Models</dt><dd>${shown.map((name, i) => html`${i > 0 && ', '}<a href="#/models/${encodeURIComponent(name)}">${name}</a>`)}${!m.models.length && 'none'}
           ${more > 0 && html` <button type="button" class="more" .onclick=${showAll}>and ${more} more</button>`}</dd>
       </dl>
-      ${Command({ text: gone ? `idunno remove ${m.name}` : m.paused ? `idunno resume ${m.name}` : m.state === 'active' ? `idunno pause ${m.name}` : `idunno explain ${m.name}` })}</section>`
+      ${members.some(x => x.role === 'scheduler') && Command({ text: gone ? `idunno remove ${m.name}` : m.paused ? `idunno resume ${m.name}` : m.state === 'active' ? `idunno pause ${m.name}` : `idunno explain ${m.name}` })}</section>`
   }
 })
 

@@ -1,6 +1,6 @@
 // A box to try a model: a picture, a text, a row, or anything that `curl` could send, as its contract says.
 import { html, part } from '../dom.js'
-import { call } from '../store.js'
+import { callExactly } from '../store.js'
 import { Bar, Command, percent, took, quoted } from '../ui.js'
 
 const FIELDS_MAX = 40
@@ -48,9 +48,12 @@ function fieldsOf(inputs) {
 }
 
 // Numbers are passed on as they were typed: JavaScript would round long ones.
-const isNumber = cell => /^-?(0|[1-9]\d*)(\.\d+)?(e[-+]?\d+)?$/i.test(cell)
+function numberOf(cell) {
+  const typed = cell.trim().replace(/^\+?(-?)0*(?=\d)/, '$1')
+  return /^-?\d+(\.\d+)?(e[-+]?\d+)?$/i.test(typed) ? typed : `${Number(cell)}`
+}
 function rowOf(fields, cells) {
-  const values = cells.map((cell, i) => fields[i].text ? JSON.stringify(cell) : isNumber(cell.trim()) ? cell.trim() : `${Number(cell)}`)
+  const values = cells.map((cell, i) => fields[i].text ? JSON.stringify(cell) : numberOf(cell))
   return fields[0].named ? `{${values.map((value, i) => `${JSON.stringify(fields[i].name)}: ${value}`).join(', ')}}` : `[${values.join(', ')}]`
 }
 const blank = fields => fields.map(field => field.text ? '' : '0')
@@ -92,14 +95,16 @@ function scoresOf(value, labels) {
   if (all === value || (all.length > 1 && areShares)) return [...all].sort((a, b) => b.score - a.score).slice(0, 5)
 }
 
+// A regression mostly answers [3.2].
+const alone = value => Array.isArray(value) && value.length === 1 && value[0]?.label === undefined ? alone(value[0]) : value
 const cut = (text, most) => text.length > most ? `${text.slice(0, most)}…` : text
 
 function Answer({ outputs, version, note, seconds }, labels) {
-  const [out] = outputs, isPlain = value => value === null || typeof value !== 'object'
-  const parts = isPlain(out) || Array.isArray(out) || scoresOf(out, labels) ? [out] : Object.values(out), top = parts.map(one => scoresOf(one, labels)).find(Boolean)
+  const out = alone(outputs[0]), isPlain = value => value === null || typeof value !== 'object' || JSON.isRawJSON?.(value)
+  const parts = isPlain(out) || Array.isArray(out) || scoresOf(out, labels) ? [out] : Object.values(out).map(alone), top = parts.map(one => scoresOf(one, labels)).find(Boolean)
   const said = outputs.length > 1 ? `${outputs.length} answers` : parts.find(isPlain) ?? top?.[0].label ?? ''
   const shares = top?.every(({ score }) => score >= 0 && score <= 1)
-  return html`<p class="said"><b>${cut(`${said}`, 300)}</b> <span class="quiet">by version ${version} in ${took(seconds)}</span></p>
+  return html`<p class="said"><b>${cut(typeof said === 'string' ? said : JSON.stringify(said), 300)}</b> <span class="quiet">by version ${version} in ${took(seconds)}</span></p>
     ${top && outputs.length === 1 && html`<ul>${top.map(({ label, score }) => html`<li><span>${label}</span>${Bar({ value: shares ? score : Math.exp(score - top[0].score) })}
       <span class="n">${shares ? percent(score) : score.toFixed(2)}</span></li>`)}</ul>`}
     <details open=${!top && (outputs.length > 1 || !isPlain(out))}><summary>As JSON</summary><code>${cut(JSON.stringify(outputs), 2000)}</code></details>
@@ -112,7 +117,7 @@ export const Try = part(redraw => {
   const fail = error => say({ error })
   const ask = async (body, type = 'text/plain') => {
     const began = performance.now(), mine = ++asked
-    const given = await call(`/api/try/${encodeURIComponent(name)}`, {}, { method: 'POST', body, headers: { 'Content-Type': type } }).catch(error => ({ error: error.message }))
+    const given = await callExactly(`/api/try/${encodeURIComponent(name)}`, { method: 'POST', body, headers: { 'Content-Type': type } }).catch(error => ({ error: error.message }))
     if (mine === asked) say({ ...given, seconds: (performance.now() - began) / 1000 })
   }
   return ({ model, inputs, pictures, labels }) => {
