@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from idunno.cli import render
 
 if TYPE_CHECKING:
-    from idunno.coordinator.api import Attention
+    from idunno.coordinator.api import Attention, StatusAnswer
 
 
 def lines(entries: Sequence[Attention]) -> Iterator[str]:
@@ -16,3 +16,10 @@ def lines(entries: Sequence[Attention]) -> Iterator[str]:
         yield f"{entry.level:<11} {render.printable(entry.title)}"
         yield f"{'':<11} {render.printable(entry.why)}"
         yield f"{'':<11} next: {render.printable(entry.command)}"
+
+
+def copies(status: StatusAnswer) -> str:
+    """Only a scheduler counts them, so without one 0 does not mean that all are there."""
+    if status.scheduler is None:
+        return "missing copies are not known"
+    return f"{status.copies_missing} copies missing"

@@ -76,7 +76,7 @@ def _status_page(answer: StatusAnswer) -> None:
         ("learners", answer.learners or "none"),
         ("members", counts(answer.members)),
         ("log", f"{answer.applied} applied, {answer.commit} committed"),
-        ("files", f"{answer.files}, {answer.copies_missing} copies missing"),
+        ("files", f"{answer.files}, {attention.copies(answer)}"),
         ("models", counts(answer.models)),
         ("queue", counts(answer.queue)),
         ("rates", ", ".join(f"{model} {rate:.1f}/s" for model, rate in answer.rates.items()) or "none"),

@@ -12,7 +12,7 @@ import msgspec
 from rich.console import Group, RenderableType
 from rich.text import Text
 
-from idunno.cli import render
+from idunno.cli import attention, render
 from idunno.coordinator.api import Member, StatusAnswer
 from idunno.scheduler.core.api import JobInfo, ModelInfo, ModelRate, WorkerRow
 
@@ -72,7 +72,7 @@ def _head(picture: Picture, *, is_live: bool) -> list[Text]:
         lines[0].append(render.printable(f"  asked {status.node}, scheduler {status.scheduler or 'none'}"), "not bold")
         lines.append(_line("healthy", "green") if status.healthy else _line(f"not healthy: {status.why}", "red"))
         tasks = f"{status.queue.get('ready', 0):,} tasks wait, {status.queue.get('waiting', 0):,} are on workers"
-        lines.append(_line(f"{status.files:,} files, {status.copies_missing:,} copies missing; {tasks}"))
+        lines.append(_line(f"{render.counted(status.files, 'file')}, {attention.copies(status)}; {tasks}"))
         for entry in status.attention[:DECISIONS_SHOWN]:
             lines.append(
                 _line(f"{entry.level}: {entry.title}; next: {entry.command}", COLOURS.get(entry.level, "yellow"))

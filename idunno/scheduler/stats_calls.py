@@ -177,7 +177,8 @@ def subject(machine: Machine, dispatch: Dispatch, what: str, actor: Actor, sprea
     model = machine.registry.find(what)
     if model is not None:
         why = model_waits_for(machine, model, dispatch) or waits_for_memory(dispatch, what, model.version, spread)
-        return what, why or coming_says(machine, model)
+        busy = Work(machine, dispatch).all_busy(what) if machine.ledger.unanswered(what) else ""
+        return what, why or coming_says(machine, model) or busy
     try:
         node = machine.roster.resolve(what)
     except NotFound:
@@ -193,7 +194,7 @@ def subject(machine: Machine, dispatch: Dispatch, what: str, actor: Actor, sprea
 
 def node_waits_for(machine: Machine, dispatch: Dispatch, node: NodeRecord) -> str:
     if node.presence != "present":
-        return f"{node.name}: {node.presence} since {iso_time(node.since_ms)}: {node.reason}"
+        return f"{node.presence} since {iso_time(node.since_ms)}: {node.reason}"
     worker = dispatch.workers.get(node.node)
     if why := pause_says(machine, dispatch, node):
         left = len(worker.leases) if worker is not None else 0

@@ -100,7 +100,10 @@ def _unready(model: UnreadyModel) -> Attention:
     title = f"{what} could not be set up" if model.has_failed else f"{what} has no worker"
     command = f"idunno rollback {name}" if model.has_failed and model.can_roll_back else f"idunno explain {name}"
     level = "soon" if model.serving else "now"
-    return Attention(level, title, _sentence(model.reason), command, model=name, since=model.since)
+    why = _sentence(model.reason)
+    if model.has_failed and not model.serving:
+        why += f" Correct that and deploy it again, or end it with `idunno undeploy {name}`."
+    return Attention(level, title, why, command, model=name, since=model.since)
 
 
 def _ailments(status: StatusAnswer, members: Sequence[Member], shortage: str) -> Iterator[Attention]:

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from idunno.cli.attention import lines
+from idunno.cli.attention import copies, lines
 from idunno.node.services.attention import UnreadyModel
 from idunno.node.services.status_report import LeaderView, status
 from tests.unit.node.test_status import record, seen, view
@@ -45,13 +45,17 @@ def test_the_urgent_entries_come_first_and_each_has_its_command():
     ]
     dead, model = status(facts).attention[1:3]
     assert (dead.node, dead.since) == ("n5", 7.0)
-    assert [line.strip() for line in lines([model])][1:] == ["n1: no file.", "next: idunno rollback b"]
+    assert [line.strip() for line in lines([model])][1:] == [
+        "n1: no file. Correct that and deploy it again, or end it with `idunno undeploy b`.",
+        "next: idunno rollback b",
+    ]
 
 
 def test_without_a_quorum_no_removal_is_advised():
     found = listed(seen(record(1), record(2, "failed"), record(3, "failed"), leader=None))
     assert found[0] == ("now", "The cluster has no quorum", "idunno recover --help")
     assert len(found) == 3
+    assert copies(status(seen(record(1), leader=None))) == "missing copies are not known"
     assert not [command for _, _, command in found if "remove" in command]
 
 

@@ -472,6 +472,7 @@ async def test_why_a_job_waits_is_said() -> None:
         assert (await info(world)).reason == unheard
         held = {n: (await world.poll(n)).leases for n in (2, 3)}
         assert (await info(world)).reason == "all 2 workers of digits are busy"
+        assert (await world.call(EXPLAIN, Explain("digits"))).waits_for == "all 2 workers of digits are busy"
         for n in (2, 3):
             report = WorkerReport(node_id(n), "digits", 1, "child died")
             await world.at_leader(WORKER_REPORT, report, n)
