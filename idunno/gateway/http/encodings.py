@@ -15,6 +15,8 @@ from idunno.gateway.http.request import Handler, Request
 
 PACKED_BYTES_MIN: Final = 1400
 """Smaller answers are one packet anyway."""
+MEMBERS_MAX: Final = 100
+"""Of gzip files that were joined. Each costs a copy of the rest."""
 WINDOWS: Final = {b"gzip": (31,), b"x-gzip": (31,), b"deflate": (15, -15)}
 """What zlib calls each encoding. Some send deflate without the head that HTTP asks for."""
 
@@ -49,17 +51,31 @@ def unpacking(handler: Handler, encoding: bytes) -> Handler:
 def unpack(body: bytes, encoding: bytes) -> bytes:
     """Raises DecodeError for damaged bodies, and TooLarge."""
     for window in WINDOWS[encoding]:
-        unpacker = zlib.decompressobj(window)
-        try:
-            found = unpacker.decompress(body, config.BODY_BYTES_MAX + 1)
-        except zlib.error:
+        found = _members(body, window)
+        if found is None:
             continue
         if len(found) > config.BODY_BYTES_MAX:
             del found  # the error's trace would keep it
             raise TooLarge(f"the body has more than {config.BODY_BYTES_MAX >> 20} MiB when it is unpacked")
-        if unpacker.eof:
-            return found
+        return found
     raise DecodeError(f"the body is not {encoding.decode()}, or it is cut off")
+
+
+def _members(body: bytes, window: int) -> bytes | None:
+    """All that is packed in `body`, up to a byte beyond the limit. None: it is damaged."""
+    parts, room = [], config.BODY_BYTES_MAX + 1
+    for _ in range(MEMBERS_MAX):
+        unpacker = zlib.decompressobj(window)
+        try:
+            parts.append(unpacker.decompress(body, room))
+        except zlib.error:
+            return None
+        room, body = room - len(parts[-1]), unpacker.unused_data.lstrip(b"\0")
+        if not room or (unpacker.eof and not body):
+            return b"".join(parts)
+        if not unpacker.eof:
+            return None
+    return None
 
 
 def answer(request: Request, body: bytes, kind: bytes, headers: bytes = b"") -> None:
