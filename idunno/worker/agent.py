@@ -312,7 +312,7 @@ class Agent:
         ready = [host.key for host in self._hosts.values() if host.serves]
         held = [work.now_held for work in self._works.values()]
         loaded = [
-            LoadedModel(*key, one.need, one.load_ms, self._hosts[key].query_us, is_gone=not one.is_loaded)
+            LoadedModel(*key, one.need, one.load_ms, self._hosts[key].query_us, not one.is_loaded, one.processes)
             for key, one in self._loads.memory.tell()
             if key in self._hosts
         ]

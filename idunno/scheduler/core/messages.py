@@ -71,6 +71,7 @@ class LoadedModel(msgspec.Struct, frozen=True):
     load_ms: int
     query_us: int = 0  # the present cost of a query; 0: not measured yet
     is_gone: bool = False  # it was loaded since the last poll, but is not any more
+    processes: int = 1
 
 
 class Kept(msgspec.Struct, frozen=True):

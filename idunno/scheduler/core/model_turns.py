@@ -76,6 +76,7 @@ class _Worker(msgspec.Struct):
     looked_ms: int = 0  # when it was last looked whether it should
     memory: int = 0  # bytes for models
     room: int = 0  # of these, the free ones
+    used: int = 0  # and those of all processes of its loaded models
     said: set[Key] = msgspec.field(default_factory=set)  # what it has loaded, as it says
     used_ms: dict[Key, int] = msgspec.field(default_factory=dict)
     """The models that are loaded, or that it was handed tasks of since its last poll, each with the time
@@ -131,6 +132,7 @@ class ModelTurns:
         used_ms = {key: now_used.get(key) or worker.used_ms.get(key, 0) for key in said.union(held)}
         self._has(node, worker, used_ms)
         worker.held, worker.said, worker.memory, worker.room = set(held), said, memory, room
+        worker.used = sum(one.memory * one.processes for one in loaded if not one.is_gone)
         worker.going = (worker.going & worker.held) - said
         if held:
             worker.idle_ms = None
@@ -212,8 +214,8 @@ class ModelTurns:
         worker = self._workers.get(node)
         if worker is None:
             return None
-        used = sum(self.need(key) for key in worker.said)
-        return Loaded(frozenset(worker.said), frozenset(worker.used_ms.keys() - worker.said), used, worker.memory)
+        loading = frozenset(worker.used_ms.keys() - worker.said)
+        return Loaded(frozenset(worker.said), loading, worker.used, worker.memory)
 
     def load_ms(self, model: str, version: int) -> int | None:
         """How long the version last took to load; None: nobody has loaded it yet."""

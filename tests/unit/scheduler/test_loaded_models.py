@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from idunno.base.ids import NodeId
+from idunno.scheduler.core.messages import LoadedModel
 from idunno.scheduler.loaded_models import loaded_on, waits_for_memory
 from tests.unit.scheduler.sharing import MB, Model, Sharing
 
@@ -47,3 +48,10 @@ def test_who_waits_for_a_load_hears_where_it_happens_and_how_long_it_took_last_t
 def test_a_model_without_work_waits_for_nothing() -> None:
     world = a_world(120)
     assert waits_for_memory(world.dispatch, "other", 1) == ""
+
+
+def test_the_memory_in_use_is_that_of_all_processes() -> None:
+    turns, node = a_world(1_000).dispatch.turns, NodeId("n0")
+    loaded = [LoadedModel("cnn", 1, 100, 1, processes=3), LoadedModel("digits", 1, 50, 1, is_gone=True)]
+    turns.polled(node, loaded, [], 0, memory=1_000, room=700)
+    assert turns.seen(node).used == 300
