@@ -39,13 +39,18 @@ def read_stage(text: str) -> Stage:
                 version=0 if found["version"] in (None, "current") else int(found["version"]),
                 weight=1 if is_shadow else int(found["weight"] or 1),
                 shadow=is_shadow,
-                when="" if found["when"] in (None, OTHERWISE) else found["when"],
+                when="" if found["when"] in (None, OTHERWISE) else _unquoted(found["when"]),
             )
         )
     weighted = [("=" in part) for part, one in zip(named.split(","), variants, strict=False) if not one.shadow]
     if mode == "split" and any(weighted) and not all(weighted):
         raise InvalidArgument(f"in the stage {text[:80]!r} only some models have a weight: give one to each, or none")
     return Stage(variants, mode, output.strip())
+
+
+def _unquoted(answer: str) -> str:
+    """People copy a text from an answer with its quotes."""
+    return answer[1:-1] if len(answer) > 2 and answer[0] == answer[-1] and answer[0] in "\"'" else answer
 
 
 def stage_text(stage: Stage) -> str:

@@ -227,12 +227,7 @@ class Run:
         by_answer = {one.variant.when: one for one in stage.answering}
         places: dict[PlannedVariant, list[int]] = {}
         for place, value in enumerate(values):
-            chosen = by_answer.get(stage_rows.choice(value)) or by_answer.get("")
-            if chosen is None:
-                raise ModelFailed(
-                    f"the answer {stage_rows.choice(value)[:80]} chooses no model: there are {', '.join(by_answer)}"
-                )
-            places.setdefault(chosen, []).append(place)
+            places.setdefault(by_answer[stage_rows.choice(value, by_answer)], []).append(place)
         if len(places) == 1:
             return [_Question(self, one, self._input, self._outer, at) for one, at in places.items()]
         rows = stage_rows.rows_of(self._input) if isinstance(self._input, Body) else None
@@ -266,7 +261,7 @@ class Run:
             pairs.append((stage.answering[0], answering.figures))  # what would have answered without the canary
         for planned, figures in pairs:
             if self._is_ready(planned):
-                self._shadows.append(_Shadow(self.applications, planned, self._input, answer, figures))
+                self._shadows.append(_Shadow(self.applications, planned, self._input, answer, stage.output, figures))
             else:
                 figures.skipped += 1
 
@@ -371,9 +366,10 @@ class _Question(Prediction):
 
 
 class _Shadow(Prediction):
-    """Asks a variant what another one has answered. `figures`: where the differences count."""
+    """Asks a variant what another one has answered. Only `part` of the answers is compared, if
+    the stage names one. `figures`: where the differences count."""
 
-    __slots__ = ("_answer", "_applications", "_began", "_figures", "_given", "_planned")
+    __slots__ = ("_answer", "_applications", "_began", "_figures", "_given", "_part", "_planned")
 
     def __init__(
         self,
@@ -381,6 +377,7 @@ class _Shadow(Prediction):
         planned: PlannedVariant,
         given: Body | Packed,
         answer: Outputs,
+        part: str,
         figures: VariantFigures,
     ) -> None:
         variant, self._began = planned.variant, applications.clock()
@@ -393,7 +390,7 @@ class _Shadow(Prediction):
             values=not answer.tensors,
         )
         self._applications, self._planned, self._given = applications, planned, given
-        self._answer, self._figures = answer, figures
+        self._answer, self._part, self._figures = answer, part, figures
 
     def submit(self) -> None:
         applications, owed = self._applications, self._planned.owed
@@ -413,7 +410,7 @@ class _Shadow(Prediction):
         if figures.shadow:
             figures.answered += 1
             figures.seconds += self._applications.clock() - self._began
-        found = stage_rows.differences(self._answer, answer)
+        found = stage_rows.differences(self._answer, answer, self._part)
         figures.compared += len(found)
         figures.different += found.count("different")
         figures.deviating += found.count("deviating")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, Literal
 
 import msgspec
@@ -60,7 +60,7 @@ def part_of(answers: Sequence[bytes], name: str) -> list[bytes]:
     for answer in answers:
         parts = _parts(answer) if answer[:1] == b"{" else {}
         if name not in parts:
-            has = f"only {', '.join(parts)[:200]}" if parts else "no parts"
+            has = f"only {', '.join(parts)[:200]}" if parts else "is one value"
             raise ModelFailed(f"its answer has no part {name!r}, but {has}")
         found.append(bytes(parts[name]))
     return found
@@ -75,16 +75,37 @@ def joined(answers: Mapping[str, Sequence[bytes]]) -> list[bytes]:
     return [b"{%b}" % b",".join(map(bytes.__add__, keys, row)) for row in zip(*answers.values(), strict=True)]
 
 
-def choice(answer: bytes) -> str:
-    """An answer as a `when` names it: a text without its quotes, all else as JSON."""
-    return msgspec.json.decode(answer, type=str) if answer[:1] == b'"' else answer.decode(errors="replace")
+def choice(answer: bytes, named: Collection[str]) -> str:
+    """The `when` that the answer chooses. Raises ModelFailed.
+
+    A text counts without its quotes, 1 is 1.0, and true is True.
+    """
+    if answer[:1] == b'"':
+        spellings = [msgspec.json.decode(answer, type=str)]
+    else:
+        text = answer.decode(errors="replace")
+        spellings = [text, text.removesuffix(".0"), f"{text}.0", text.capitalize()]
+    for when in spellings:
+        if when in named:
+            return when
+    said = spellings[0][:80]
+    if answer[:1] in (b"{", b"["):  # all rows would go to `else`, and nobody would notice
+        raise ModelFailed(f"the answer {said} is no single value: let the stage before name a part, as MODEL/label")
+    if "" not in named:
+        raise ModelFailed(f"the answer {said} chooses no model: there are {', '.join(named)}")
+    return ""
 
 
-def differences(one: Outputs, other: Outputs) -> list[str]:
-    """The `difference` of each row."""
+def differences(one: Outputs, other: Outputs, part: str = "") -> list[str]:
+    """The `difference` of each row, or of this part of it."""
     if sum(len(tensor.data) for tensor in one.tensors) > READ_BYTES_MAX:
         return []
     left, right = one.values or _as_rows(one.tensors), other.values or _as_rows(other.tensors)
+    if part:
+        try:
+            left, right = part_of(left, part), part_of(right, part)
+        except ModelFailed:
+            return ["different"] * len(left)
     return list(map(difference, left, right)) if len(left) == len(right) else ["different"] * len(left)
 
 

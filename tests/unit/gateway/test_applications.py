@@ -106,6 +106,18 @@ def test_an_answer_chooses_the_model_for_its_row() -> None:
         Gateway(chooser, Stage([Variant("total", when="plus")], "choose")).ask([[-1]])
 
 
+def test_a_number_chooses_however_it_is_written_and_an_object_never_goes_to_else() -> None:
+    chosen = Stage([Variant("total", when="1"), Variant("total", 2, when="2.0"), Variant("first")], "choose")
+    assert Gateway("first", chosen).ask([[1.0, 5], [2, 5], [3, 5]]) == [6, 14, 3]
+    with pytest.raises(ModelFailed, match="no single value: let the stage before name a part"):
+        Gateway("sign", chosen).ask([[1]])
+
+
+def test_a_shadow_is_compared_in_the_part_that_goes_on() -> None:
+    one, other = Outputs(1, (b'{"label":1,"p":0.5}',)), Outputs(2, (b'{"label":1,"scores":[1]}',))
+    assert [differences(one, other, part) for part in ("label", "p", "")] == [[""], ["different"], ["different"]]
+
+
 def test_a_stage_that_fails_says_which_and_why_and_no_default_hides_it() -> None:
     with pytest.raises(ModelFailed, match=r"stage 2 \(double\) of application app: a row is no list"):
         Gateway("total", "double", default=0).ask([[1]])
