@@ -174,7 +174,11 @@ def export(file: str | None, models: str | None) -> None:
     """Print all models and applications as TOML, or write them to FILE, for `idunno apply`."""
     import tomllib
 
+    from idunno.client.declarations import RENUMBERED
+
     text = work(lambda cluster: cluster.export(file, models=models))
+    if RENUMBERED in text:
+        note("applications that name versions by number are only comments: see the end of the file")
     result(tomllib.loads(text), lambda: click.echo(f"{file} written\n" if file else text, nl=False))
 
 

@@ -11,7 +11,7 @@ import re
 import tomllib
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 
@@ -19,8 +19,10 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.client.stage_notation import read_stage, stage_text
 from idunno.scheduler.core.application_api import Application, Stage, Variant
+from idunno.scheduler.core.application_records import record_of
 
 T = TypeVar("T", bound=msgspec.Struct)
+_Count = Annotated[int, msgspec.Meta(ge=0)]
 _BARE = re.compile(r"[A-Za-z0-9_-]+")
 _OF_THE_CLUSTER = ("name", "owner", "trial", "reason")
 """Fields of an application that are no keys of the file."""
@@ -32,11 +34,11 @@ class ModelEntry(msgspec.Struct, frozen=True):
     path: str = ""
     """Relative to the file. "": the model is deployed already, and keeps its files."""
     api: str = ""
-    workers: int = 0
-    batch_size: int = 0
-    weight: float = 1.0
-    min_workers: int = 0
-    max_workers: int = 0
+    workers: _Count = 0
+    batch_size: _Count = 0
+    weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0
+    min_workers: _Count = 0
+    max_workers: _Count = 0
 
 
 class ClusterFile(msgspec.Struct, frozen=True):
@@ -135,7 +137,9 @@ def _application(name: str, given: Any) -> Application:
     except (TypeError, ValueError) as error:
         raise InvalidArgument(f"{where}: the default is no JSON value: {error}") from None
     found = [_stage(stage, f"stage {number} of {where}") for number, stage in enumerate(stages, 1)]
-    return msgspec.structs.replace(_struct(table | {"name": name}, Application, where), stages=found)
+    application = msgspec.structs.replace(_struct(table | {"name": name}, Application, where), stages=found)
+    record_of(application)  # what the cluster would refuse is told before anything changes
+    return application
 
 
 def _stage(given: Any, where: str) -> Stage:

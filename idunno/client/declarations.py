@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -34,6 +34,8 @@ from idunno.scheduler.core.application_api import (
     StoredModel,
 )
 from idunno.sdfs.core.block_id import block_id
+
+RENUMBERED: Final = "Left out, because they name versions by number, and the fetched ones will be version 1:"
 
 
 class Change(msgspec.Struct, AsDataclass, frozen=True):
@@ -86,11 +88,13 @@ class Declarations(Applications):
         """The models and applications as the text that `apply` takes.
 
         It is also written to `path`. With `models` their files are fetched into that folder, so
-        that another cluster can take the text. A trial is not part of it. Raises OSError.
+        that another cluster can take the text. There the versions begin at 1, so an application
+        whose numbers would mean other versions is only a comment. A trial is not part of it. Raises
+        OSError.
 
         >>> text = await cluster.export()
         """
-        entries = {}
+        entries, at_first_version = {}, set()
         for info in await self.models():
             stored, place, api = await self._ask(STORED_MODEL, ByVersion(info.model)), "", ""
             if models is not None:
@@ -100,8 +104,18 @@ class Declarations(Applications):
                     _as_deployed, folder, stored, info.runtime, Path(path or "").parent
                 )
             entries[info.model] = _entry(stored.settings, place, api)
+            if stored.settings.version == 1:
+                at_first_version.add(info.model)
         applications = {one.name: one for one in await self.applications() if not one.trial}
+        renumbered = {
+            name: applications.pop(name)
+            for name, one in list(applications.items())
+            if models is not None and _is_renumbered(one, at_first_version)
+        }
         text = cluster_file.write(ClusterFile(entries, applications))
+        if renumbered:
+            lines = cluster_file.write(ClusterFile({}, renumbered)).split("\n")[:-1]
+            text += "\n" + "".join(f"# {line}".rstrip() + "\n" for line in (RENUMBERED, *lines))
         if path is not None:
             await asyncio.to_thread(Path(path).write_text, text, encoding="utf-8")
         return text
@@ -122,11 +136,15 @@ class Declarations(Applications):
         for name, entry in file.models.items():
             step = await self._model_step(name, entry, folder, deployed.get(name, ""), on_trial=name in trials)
             steps += [step] if step is not None else []
+        renewed = {step.change.name for step in steps}
         for name, application in file.applications.items():
             before = cluster_file.application_fields(there[name]) if name in there else {}
             what = _differences(before, cluster_file.application_fields(application))
             if what or name not in there:
                 _check_models(application, there.get(name), {*deployed, *file.models})
+                for variant in application.variants():
+                    if variant.version and variant.model not in renewed:
+                        await self.model_settings(variant.model, variant.version)  # raises NotFound
                 change = Change("change" if name in there else "add", "application", name, what)
                 steps.append(_Step(change, partial(self.put_application, application, missing_models=True)))
         if prune:
@@ -147,7 +165,7 @@ class Declarations(Applications):
         """`state`: of the model; "" if it is not deployed."""
         if not state and not entry.path:
             raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
-        path = folder / entry.path
+        path = folder / os.path.expanduser(entry.path)  # noqa: ASYNC240
         found = await asyncio.to_thread(find_model, path, entry.api) if entry.path else None
         settings: dict[str, Any] = {
             "workers": entry.workers,
@@ -171,6 +189,12 @@ class Declarations(Applications):
 def _entry(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry:
     limits = settings.workers_min, settings.workers_max
     return ModelEntry(path, api, settings.workers, settings.batch_size, settings.weight, *limits)
+
+
+def _is_renumbered(application: Application, at_first_version: set[str]) -> bool:
+    """Whether it names a version that is another one where the fetched models are deployed."""
+    numbered = (variant for variant in application.variants() if variant.version)
+    return any(variant.version > 1 or variant.model not in at_first_version for variant in numbered)
 
 
 def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:

@@ -2,14 +2,13 @@
 # Any node answers them: nothing here is a choice of the leader.
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 
 import msgspec
 
-from idunno.base.errors import Conflict, InvalidArgument, NotFound
+from idunno.base.errors import Conflict, NotFound
 from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.applications import ApplicationRecord, StageRecord, check_application, variants
+from idunno.coordinator.machine.applications import variants
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.registry import reason_of
 from idunno.coordinator.ports import Cluster
@@ -31,10 +30,10 @@ from idunno.scheduler.core.application_api import (
     ModelSettings,
     PromoteVersion,
     PutApplication,
-    Stage,
     StoredModel,
     trial_of,
 )
+from idunno.scheduler.core.application_records import application_of, record_of, thousandths
 from idunno.scheduler.core.paging import page
 from idunno.scheduler.model_calls import check_batch_size
 from idunno.scheduler.views import awaited_info
@@ -56,7 +55,6 @@ class ApplicationCalls:
     async def set(self, call: Call[PutApplication]) -> Changed:
         request = call.request
         record = record_of(request.application)
-        check_application(record)
         machine = await self._cluster.read(left_s(call))
         for variant in variants(record):
             if machine.registry.find(variant.model) is None and not request.missing_models:
@@ -104,7 +102,7 @@ class ApplicationCalls:
 
     async def configure(self, call: Call[ConfigureModel]) -> Changed:
         given = call.request.settings
-        batch_size, weight = check_batch_size(given.batch_size), _thousandths("the weight", given.weight)
+        batch_size, weight = check_batch_size(given.batch_size), thousandths("the weight", given.weight)
         limits = given.workers_min, given.workers_max
         command = c.Configure(given.model, given.version, given.workers, batch_size, weight, *limits)
         return await self._propose(command, call)
@@ -125,34 +123,6 @@ def check_raised(machine: Machine) -> None:
         raise Conflict(f"the cluster's machine version {version} has no applications: run `idunno upgrade`")
 
 
-def record_of(application: Application) -> ApplicationRecord:
-    """Raises InvalidArgument."""
-    return ApplicationRecord(
-        name=application.name,
-        stages=msgspec.convert(msgspec.to_builtins(application.stages), tuple[StageRecord, ...]),
-        labels=tuple(sorted(application.labels.items())),
-        input_type=application.input_type,
-        latency_us=_thousandths("the latency bound", application.latency_ms),
-        default="" if application.default is None else msgspec.json.encode(application.default).decode(),
-        cache_s=application.cache_s,
-        durable=application.durable,
-    )
-
-
-def application_of(record: ApplicationRecord) -> Application:
-    return Application(
-        name=record.name,
-        stages=msgspec.convert(msgspec.to_builtins(record.stages), list[Stage]),
-        labels=dict(record.labels),
-        input_type=record.input_type,
-        latency_ms=record.latency_us / 1000,
-        default=msgspec.json.decode(record.default or "null"),
-        cache_s=record.cache_s,
-        durable=record.durable,
-        owner=record.owner,
-    )
-
-
 def _named(machine: Machine, name: str) -> Iterator[Application]:
     if (record := machine.applications.find(name)) is not None:
         yield application_of(record)
@@ -171,9 +141,3 @@ def _reason(machine: Machine, application: Application) -> str:
         elif record.state != "deployed":
             reasons.append(f"{variant} is {record.state}: {reason_of(record)[:200]}")
     return "; ".join(dict.fromkeys(reasons))
-
-
-def _thousandths(what: str, value: float) -> int:
-    if not (math.isfinite(value) and 0 <= value < 1e12):
-        raise InvalidArgument(f"{what} cannot be {value:g}")
-    return round(value * 1000)

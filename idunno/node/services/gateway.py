@@ -55,7 +55,7 @@ from idunno.node.services.application_questions import ApplicationQuestions
 from idunno.node.services.gateway_looks import GatewayLooks
 from idunno.node.services.gateway_routes import GatewayRoutes
 from idunno.node.services.people_calls import PeopleCalls
-from idunno.scheduler.application_calls import application_of
+from idunno.scheduler.core.application_records import application_of
 from idunno.scheduler.core.messages import Demand
 from idunno.worker.contracts import Store
 from idunno.worker.doors import Door, Doors

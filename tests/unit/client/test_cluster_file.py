@@ -23,6 +23,10 @@ def test_a_stage_is_read_and_written(text: str) -> None:
     assert (read_stage(text), stage_text(STAGES[text])) == (STAGES[text], text)
 
 
+def test_an_answer_may_be_named_with_its_quotes() -> None:
+    assert [one.when for one in read_stage(""" "cat":a, 'else':b, else:c""").variants] == ["cat", "else", ""]
+
+
 @pytest.mark.parametrize("text", ["", "a b", "a@0", "a=0.9,b=0.1", "a=10,b", "cat:a,b", "a,b+c"])
 def test_a_stage_that_could_be_misread_is_refused(text: str) -> None:
     with pytest.raises(InvalidArgument, match="the stage"):
@@ -48,6 +52,8 @@ def test_what_is_written_is_read_back_however_it_was_saved() -> None:
         ("[model.a]", "do you mean models?"),
         ("[models.a]\nworker = 2", "models.a has no key 'worker': do you mean workers?"),
         ("[models.a]\nworkers = 'two'", "models.a: Expected `int`"),
+        ("[models.a]\nworkers = -1", "models.a: Expected `int` >= 0 - at `workers`"),
+        ("[applications.a]\nstages = ['cat:a']", "no stage before it that could choose"),
         ("[models.iris.onnx]", "put a name with a dot in quotes"),
         ("[[models]]", "models must be a table"),
         ("[applications.a]\nstages = 'a'", "stages must be a list"),
