@@ -34,6 +34,10 @@ _REFUSED: Final = (
     (0xFEFF, 0xFEFF),
 )
 
+ENDPOINT: Final = "endpoint."
+"""An application whose name begins so gets the requests for the rest of its name at the addresses
+of Hydro-serving."""
+
 _LABEL: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62})?")
 
 
@@ -44,8 +48,9 @@ def check_label(kind: str, label: str) -> str:
     Raises InvalidArgument.
     """
     if not _LABEL.fullmatch(label):
+        article = "an" if kind == "application" else "a"
         raise InvalidArgument(
-            f"{label[:80]!r} cannot name a {kind}: use 1 to 63 letters, digits, '.', '_' or '-', a letter or digit first"
+            f"{label[:80]!r} cannot name {article} {kind}: use 1 to 63 letters, digits, '.', '_' or '-', a letter or digit first"
         )
     return label
 

@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 
 from tests.cluster.dialects import speaking
+from tests.cluster.harness import until
 from tests.unit.worker.python_models import write
 
 pytestmark = pytest.mark.cluster
@@ -46,13 +47,24 @@ def call(address, path, body=None, method="POST", **headers):
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory):
+def started(tmp_path_factory):
     folder = tmp_path_factory.mktemp("models")
     write(folder, MODELS)
     with speaking("clipper", "clipper", "hydro", "hydro") as (cluster, addresses):
         for name in MODELS:
             cluster.look("deploy", name.removesuffix(".py"), str(folder / name))
-        yield [partial(call, address) for address in addresses]
+        cluster.look("deploy", "diabetes", "example:diabetes")
+        yield cluster, addresses
+
+
+@pytest.fixture
+def cluster(started):
+    return started[0]
+
+
+@pytest.fixture
+def node(started):
+    return [partial(call, address) for address in started[1]]
 
 
 def test_clippers_manual_and_its_defaults(node) -> None:
@@ -101,9 +113,42 @@ def test_clipper_takes_bytes_for_a_model_that_idunno_has_deployed(node) -> None:
     assert [one["output"] for one in ask("/b/predict", {"input_batch": [two, two]})[1]["batch_predictions"]] == [2, 2]
 
 
+def test_a_durable_query_of_clipper_is_answered_by_the_version_that_it_names(node, cluster) -> None:
+    ask, more = node[0], {"model_name": "which", "labels": [], "input_type": "d", "container_name": "", "batch_size": 1}
+    for name in ("diabetes", "iris"):
+        cluster.look("deploy", "which", f"example:{name}")
+        ask("/admin/add_model", more | {"model_version": name})
+    ask("/admin/add_app", {"name": "w", "input_type": "d", "default_output": "0", "latency_slo_micros": 10**7})
+    ask("/admin/add_model_links", {"app_name": "w", "model_names": ["which"]})
+    status, answer = ask("/w/predict", {"input": [0.0] * 10, "version": "diabetes"}, **{"Idempotency-Key": "1"})
+    assert (status, answer.get("default")) == (200, False), answer
+
+
 def test_a_request_through_a_proxy_changes_nothing_without_a_key(node) -> None:
     assert node[1]("/admin/delete_app", {"name": "b"}, Via="1.1 proxy")[0] == 401
     assert node[2]("/api/v1/pipelines", {"name": "p", "chain": ["sizes/x"]}, Via="1.1 proxy")[0] == 401
+
+
+def test_users_do_not_get_in_the_way_of_each_others_clipper_versions(node, cluster) -> None:
+    key = cluster.json("token", "new", "--http", "bob")["token"]
+    own, bobs = node[1], partial(node[1], Authorization=f"Bearer {key}")
+    until(lambda: bobs("/admin/ping", method="GET")[0] == 200, "the key")
+    version = {"model_name": "pm_spark", "model_version": "one", "input_type": "s"}
+    more = {"labels": [], "container_name": "x", "batch_size": -1}
+    assert own("/admin/add_model", version | more)[0] == 200
+    assert bobs("/admin/add_model", version | more | {"model_version": "two"})[0] == 403
+    assert own("/admin/get_model", version | {"model_version": "two"}) == (200, {})
+    bobs("/admin/add_app", {"name": "bobs", "input_type": "s", "default_output": "0", "latency_slo_micros": 1})
+    assert bobs("/admin/add_model_links", {"app_name": "bobs", "model_names": ["pm_spark"]})[0] == 200
+    assert own("/admin/delete_versioned_model", version)[0] == 200
+
+
+def test_hydros_outputs_have_the_names_and_axes_of_the_signature(node) -> None:
+    node[2]("/api/v1/pipelines", {"name": "progress", "chain": ["diabetes"]})
+    row = [0.0] * 10
+    for path in ("/gateway/servable/diabetes", "/gateway/application/progress"):
+        one, batch = (node[2](path, {"X": given})[1] for given in (row, [row]))
+        assert batch == {"variable": [one["variable"]]}
 
 
 def test_hydros_manual(node) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Conflict, PermissionDenied
-from idunno.base.ids import check_file_name
+from idunno.base.ids import ENDPOINT, check_file_name
 from idunno.coordinator.machine import commands as c
 from idunno.coordinator.machine.applications import variants
 from idunno.coordinator.machine.names import SYSTEM, input_name, input_of, job_of, model_of
@@ -154,8 +154,8 @@ def _model(
     if model is not None:
         instead = "choose another name" if isinstance(command, c.Deploy) else "leave it as it is"
         _owner(f"model {command.model}", model.owner, actor, instead)
-    elif isinstance(command, c.Deploy) and (application := machine.applications.find(command.model)) is not None:
-        _owner(f"application {command.model}", application.owner, actor, "choose another name")
+    elif isinstance(command, c.Deploy):
+        _new_name(command.model, actor, machine)
     for file in command.files if isinstance(command, c.Deploy) else ():
         check_read(file.name, actor, machine)
 
@@ -164,14 +164,21 @@ def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, 
     """An application gets the requests for a model of its name, so that model must be one's own.
     So must a version that it names, because its owner could not undeploy it any more."""
     name = command.application.name if isinstance(command, c.SetApplication) else command.name
-    application, model = machine.applications.find(name), machine.registry.find(name)
-    if application is not None:
+    if (application := machine.applications.find(name)) is not None:
         _owner(f"application {name}", application.owner, actor, "leave it as it is")
-    elif model is not None:
-        _owner(f"model {name}", model.owner, actor, "choose another name")
+    else:
+        _new_name(name, actor, machine)
     for variant in variants(command.application) if isinstance(command, c.SetApplication) else ():
         if variant.version and (model := machine.registry.find(variant.model)) is not None:
             _owner(f"model {variant.model}", model.owner, actor, "name it without a version")
+
+
+def _new_name(name: str, actor: Actor, machine: Machine) -> None:
+    """Whatever gets the requests for this name so far must be one's own."""
+    for one in (name, ENDPOINT + name, name.removeprefix(ENDPOINT)):
+        for kind, found in (("application", machine.applications.find(one)), ("model", machine.registry.find(one))):
+            if found is not None:
+                _owner(f"{kind} {one}", found.owner, actor, "choose another name")
 
 
 def _submit(command: c.SubmitJob, actor: Actor, machine: Machine) -> None:

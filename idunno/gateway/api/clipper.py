@@ -85,6 +85,8 @@ class Queries:
         if query.version is not None:
             known = Known(known.route, known.figures, known.breaker, self._of_version(plan, query.version))
         prediction = _Prediction(self._models, request, known, _body(inputs, plan.application.input_type))
+        if query.version is not None and LINK in plan.application.labels and prediction.is_durable():
+            prediction.model = version_name(plan.application.labels[LINK], query.version)  # a job keeps only a name
         prediction.ids = [next(self._ids) for _ in inputs]
         prediction.submit()
 

@@ -6,7 +6,9 @@
 #         keeps it loaded; without a stage it has no container.
 # Rule 2: a linked application asks whichever version serves, and the current version is made to
 #         serve. While the current one has no container, the application has no stage.
-# Rule 3: clients compare the texts of Clipper's errors, so those are kept to the letter.
+# Rule 3: the versions of a model are one user's. Applications of others that are linked to it
+#         always have their stage, because that user cannot change them.
+# Rule 4: clients compare the texts of Clipper's errors, so those are kept to the letter.
 from __future__ import annotations
 
 import asyncio
@@ -18,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, DecodeError, InvalidArgument, ModelFailed, NotFound
+from idunno.base.errors import Conflict, DecodeError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import check_label
 from idunno.gateway.api.people import People, folder_of
 from idunno.gateway.api.router import Route
@@ -173,7 +175,9 @@ class _Call:
             raise Refused(f"The model with name '{linked}' is already linked to '{name}'")
         if linked:
             raise Refused(f"A model with name {linked} is already linked to '{name}'.")
-        has_container = not self._versions(models[0]) or (current is not None and bool(current.stages))
+        has_container = not self._versions(models[0]) or (
+            current is not None and (bool(current.stages) or current.owner != application.owner)
+        )
         await self._put(application, {LINK: models[0]}, _stages(models[0]) if has_container else [])
         return f"Successfully linked model with name '{models[0]}' to application '{name}'"
 
@@ -229,6 +233,8 @@ class _Call:
         if found is not None and CONTAINER in found.labels:
             raise Refused(f"model with name '{model}' and version '{version}' already exists")
         self._check_input_type(model)
+        if (current := self._current(model)) is not None:
+            await self._put(current, {}, current.stages)  # changes nothing, but only its owner may
         given = {MODEL: model, VERSION: version, CONTAINER: self._get("container_name", str)[-256:]}
         if found is None:
             found = self._new_version(model, version)
@@ -382,7 +388,8 @@ class _Call:
     async def _link(self, model: str, *, has_container: bool) -> None:
         for application in self._linked(model):
             if bool(application.stages) != has_container:
-                await self._put(application, {}, _stages(model) if has_container else [])
+                with suppress(PermissionDenied):  # rule 3
+                    await self._put(application, {}, _stages(model) if has_container else [])
 
     async def _containers(self, version: Application) -> list[dict[str, Any]]:
         if NUMBER not in version.labels or not version.stages:

@@ -9,12 +9,14 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound
+from idunno.base.ids import ENDPOINT
 from idunno.base.version import VERSION
 from idunno.gateway.api.models import HttpPrediction, Known, Models
 from idunno.gateway.api.people import People
@@ -22,6 +24,7 @@ from idunno.gateway.api.router import Route
 from idunno.gateway.core.prediction import Body, Outputs
 from idunno.gateway.http.errors import NotImplementedYet
 from idunno.gateway.http.request import JSON, Request
+from idunno.models import contract as contracts
 from idunno.scheduler.core.application_api import Application, Stage, Variant
 from idunno.wire.calls import Role
 
@@ -37,6 +40,7 @@ TEXT: Final = b"text/plain; charset=utf-8"
 JSON_BYTES_MAX: Final = 4 * 1024 * 1024
 """Of a body that is read here, while all other requests wait."""
 ERRORS_OF_3: Final = {400: "BadRequest", 404: "NotFound"}
+_first_input: Final = re.compile(rb'\s*\{\s*"([^"]{1,256})"\s*:([\s\[]{0,256})').match
 
 
 class _Of3(IdunnoError):
@@ -87,7 +91,7 @@ class Serving:
 
     def endpoint(self, request: Request, name: str) -> None:
         plans = self._models.applications.plans
-        if (endpoint := plans.get(f"endpoint.{name}")) is not None:
+        if (endpoint := plans.get(ENDPOINT + name)) is not None:
             name = endpoint.application.labels.get(PIPELINE, "")
         if name not in plans and name not in self._models.predictions.routes:
             self._models.check_knows()
@@ -133,19 +137,37 @@ class _List(HttpPrediction):
 
 
 class _Object(HttpPrediction):
-    """An object of outputs. For several rows each output is a list."""
+    """An object of outputs. If the inputs are a batch, each output is a list."""
 
     __slots__ = ()
 
     def answer(self, answer: Outputs) -> None:
-        contract = self.known.route.contract
-        only = contract.outputs[0].name if contract is not None and contract.outputs else "result"
+        contract, part = self._of_stage(-1)
+        only = part or (contract.outputs[0].name if contract is not None and contract.outputs else "result")
         rows = [
             msgspec.json.decode(value, type=dict[str, msgspec.Raw]) if value[:1] == b"{" else {only: msgspec.Raw(value)}
             for value in answer.values
         ]
         names = dict.fromkeys(name for row in rows for name in row)
-        _answer(self.request, rows[0] if len(rows) == 1 else {name: [row.get(name) for row in rows] for name in names})
+        is_one = len(rows) == 1 and not self._is_batch()
+        _answer(self.request, rows[0] if is_one else {name: [row.get(name) for row in rows] for name in names})
+
+    def _of_stage(self, place: int) -> tuple[contracts.Contract | None, str]:
+        """The contract of its first model, which stands for all, and the part that goes on."""
+        plan = self.known.plan
+        if plan is None or not plan.stages:
+            return self.known.route.contract, ""
+        variant = plan.stages[place].answering[0].variant
+        route = self._models.applications.route(variant.model, variant.version)
+        return route.contract if route is not None else None, plan.stages[place].output
+
+    def _is_batch(self) -> bool:
+        """Whether the first input has all axes of its shape, also that of the rows."""
+        (contract, _), first = self._of_stage(0), _first_input(self.request.body)
+        if contract is None or first is None:
+            return False
+        ports = (one for one in contract.inputs if one.batch_axis == 0 and one.type != contracts.JSON)
+        return any(one.name.encode() == first[1] and len(one.shape) == first[2].count(b"[") for one in ports)
 
     def failed(self, error: IdunnoError) -> None:
         super().failed(_Of3(error))
@@ -286,7 +308,7 @@ class _Manager:
     async def put_endpoint(self) -> Any:
         wanted = self._get("currentPipelineId", int, 0)
         labels = {PIPELINE: _named(str(wanted), self._of_kind("pipeline"), "pipeline")} if wanted else {}
-        return self._endpoint(await self._put("endpoint", f"endpoint.{self._get('name', str)}", [], [], labels))
+        return self._endpoint(await self._put("endpoint", ENDPOINT + self._get("name", str), [], [], labels))
 
     async def remove(self, kind: str, key: str) -> Any:
         await self._cluster.remove_application(_named(key, self._of_kind(kind), kind))
@@ -344,7 +366,7 @@ class _Manager:
         pipeline = self._of_kind("pipeline").get(endpoint.labels.get(PIPELINE, ""))
         return {
             "endpointId": id_of(endpoint.name),
-            "name": endpoint.name.removeprefix("endpoint."),
+            "name": endpoint.name.removeprefix(ENDPOINT),
             "currentPipeline": _pipeline(pipeline) if pipeline is not None else None,
         }
 

@@ -185,15 +185,18 @@ class Seat:
             loop_late=self._loop_late(),
             shortage=self._shortage(),
             clock_problem=self._clock_problem(),
-            unready=list(_unready(machine)),
+            unready=list(unready_models(machine)),
         )
 
 
-def _unready(machine: Machine) -> Iterator[UnreadyModel]:
+def unready_models(machine: Machine) -> Iterator[UnreadyModel]:
     for serving in machine.registry.models():
-        newest = machine.registry.coming(serving.model) or serving
+        trial = machine.registry.trial(serving.model)
+        tried = machine.registry.version(serving.model, trial.version) if trial is not None else None
+        newest = tried or machine.registry.coming(serving.model) or serving
         has_failed = newest.state == "failed"
         if has_failed or (newest.state == "undeployed" and not newest.workers and not newest.unloaded_by):
+            oldest = min(versions_that_can_serve(machine, newest.model), default=newest.version)
             yield UnreadyModel(
                 newest.model,
                 newest.version,
@@ -201,6 +204,5 @@ def _unready(machine: Machine) -> Iterator[UnreadyModel]:
                 model_info(machine, newest).reason,
                 newest.created_ms / 1000,
                 serving=serving.version if serving.state == "deployed" else 0,
-                can_roll_back=serving is newest
-                and min(versions_that_can_serve(machine, newest.model), default=newest.version) < newest.version,
+                can_roll_back=newest is tried or (newest is serving and oldest < newest.version),
             )

@@ -9,7 +9,8 @@ from idunno.coordinator.machine.applications import ApplicationRecord, StageReco
 from idunno.coordinator.machine.effects import ApplicationChanged, ModelChanged
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import ModelFile
-from idunno.coordinator.machine.registry import VERSIONS_KEPT, Trial
+from idunno.coordinator.machine.registry import FAILURES_ALLOWED, VERSIONS_KEPT, Trial
+from idunno.node.services.status import unready_models
 from tests.unit.coordinator.world import ADMIN, BOB, N1, SYSTEM, World, block
 
 
@@ -65,6 +66,12 @@ def test_nobody_takes_the_requests_for_a_name_of_another() -> None:
     world.do(application(VariantRecord("digits")))
     with pytest.raises(PermissionDenied, match="application app belongs to"):
         world.deploy("app", BOB)
+    for name in ("digits", "app"):
+        with pytest.raises(PermissionDenied, match=f" {name} belongs to"):
+            world.do(application(VariantRecord("other"), name=f"endpoint.{name}"), BOB)
+    world.do(application(VariantRecord("digits"), name="endpoint.shop"))
+    with pytest.raises(PermissionDenied, match=r"application endpoint\.shop belongs to"):
+        world.deploy("shop", BOB)
 
 
 @pytest.mark.parametrize(
@@ -111,6 +118,18 @@ def test_a_rollback_or_the_next_deploy_gives_a_trial_up() -> None:
     on_trial(world, 10)
     world.deployed()
     assert (kept(world), world.machine.registry.trial("digits")) == ([1, 2, 5], None)
+
+
+def test_a_trial_that_has_failed_needs_a_decision() -> None:
+    world = World.newest()
+    world.deployed()
+    version = on_trial(world, 10)
+    assert not list(unready_models(world.machine))
+    for _ in range(FAILURES_ALLOWED):
+        world.do(c.Assign("digits", version, N1, "again"), SYSTEM)
+        world.do(c.ReportWorker("digits", version, N1, "no weights"), SYSTEM)
+    (listed,) = unready_models(world.machine)
+    assert (listed.version, listed.has_failed, listed.serving, listed.can_roll_back) == (version, True, 1, True)
 
 
 def test_a_trial_needs_a_version_that_serves_and_the_new_machine() -> None:
