@@ -31,6 +31,7 @@ from idunno.base.errors import (
 from idunno.gateway.core.prediction import Body, Outputs, Prediction, Relayed, Tensor, Trip
 from idunno.gateway.core.queueing import Line
 from idunno.gateway.core.routing import Pace
+from idunno.gateway.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
 from idunno.worker.door_protocol import Answered, Ask, AskBody, Output, Question, decode_answer, encode
 from idunno.worker.packets import Bytes, Ended, Packets, close_all
 
@@ -161,7 +162,7 @@ class Door(Way):
     def readable(self) -> None:
         """Read what has come. The loop calls this."""
         try:
-            packet = self._packets.receive()
+            packet = self._packets.receive(HEAD_BYTES_MAX, DATA_BYTES_MAX)
             if packet is not None:
                 if packet.descriptors:
                     close_all(packet.descriptors)
@@ -172,7 +173,10 @@ class Door(Way):
                     self._answered(answered, packet.head, packet.data)
         except Ended:
             self._owner.has_died(self, self._unanswered())
-        except DecodeError as error:
+        except TooLarge:
+            if self.asked:
+                self._fail(TooLarge(f"the answer is larger than {DATA_BYTES_MAX >> 20} MiB: send fewer rows"))
+        except (DecodeError, OSError) as error:  # or its file is none that can be read
             log.error("answer of a model cannot be read", extra={"model": self.key[0], "error": str(error)})
             if self.asked:
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
@@ -240,9 +244,9 @@ def _outputs(answered: Answered, data: bytes, count: int, version: int) -> list[
         for tensors in zip(*columns, strict=True):
             found.append(Outputs(version, (), tensors))
     else:
-        lines = data.split(b"\n")
-        if len(lines) - 1 != sum(rows):
-            raise ValueError(f"{len(lines) - 1} lines for {sum(rows)} rows")
+        *lines, rest = data.split(b"\n", sum(rows))
+        if rest or len(lines) != sum(rows):
+            raise ValueError(f"the lines are not those of {sum(rows)} rows")
         for number in rows:
             found.append(Outputs(version, tuple(lines[first : first + number])))
             first += number
@@ -259,7 +263,7 @@ def _tensors(output: Output, data: bytes, rows: list[int]) -> list[Tensor]:
     """Each prediction's part of an output."""
     name, kind, found, first = output.name, output.type, [], 0
     if kind in LISTS:
-        lines = data.split(b"\n")
+        lines = data.split(b"\n", sum(rows))
         for count in rows:  # lists without their brackets are one list
             inside = b",".join(filter(None, [line[1:-1] for line in lines[first : first + count]]))
             found.append(Tensor(name, kind, (count, *output.shape), b"[%b]" % inside))

@@ -7,11 +7,17 @@
 # Rule 3: neither side trusts the other: what comes is decoded by its type, and lengths are checked.
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
 from idunno.base.errors import DecodeError
+
+ROWS_MAX: Final = 4_096
+"""Of one request."""
+AXES_MAX: Final = 64
+"""As in numpy."""
+OUTPUTS_MAX: Final = 10_000
 
 
 class Ask(msgspec.Struct, frozen=True, gc=False, tag="rows"):
@@ -55,9 +61,9 @@ class Output(msgspec.Struct, frozen=True, gc=False):
     name: str
     type: str
     """One of numpy's names, or "text" or "json": then the data has a JSON list a line, for each row."""
-    shape: list[int]
+    shape: Annotated[list[int], msgspec.Meta(max_length=AXES_MAX)]
     """Of one row's part."""
-    size: int
+    size: Annotated[int, msgspec.Meta(ge=0)]
     """In bytes."""
 
 
@@ -65,12 +71,12 @@ class Answered(msgspec.Struct, frozen=True, gc=False):
     """The data has a line of JSON for each row, or the `outputs` one after another."""
 
     id: int
-    rows: list[int]
+    rows: list[Annotated[int, msgspec.Meta(ge=0, le=ROWS_MAX)]]
     """Of each request; 0 for those that are refused."""
     took_s: float
     """Without the wait for a chunk of a task."""
     refused: list[Refusal] = []
-    outputs: list[Output] = []
+    outputs: Annotated[list[Output], msgspec.Meta(max_length=OUTPUTS_MAX)] = []
     notes: dict[int, str] = {}
     """By request: what its client must know of how its file was read."""
     died: str = ""

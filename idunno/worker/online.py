@@ -34,6 +34,7 @@ from idunno.models.contract import TEXT, Contract, rules_of
 from idunno.worker.activity import Activity
 from idunno.worker.chunk_size import ChunkSize
 from idunno.worker.door_protocol import (
+    ROWS_MAX,
     Answered,
     Ask,
     AskBody,
@@ -51,7 +52,6 @@ from idunno.worker.runtimes import Model, tensors
 from idunno.worker.tensors.feeds import Group, feeds
 from idunno.worker.turns import CHUNK_S
 
-ROWS_MAX: Final = 4_096
 BYTES_MAX: Final = 64 * 1024 * 1024
 """Of one request, unpacked."""
 ANSWER_BYTES_MAX: Final = 4 * BYTES_MAX

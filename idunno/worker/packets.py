@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from idunno.base.descriptors import read, write
-from idunno.base.errors import DecodeError
+from idunno.base.errors import DecodeError, TooLarge
 from idunno.base.memory_files import memory_file
 
 INLINE_BYTES: Final = 100_000
@@ -28,6 +28,7 @@ INLINE_BYTES: Final = 100_000
 DESCRIPTORS_MAX: Final = 8
 _LENGTHS: Final = struct.Struct("<II")
 """Of the head, and of the data in the file (0: they are in the packet)."""
+_ANY: Final = 2**32
 _ITEM: Final = array.array("i").itemsize
 _ANCILLARY: Final = socket.CMSG_SPACE(DESCRIPTORS_MAX * _ITEM)
 # As plain numbers: an enumeration costs more than the system call.
@@ -96,27 +97,27 @@ class Packets:
             raise Ended from None
         return True
 
-    def receive(self) -> Packet | None:
-        """The next packet; None if there is none now. Raises Ended, and DecodeError for what is no
-        packet."""
+    def receive(self, head_max: int = _ANY, data_max: int = _ANY) -> Packet | None:
+        """The next packet; None if there is none now. Raises Ended, DecodeError for what is no
+        packet, and TooLarge for one with more bytes, which are not read."""
         try:
             size, ancillary, flags, _ = self._socket.recvmsg_into([self._room], _ANCILLARY, _CLOEXEC)
         except BlockingIOError:
             return None
         except ConnectionResetError:  # said once, before what is still there to read
-            return self.receive()
+            return self.receive(head_max, data_max)
         descriptors = _descriptors(ancillary) if ancillary else ()
         if not size:
             raise Ended
         try:
             if flags & _CUT_OFF or size < _LENGTHS.size:
                 raise DecodeError(f"a packet of {size} bytes and {len(descriptors)} descriptors is cut off")
-            return self._opened(size, descriptors)
+            return self._opened(size, descriptors, head_max, data_max)
         except BaseException:
             close_all(descriptors)
             raise
 
-    def _opened(self, size: int, descriptors: tuple[int, ...]) -> Packet:
+    def _opened(self, size: int, descriptors: tuple[int, ...], head_max: int, data_max: int) -> Packet:
         head_size, in_file = _LENGTHS.unpack_from(self._room)
         start = _LENGTHS.size
         if not in_file:
@@ -128,12 +129,12 @@ class Packets:
             raise DecodeError("a packet lacks the file with its data")
         if os.fstat(descriptors[0]).st_size != in_file:
             raise DecodeError(f"the file of a packet does not have the {in_file} bytes that it should have")
+        head_in_file = 0 if head_size else _LENGTHS.unpack_from(self._room, start)[0]
+        if head_in_file > head_max or in_file - head_in_file > data_max:
+            raise TooLarge(f"a packet of {in_file:,} bytes is too large")
         content = memoryview(read(descriptors[0], 0, in_file))
-        if head_size:
-            head = bytes(self._room[start : start + head_size])
-        else:
-            head_size, _ = _LENGTHS.unpack_from(self._room, start)
-            head, content = bytes(content[:head_size]), content[head_size:]
+        head = bytes(self._room[start : start + head_size] if head_size else content[:head_in_file])
+        content = content[head_in_file:]
         os.close(descriptors[0])
         return Packet(head, content, descriptors[1:])
 

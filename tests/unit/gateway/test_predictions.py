@@ -235,6 +235,32 @@ async def test_an_answer_that_does_not_fit_fails_only_its_requests(answer: dict[
         assert request.answer is not None
 
 
+@pytest.mark.parametrize(
+    ("more", "size", "said"),
+    [
+        ({}, 300_000, "the answer is larger"),
+        ({"notes": {0: "x" * 300_000}}, 0, "the answer is larger"),
+        ({"rows": [10**9]}, 0, "broke the protocol"),
+        ({"outputs": [Output("y", "json", [1], -1)]}, 0, "broke the protocol"),
+        ({"outputs": [Output("y", "int8", [2**62] * 100, 0)]}, 0, "broke the protocol"),
+    ],
+)
+async def test_a_process_cannot_make_the_gateway_take_any_memory(monkeypatch, more, size, said) -> None:
+    for name in ("HEAD_BYTES_MAX", "DATA_BYTES_MAX"):
+        monkeypatch.setattr(f"idunno.gateway.ways.{name}", 200_000)
+    async with world() as w:
+        process = Process(w)
+        request = w.submit()
+        question, _ = await process.question()
+        process.packets.send(encode(Answered(**{"id": question.id, "rows": [1], "took_s": 0, **more})), [b"\n" * size])
+        await request.ended()
+        assert said in str(request.error)
+        request = w.submit()
+        await process.answer()
+        await request.ended()
+        assert request.answer is not None
+
+
 async def test_a_note_goes_to_the_client_whose_file_it_is_about() -> None:
     async with world() as w:
         process = Process(w)

@@ -179,7 +179,7 @@ async def test_outputs_come_as_tensors_for_those_who_want_them(tmp_path: Path) -
     rows = np.arange(30_000, dtype=np.float32).reshape(-1, 2)
     assert rows.nbytes > INLINE_BYTES
     async with opened(tmp_path, add_one(tmp_path / "m")) as (_, asker):
-        answered, content = await asker.rows([rows], [len(rows)], tensors=True)
+        answered, content = await asker.rows([rows], [3_000] * 5, tensors=True)
         (output,) = answered.outputs
         assert (output.type, output.shape, output.size) == ("float32", [2], rows.nbytes)
         assert np.array_equal(np.frombuffer(content, np.float32).reshape(-1, 2), rows + 1)
