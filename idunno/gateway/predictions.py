@@ -23,6 +23,7 @@ from idunno.gateway.neighbours import Neighbours
 from idunno.gateway.node_link import NodeLink
 from idunno.gateway.served import LONE, Served
 from idunno.gateway.ways import Door, RelayedPrediction, Way, end
+from idunno.scheduler.printed_lines import without_lines
 from idunno.worker.packets import Packets
 
 log = logging.getLogger("idunno.gateway")
@@ -159,7 +160,7 @@ class Dispatcher:
             else:
                 self._remember(prediction, way.key[1])
                 said = f"a process of model {way.key[0]} died of this request, and a second one, too"
-                end(prediction, ModelFailed(f"{said}: {way.death}" if way.death else said))
+                end(prediction, ModelFailed(f"{said}: {without_lines(way.death)}" if way.death else said))
 
     def is_to_ask(self, way: Way, asked: list[Prediction]) -> None:
         self._drop(way)

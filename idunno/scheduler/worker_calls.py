@@ -39,6 +39,8 @@ from idunno.scheduler.core.messages import (
 from idunno.scheduler.core.queues import PLAN
 from idunno.scheduler.core.task_size import task_queries
 from idunno.scheduler.leader import Leading
+from idunno.scheduler.printed_lines import as_told_to, without_lines
+from idunno.scheduler.unconfined import present_actor
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
 REFUSED: Final = (InvalidArgument, Conflict, PermissionDenied, NotFound)
@@ -141,7 +143,7 @@ class WorkerCalls:
         if not request.fatal and leading.dispatch.leave(request.job, request.task, request.node):
             return Empty()  # another worker is at the same attempt, too
         command = FailAttempt(
-            request.job, request.task, request.node, request.attempt, request.error, fatal=request.fatal
+            request.job, request.task, request.node, request.attempt, self._error_of(request), fatal=request.fatal
         )
         leading.dispatch.reporting(request.job, request.task, request.node)
         try:
@@ -149,6 +151,15 @@ class WorkerCalls:
         finally:
             self._reported(leading, request.job, request.task, request.node)
         return Empty()
+
+    def _error_of(self, failed: AttemptFailed) -> str:
+        """As the job's client may see it."""
+        machine = self._cluster.machine
+        job = machine.ledger.find(failed.job)
+        model = None if job is None else machine.registry.find(job.model)
+        if job is None or model is None:
+            return without_lines(failed.error)
+        return as_told_to(present_actor(machine.roster, job.client), model.owner, failed.error)
 
     async def worker_report(self, call: Call[WorkerReport]) -> Empty:
         request = call.request

@@ -23,6 +23,7 @@ import idunno
 from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, from_code
 from idunno.base.os_errors import reason
 from idunno.models.contract import Contract
+from idunno.scheduler.printed_lines import LAST_LINES
 from idunno.worker import protocol
 from idunno.worker.core_use import CoreUse
 from idunno.worker.doors import Door, Doors
@@ -512,7 +513,7 @@ class ChildRunner:
         return self._model or "(none loaded)"
 
     def _last(self) -> str:
-        return f"; last lines: {said}" if (said := self._lines.last()) else ""
+        return LAST_LINES + said if (said := self._lines.last()) else ""
 
     def _how(self) -> str:
         return self._sandbox.passed or ending(self.returncode)

@@ -40,6 +40,7 @@ from idunno.gateway.core.prediction import BYTES_MAX, DEADLINE_S
 from idunno.gateway.messages import Predict, Predicted
 from idunno.node.services.application_questions import ApplicationQuestions
 from idunno.scheduler.core.api import PREDICT, PredictFile, Prediction
+from idunno.scheduler.printed_lines import as_told_to
 from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Peers, Registrar, Role, left_s
 from idunno.worker.door_protocol import AskBody, decode_answer, decode_question, encode
 
@@ -158,7 +159,8 @@ class ModelQuestions:
             if not answer.died or last_try:
                 break
         if answer.died:
-            how = f": {answer.text}" if answer.text else ""
+            owner = self._machine.registry.get(request.model).owner
+            how = f": {as_told_to(call.actor, owner, answer.text)}" if answer.text else ""
             raise from_code("model-failed", f"a process of model {request.model} died of this request, twice{how}")
         if answer.code:
             raise from_code(answer.code, answer.text)

@@ -10,7 +10,7 @@ from idunno.scheduler.core.api import DEPLOY, EXPLAIN, MODELS, DeployModel, Expl
 from idunno.scheduler.core.config import SchedulerConfig
 from idunno.scheduler.core.messages import ATTEMPT_FAILED, WORKER_REPORT, AttemptFailed, Lease, WorkerReport
 from idunno.wire.calls import Role
-from tests.unit.scheduler.cluster import BOB, ROOT, World, node_id, until
+from tests.unit.scheduler.cluster import ANN, BOB, ROOT, World, node_id, until
 from tests.unit.scheduler.users import deployed, info, planned, submitted
 
 BAD, GOOD = 2, 3
@@ -91,6 +91,18 @@ async def test_only_admins_see_the_errors_of_others_and_all_see_since_when_a_wor
             status = world.leader.service.set_aside(errors=actor.may(Role.ADMIN))["n2"]
             for text in (model.reason, status, str(told.decisions)):
                 assert ("no memory" in text, "it has failed for" in text) == (errors, True)
+
+
+@pytest.mark.parametrize("client", [ANN, BOB])
+async def test_the_last_lines_of_a_model_reach_the_jobs_of_its_owner_but_not_those_of_others(client) -> None:
+    async with World() as world:
+        world.lead(1)
+        await deployed(world)
+        await planned(world, 1, actor=client)
+        [lease] = (await world.poll(BAD)).leases
+        await fails(world, BAD, lease, "it died: exit status 3; last lines: a secret", fatal=True)
+        error = world.machine.ledger.task("j1", 0).attempts[0].error
+        assert ("exit status 3" in error, "a secret" in error) == (True, client is ANN)
 
 
 async def test_the_next_scheduler_knows_who_fails_and_tries_it_with_one_task() -> None:
