@@ -1,7 +1,9 @@
 # idunno/models/columns.py: what users hear of the columns that a model gets.
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
+
+from idunno.models.onnx_categories import GAPS
 
 
 def by_place(names: Sequence[str]) -> str:
@@ -12,6 +14,16 @@ def by_place(names: Sequence[str]) -> str:
         f"the model names no columns: {listed(names)} were taken in this order; the model's .toml may name them: "
         "columns = [...]"
     )
+
+
+def new_categories(name: str, cells: Sequence[object], known: Set[object], advice: str = "") -> str:
+    """The note about cells of a column that are none of its categories; "" if all are."""
+    new = [cell for cell in cells if cell not in known]
+    if not new:
+        return ""
+    what = "texts" if isinstance(new[0], str) else "numbers"
+    advice = advice or f"it knows {listed(sorted(repr(one) for one in known if one not in GAPS), 3)}"
+    return f"{len(new)} of {len(cells)} {what} for {name} are new to the model, such as {new[0]!r}: {advice}"
 
 
 def listed(names: Sequence[str], most: int = 5) -> str:

@@ -74,6 +74,42 @@ def test_pipelines_of_texts_codes_and_steps_that_are_not_known(tmp_path, serve):
         assert found == pytest.approx(model.predict(rows)), name
 
 
+@pytest.mark.parametrize("how", ["calibrated", "voting", "histograms", "two tables", "gap as a word", "lightgbm"])
+def test_cells_get_the_types_of_the_categories_wherever_the_encoder_is(tmp_path, serve, how):
+    import joblib
+    import lightgbm
+    from sklearn.calibration import CalibratedClassifierCV
+    from sklearn.compose import make_column_transformer as columns
+    from sklearn.ensemble import HistGradientBoostingClassifier, VotingClassifier
+    from sklearn.linear_model import LogisticRegression
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import OneHotEncoder, StandardScaler
+
+    rows = pandas.DataFrame({"zip": ["10115", "20095", "80331"] * 30, "port": ["S", np.nan] * 45, "n": range(90)})
+    target = (rows["zip"] == "10115") | (rows["port"].isna() & (rows["n"] > 50))
+    encoder = OneHotEncoder(handle_unknown="ignore")
+    plain = make_pipeline(columns((encoder, ["zip", "port"])), LogisticRegression())
+    categories = rows.astype({"zip": "category", "port": "category"})
+    scaled = columns((StandardScaler(), ["n"]), remainder="passthrough")
+    model, trained = {
+        "calibrated": (CalibratedClassifierCV(plain, cv=2), rows),
+        "voting": (VotingClassifier([("only", plain)], voting="soft"), rows),
+        "histograms": (HistGradientBoostingClassifier(max_iter=3), categories),
+        "two tables": (make_pipeline(scaled, columns((encoder, [1, 2])), LogisticRegression()), rows),
+        "gap as a word": (plain, rows.fillna("nan")),
+        "lightgbm": (make_pipeline(lightgbm.LGBMClassifier(n_estimators=3, verbose=-1, n_jobs=1)), categories),
+    }[how]
+    joblib.dump(model.fit(trained, target), tmp_path / "m.joblib")
+    served, expected = serve(tmp_path / "m.joblib"), model.predict_proba(trained)
+    found = served(rows.to_csv(index=False), "csv")
+    assert np.allclose([one["probabilities"] for one in found], expected)
+    assert served.note == ""
+    (alone,) = served([{"zip": 20095, "port": None, "n": 1}])
+    assert np.allclose(alone["probabilities"], expected[1])
+    served("zip,port,n\n10115,S,1\n10115,X,1\n", "csv")
+    assert served.note.startswith("1 of 2 texts for port are new to the model, such as 'X': it knows 'S'")
+
+
 def test_xgboost_answers_as_the_class_that_saved_it(tmp_path, serve, table):
     import joblib
     import xgboost
@@ -162,14 +198,13 @@ def test_mlflow_gets_the_types_of_its_signature(tmp_path, serve):
         return pandas.DataFrame({name: model_input[name].astype(str) for name in model_input})
 
     example = pandas.DataFrame({"n": np.int32([1]), "x": [1.5], "zip": ["10115"], "yes": [True]})
-    dated = example.drop(columns="zip").assign(day=pandas.to_datetime(["2020-01-02"]))
+    dated = example.assign(day=pandas.to_datetime(["2020-01-02"]))
     for name, rows, text in (
         ("plain", example, "yes,zip,x,n\ntrue,20095,2,3\n"),
-        ("dated", dated, "yes,day,x,n\ntrue,2021-03-04,2,3\n"),
+        ("dated", dated, "yes,day,zip,x,n\ntrue,2021-03-04,20095,2,3\n"),
     ):
         signature = mlflow.models.infer_signature(rows)
         mlflow.pyfunc.save_model(tmp_path / name, python_model=predict, signature=signature, pip_requirements=[])
         (answer,) = serve(tmp_path / name)(text, "csv")
-        assert answer == {"n": "3", "x": "2.0", "yes": "True"} | (
-            {"zip": "20095"} if "zip" in rows else {"day": "2021-03-04"}
-        )
+        day = {"day": "2021-03-04"} if "day" in rows else {}
+        assert answer == {"n": "3", "x": "2.0", "yes": "True", "zip": "20095", **day}

@@ -71,6 +71,8 @@ class Predictor:
     """The names of an output's values, for `top_k` in model.toml."""
     one_at_a_time: str = ""
     """Why queries cannot run together; "": the proof decides."""
+    note: Callable[[Any], str] | None = None
+    """Takes a batch, and returns what the user should hear of it, such as a category that is new."""
 
 
 @dataclass(frozen=True, slots=True)

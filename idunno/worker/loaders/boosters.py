@@ -17,6 +17,7 @@ from typing import Any
 from idunno.base.errors import ModelFailed
 from idunno.models.contract import TEXT, Port
 from idunno.models.kinds.interface import Predictor, Setup
+from idunno.worker.loaders.categories import Categories
 from idunno.worker.loaders.tables import answers_of, labels_of, number_column, numbers
 
 
@@ -77,7 +78,8 @@ def with_inputs(booster: Any, answer: Callable[[Any], Any]) -> Predictor:
         return numbers(answer, width, names)
     texts = {name for name, known in categories.items() if any(isinstance(one, str) for one in known)}
     ports = [Port(name, TEXT, (None,), 0, "text") if name in texts else number_column(name) for name in names]
-    return Predictor(partial(_with_categories, answer, categories, not _is_lightgbm(booster)), "frame", ports)
+    predict = partial(_with_categories, answer, categories, not _is_lightgbm(booster))
+    return Predictor(predict, "frame", ports, note=Categories(categories).note)
 
 
 def _with_categories(

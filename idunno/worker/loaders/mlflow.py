@@ -81,8 +81,15 @@ def _in_types(predict: Callable[[Any], Any], columns: Sequence[Any], frame: Any)
             continue
         if _type(column) == "datetime":
             frame[name] = pandas.to_datetime(frame[name]).astype("datetime64[ns]")
+        elif _type(column) == "string":
+            frame[name] = pandas.Series(list(map(_text, frame[name].tolist())), frame.index, object)
         elif _type(column) in ("float", "double"):
             frame[name] = frame[name].astype(TYPES[_type(column)])
         elif _type(column) == "integer" and frame[name].dtype.kind == "i" and frame[name].abs().max() < 2**31:
             frame[name] = frame[name].astype("int32")
-    return predict(frame)
+    return predict(frame if None in names else frame[[name for name in names if name in frame]])
+
+
+def _text(cell: Any) -> Any:
+    """A table does not say that 10115 is a text."""
+    return str(cell).removesuffix(".0") if isinstance(cell, int | float) and cell == cell else cell

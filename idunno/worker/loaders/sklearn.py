@@ -6,9 +6,8 @@
 # Rule 2: a classifier answers its label and its probabilities, each by the library's own method.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,13 +17,11 @@ from idunno.base.errors import ModelFailed
 from idunno.models.contract import JSON, TEXT, Port
 from idunno.models.kinds.contents import head
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.onnx_categories import GAPS
 from idunno.worker.loaders import boosters
+from idunno.worker.loaders.categories import Categories
 from idunno.worker.loaders.python import enter
 from idunno.worker.loaders.tables import answers_of, labels_of, number_column, numbers
 
-GAP: Final = "nan"
-"""Stands for a missing text until the frame is made."""
 _NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "Imputer")
 
 
@@ -61,9 +58,9 @@ def of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
 
 
 def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
-    if (booster := boosters.inside(model)) is not None:
-        return boosters.with_inputs(booster, answer)
     first = _steps(model)[0]
+    if (booster := boosters.inside(first)) is not None:
+        return boosters.with_inputs(booster, answer)
     if hasattr(first, "build_analyzer"):
         return Predictor(answer, "texts")
     if type(first).__name__ in ("DictVectorizer", "FeatureHasher"):
@@ -75,20 +72,17 @@ def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
         if places is None or all(port.type != TEXT for port in places.values()):
             return numbers(answer, width)
         return Predictor(lambda frame: answer(frame.to_numpy(object)), "frame")
-    ports = _columns(model, names)
+    ports, known = _columns(model, names), dict(_known(_steps(model), names))
+    categories = Categories(known)
+    note = categories.note if known else None
     if ports is None:
-        return Predictor(answer, "frame", [Port("table", JSON, (None,), 0, "columns", tuple(names))])
-    if len(ports) == len(names) and all(port.type != TEXT for port in ports.values()):
-        return numbers(answer, len(names), names)
-    used = [ports[name] for name in names if name in ports]
-    return Predictor(partial(_with_frame, answer, names, used), "frame", used)
-
-
-def _with_frame(answer: Callable[[Any], Any], names: Sequence[str], ports: Sequence[Port], frame: Any) -> Any:
-    for port in ports:
-        if port.missing == GAP:
-            frame[port.name] = frame[port.name].astype(object).where(frame[port.name] != GAP, np.nan)
-    return answer(frame.reindex(columns=names))  # those that the model drops are gaps
+        used = [Port("table", JSON, (None,), 0, "columns", tuple(names))]
+    elif len(ports) == len(names) and all(port.type != TEXT for port in ports.values()):
+        return replace(numbers(answer, len(names), names), note=note)
+    else:
+        used = [ports[name] for name in names if name in ports]
+    # The columns that the model drops are gaps.
+    return Predictor(lambda rows: answer(categories.as_trained(rows).reindex(columns=names)), "frame", used, note=note)
 
 
 def _steps(model: Any) -> list[Any]:
@@ -99,15 +93,55 @@ def _steps(model: Any) -> list[Any]:
     return [inner for _, step in model.steps if step not in (None, "passthrough") for inner in _steps(step)] or [model]
 
 
+def _known(steps: Sequence[Any], names: Sequence[str]) -> Iterator[tuple[str, list[Any]]]:
+    """The categories of the columns that reach an encoder unchanged. `names`: the table's name for each
+    column that the first step gets, and "" for those that an earlier step has made."""
+    first, *others = steps
+    if not type(first).__module__.startswith("sklearn."):
+        return
+    passed = list(names) if _only_fills(first, others, names) else []
+    if hasattr(first, "categories_"):
+        yield from ((name, one.tolist()) for name, one in zip(names, first.categories_, strict=False) if name)
+    elif hasattr(first, "transformers_"):
+        for label, part, _ in first.transformers_:
+            taken = [names[at] for at in getattr(first, "_transformer_to_input_indices", {}).get(label, ())]
+            yield from _known(_steps(part), taken) if taken else ()
+            width = first.output_indices_[label].stop - first.output_indices_[label].start
+            is_same = width == len(taken) and (_passes(part) or type(part).__name__ == "SimpleImputer")
+            passed += taken if is_same else [""] * width
+    elif hasattr(first, "feature_names_in_"):  # an ensemble, whose members may get the same table
+        for inner in _estimators(list(vars(first).values())):
+            if np.array_equal(getattr(inner, "feature_names_in_", ()), first.feature_names_in_):
+                yield from _known(_steps(inner), names)
+    if others and any(passed):
+        yield from _known(others, passed)
+
+
+def _estimators(value: Any) -> list[Any]:
+    if isinstance(value, list | tuple):
+        return [inner for one in value for inner in _estimators(one)]
+    return [value.estimator] if hasattr(value, "calibrators") else [value] if hasattr(value, "fit") else []
+
+
+def _passes(part: Any) -> bool:
+    return bool(part == "passthrough" or getattr(part, "func", "") is None)
+
+
+def _only_fills(step: Any, later: Sequence[Any], names: Sequence[str]) -> bool:
+    """Whether the next step gets the same columns, with their gaps filled."""
+    width = getattr(later[0], "n_features_in_", None) if later else None
+    return type(step).__name__ == "SimpleImputer" and width == len(names)
+
+
 def _columns(model: Any, names: Sequence[str]) -> dict[str, Port] | None:
     """An input for each column that the model uses. None: their types are not known."""
     first, *others = _steps(model)
     if type(first).__name__ == "SimpleImputer" and first.statistics_.dtype.kind == "O":
-        if not others or getattr(others[0], "n_features_in_", None) != len(names):
+        if not _only_fills(first, others, names):
             return None
-        first = others[0]
+        first, *others = others
     if hasattr(first, "transformers_"):
-        return _of_parts(first, names)
+        return _of_parts(first, names, passes_numbers=not others or _takes_numbers(others[0]))
     if hasattr(first, "build_analyzer"):
         return {name: Port(name, TEXT, (None,), 0, "text", missing="") for name in names}
     if hasattr(first, "categories_") and type(first).__module__.startswith("sklearn."):
@@ -116,8 +150,8 @@ def _columns(model: Any, names: Sequence[str]) -> dict[str, Port] | None:
     return {name: number_column(name) for name in names} if _takes_numbers(first) else None
 
 
-def _of_parts(model: Any, names: Sequence[str]) -> dict[str, Port] | None:
-    """The same for a ColumnTransformer."""
+def _of_parts(model: Any, names: Sequence[str], *, passes_numbers: bool) -> dict[str, Port] | None:
+    """The same for a ColumnTransformer. `passes_numbers`: the step behind it takes nothing else."""
     found: dict[str, Port] = {}
     for _, part, chosen in model.transformers_:
         chosen = [chosen] if isinstance(chosen, str | int) else chosen
@@ -126,8 +160,9 @@ def _of_parts(model: Any, names: Sequence[str]) -> dict[str, Port] | None:
         columns = [one if isinstance(one, str) else names[one] for one in chosen]
         if part == "drop" or not columns:
             continue
-        passes = part == "passthrough" or getattr(part, "func", "") is None
-        ports = {name: number_column(name) for name in columns} if passes else _columns(part, columns)
+        if _passes(part) and not passes_numbers:
+            return None
+        ports = {name: number_column(name) for name in columns} if _passes(part) else _columns(part, columns)
         if ports is None or any(found.setdefault(name, port).type != port.type for name, port in ports.items()):
             return None
     return found
@@ -139,15 +174,14 @@ def _category(name: str, known: Any) -> Port | None:
     words = {word for word in known if isinstance(word, str)}
     if not words or any(not isinstance(word, str) and word == word for word in known):  # only NaN is a gap
         return None
-    missing = "" if "" in words else None if words & GAPS else GAP
-    return Port(name, TEXT, (None,), 0, "text", missing=missing, bare=all(word == word.strip() for word in words))
+    return Port(name, TEXT, (None,), 0, "text", bare=all(word == word.strip() for word in words))
 
 
 def _takes_numbers(step: Any) -> bool:
     if not hasattr(step, "get_params") or getattr(step, "is_categorical_", None) is not None:
         return False
     inner = [one for one in step.get_params(deep=True).values() if hasattr(one, "fit")]
-    if any(word in type(one).__name__ for one in inner for word in _NOT_ONLY_NUMBERS):
+    if hasattr(step, "categories_") or any(word in type(one).__name__ for one in inner for word in _NOT_ONLY_NUMBERS):
         return False
     return type(step).__name__ != "FunctionTransformer" and all(
         type(one).__module__.startswith("sklearn.") for one in (step, *inner)

@@ -10,7 +10,7 @@ from typing import Final
 
 import numpy as np
 
-from idunno.models.columns import listed
+from idunno.models.columns import listed, new_categories
 from idunno.models.contract import TEXT, Contract, Port
 from idunno.models.onnx_categories import GAPS, PASSING, categories_known
 from idunno.models.onnx_files import fields, nodes
@@ -63,13 +63,8 @@ def _cells(arrays: Iterable[Array]) -> list[str]:
 
 def _unknown(name: str, known: frozenset[str], arrays: Iterable[Array]) -> str:
     cells = _cells(arrays)
-    unknown = [cell for cell in cells if cell not in known]
-    if not unknown:
-        return ""
-    said = f"{len(unknown)} of {len(cells)} texts for {name} are new to the model, such as {unknown[0]!r}"
-    if unknown[0] in GAPS:
-        return f"{said}: missing = ... in its .toml says what it calls a gap"
-    return f"{said}: it knows {listed(list(map(repr, sorted(known - GAPS))), 3)}"
+    is_gap = next((cell for cell in cells if cell not in known), None) in GAPS
+    return new_categories(name, cells, known, "missing = ... in its .toml says what it calls a gap" if is_gap else "")
 
 
 def _without(ports: Iterable[Port], arrays: Mapping[str, list[Array]]) -> str:

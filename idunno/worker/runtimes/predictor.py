@@ -109,7 +109,11 @@ class PredictorModel(BatchedModel):
         return list(map(as_tensor, super().tensors(group)))
 
     def note(self, read: Callable[[], Chunk]) -> str:
-        return ""
+        note, form, inputs = self._predictor.note, self._predictor.form, self.contract.inputs
+        if note is None:
+            return ""
+        groups, _ = feeds(read(), self.contract)
+        return next(filter(None, (note(batch_of(form, inputs, group.rows | group.whole)) for group in groups)), "")
 
     def free_memory(self) -> None:
         """A function keeps what it wants."""

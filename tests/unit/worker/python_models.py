@@ -43,6 +43,7 @@ class Served:
         text = json.dumps(content) if kind == "json" and not isinstance(content, bytes) else content
         path.write_bytes(text if isinstance(text, bytes) else text.encode())
         counted = self._handle(Count(str(path), kind, "2"))
+        self.note = counted.note
         self._handle(Run(str(path), kind, 0, counted.queries, f"{path}.out", counted.rules))
         lines = map(json.loads, Path(f"{path}.out").read_text().splitlines())
         return [line["output"] if "output" in line else f"error: {line['error']}" for line in lines]
