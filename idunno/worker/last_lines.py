@@ -24,10 +24,10 @@ class LastLines:
         while piece := await output.read(64 * 1024):
             *lines, rest = (rest + piece.decode("utf-8", "replace")).splitlines() or [""]
             self._lines.extend(one_line(line, characters_max=CHARACTERS_MAX) for line in lines[-KEPT:])
-            rest = rest[-CHARACTERS_MAX:]
             if piece.endswith(b"\n"):
                 self._lines.append(one_line(rest, characters_max=CHARACTERS_MAX))
                 rest = ""
+            rest = rest[-CHARACTERS_MAX:]
         if rest:
             self._lines.append(one_line(rest, characters_max=CHARACTERS_MAX))
 

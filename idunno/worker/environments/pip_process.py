@@ -11,7 +11,10 @@ import zipfile
 from typing import Final
 
 NICE: Final = 10
-ONLY_WHEELS: Final = "only wheels are installed: `pip wheel -w wheels NAME` beside requirements.txt makes one"
+ONLY_WHEELS: Final = (
+    f"only wheels for Python {sys.version_info.major}.{sys.version_info.minor} are installed: name a version that has "
+    "one, or make one by `pip wheel -w wheels NAME` beside requirements.txt"
+)
 
 
 def main() -> None:
@@ -27,7 +30,7 @@ def main() -> None:
         # pip says only in its log that an index did not answer, and then that the package does not exist.
         said = re.match(r"Could not fetch URL (http\S+): (?!404)(.*) - skipping", record.getMessage())
         silent.extend([f"the index does not answer at {said[1]} ({said[2][-100:]})"] if said else [])
-        lacks_wheel.append(record.getMessage().endswith("(from versions: none)"))
+        lacks_wheel.append("(from versions: " in record.getMessage())
         return True
 
     logging.getLogger("pip._internal.index.collector").setLevel(logging.DEBUG)

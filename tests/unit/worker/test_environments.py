@@ -21,6 +21,7 @@ from idunno.worker.environments.environments import Environments, Progress
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.pip_settings import pip_settings
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
+from idunno.worker.last_lines import LastLines
 from idunno.worker.sandboxes import Sandboxes
 from tests.unit.worker.wheels import wheel
 
@@ -198,3 +199,11 @@ def test_the_resolver_goes_by_the_configuration_of_pip(tmp_path):
     assert (found.variables["PIP_FIND_LINKS"], found.variables["PIP_TIMEOUT"]) == ("/a /h/b", "7")
     assert not {"KEY", "PIP_USER"} & found.variables.keys()
     assert {"/srv/mirror", "/a", "/h/b"} <= set(found.read)
+
+
+async def test_a_long_error_of_pip_keeps_its_beginning():
+    output, lines = asyncio.StreamReader(), LastLines()
+    output.feed_data(b"Looking in links\nERROR: no such version (from versions: %b)\n" % (b"1.0, " * 200))
+    output.feed_eof()
+    await lines.read(output)
+    assert lines.last(after="ERROR: ").startswith("no such version")
