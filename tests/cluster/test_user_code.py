@@ -30,7 +30,7 @@ TRAINS = """
     import os, pathlib, tool
     print("read", open("my data.csv").read(), os.listdir("more"), "at nice", os.nice(0))
     pathlib.Path("out/taught").mkdir(parents=True)
-    pathlib.Path("out/taught/model.py").write_text("import tool\\ndef predict(b: list[dict]): return [tool.VERSION for _ in b]")
+    pathlib.Path("out/taught/model.py").write_text("import steps, tool\\ndef predict(b: list): return [tool.VERSION] * len(b)")
 """
 
 
@@ -108,9 +108,10 @@ def test_two_models_have_different_versions_of_a_package(cluster, ann, tmp_path)
 def test_a_training_deploys_its_model_with_its_packages(cluster, ann, tmp_path):
     wheel(tmp_path / "wheels", "tool", "3.0")
     write(tmp_path, {"train.py": TRAINS, "needs.txt": "tool", "my data.csv": "1,2", "more/a": "", "taught.py": ""})
+    write(tmp_path, {"steps.py": ""})
     lines, scheduler = [], cluster.json("status")["scheduler"]
     cluster.look("pause", scheduler)  # so that another node has to ask it for the deploy
-    data = [tmp_path / name for name in ("my data.csv", "more", "taught.py")]
+    data = [tmp_path / name for name in ("my data.csv", "more", "taught.py", "steps.py")]
     done = ann.train(
         "taught", tmp_path / "train.py", requirements=tmp_path / "needs.txt", data=data, lines=lines.append
     )

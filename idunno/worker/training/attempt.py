@@ -81,7 +81,7 @@ class Attempts:
         async with finished(
             self._sandboxes,
             "idunno.worker.training.finder_process",
-            [training.model, f"{sandbox.own}/work", sandbox.given],
+            [training.model, f"{sandbox.own}/work", sandbox.given, training.script],
             failure=f"{training.script} left no model",
             read=[sandbox.own, sandbox.given],
         ) as own:

@@ -13,7 +13,9 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
-from idunno.models.kinds import FoundModel, find_model
+from idunno.models.kinds import FoundModel, find_model, kind
+from idunno.models.kinds.files import model_file
+from idunno.models.kinds.interface import ModelFile
 
 FOLDER: Final = "model"
 KIND: Final = "kind"
@@ -24,7 +26,7 @@ def main() -> None:
     model, work, given = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
     try:
         found = written_model(model, work, given)
-        for file in found.files:
+        for file in [*own_modules(found, given, sys.argv[4]), *found.files]:
             target = Path(FOLDER, file.name)
             target.parent.mkdir(parents=True, exist_ok=True)
             if file.path is None:
@@ -62,6 +64,12 @@ def written_model(model: str, work: Path, given: Path) -> FoundModel:
     raise InvalidArgument(
         refusals[0] if refusals else f"it wrote {names}: let it write a file or folder called {model}, with any suffix"
     )
+
+
+def own_modules(found: FoundModel, given: Path, script: str) -> list[ModelFile]:
+    """The modules that the script was given. A pickle only names the steps that they define."""
+    paths = [path for path in sorted(given.rglob("*.py")) if path != given / script and path.is_file()]
+    return [model_file(path, str(path.relative_to(given))) for path in paths if kind(found.runtime).runs_code]
 
 
 def _is_written(path: Path, original: Path) -> bool:
