@@ -36,7 +36,7 @@ async def look(cluster: Cluster) -> Picture:
             async with asyncio.timeout(ASK_S):
                 return await question
         except TimeoutError:
-            problems.append(f"no answer within {ASK_S:g} s")
+            problems.append(f"no answer within {ASK_S:g} s; see `idunno doctor`")
         except IdunnoError as error:
             problems.append(str(error))
         return None

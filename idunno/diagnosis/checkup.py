@@ -207,5 +207,5 @@ def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], 
         step = "allow TCP and UDP to that port from all nodes, in the firewalls on the way"
     else:
         text = f"its port {member.address} is open, but it gave no answer: {error}"
-        step = "it may hang, or another program may have its port: run `idunno doctor --cluster DIR` on its machine"
+        step = "it may hang: end its process and start it again; or another program may have its port"
     return Finding("nodes", "problem", text, step, member.name)
