@@ -158,7 +158,7 @@ class JobCalls:
 
         async def here(timeout_s: float) -> Jobs:
             machine = await self._cluster.read(timeout_s)
-            newest = machine.ledger.newest(JOBS_SHOWN + 1, None if request.all else actor.name)
+            newest = machine.ledger.listed(JOBS_SHOWN + 1, None if request.all else actor.name)
             shown, rows = newest[-JOBS_SHOWN:], list[JobInfo]()
             for first in range(0, len(shown), JOBS_SLICE):
                 if first:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from heapq import merge
-from itertools import islice
+from itertools import count, islice
 from typing import Final
 
 import msgspec
@@ -164,6 +164,14 @@ class Ledger:
         O(limit)."""
         names = self._jobs if client is None else self._of_client.get(client, {})
         return list(islice(reversed(names), limit))[::-1]
+
+    def listed(self, limit: int, client: str | None = None) -> list[str]:
+        """As `newest`, but durable requests take at most half of the places: those of a day would
+        hide all other jobs."""
+        names = self._jobs if client is None else self._of_client.get(client, {})
+        requests = count()
+        shown = (job for job in reversed(names) if job not in self._requests or next(requests) < limit // 2)
+        return list(islice(shown, limit))[::-1]
 
     def unfinished(self) -> Iterator[JobRecord]:
         """The jobs in planning or running, in the order in which they were submitted. Do not hold

@@ -16,7 +16,7 @@ from idunno.gateway.api.access import Access
 from idunno.gateway.api.models import KEY, HttpPrediction, wants_no_wait
 from idunno.gateway.api.people import Connect, People
 from idunno.gateway.api.router import Route
-from idunno.gateway.core.application_runs import Answer
+from idunno.gateway.core.application_runs import LATE, Answer
 from idunno.gateway.core.prediction import DEADLINE_S, Body
 from idunno.gateway.http.request import Request
 from idunno.scheduler.core.api import JOB_ID_CHARS, JobInfo
@@ -72,7 +72,8 @@ class Durable:
         if found.output is None:
             return prediction.failed(from_code(found.code, found.error))
         values, variants = tuple(map(bytes, found.output)), tuple(found.variants)
-        answer = Answer(found.version, values, (), found.note, variants, found.default, False, info.job, found.number)
+        is_late = LATE in found.default
+        answer = Answer(found.version, values, (), found.note, variants, found.default, is_late, info.job, found.number)
         return prediction.done(answer)
 
     async def _show(self, request: Request, job: str) -> None:

@@ -40,6 +40,7 @@ model."""
 SHADOW_BYTES_MAX: Final = 64 * 1024 * 1024
 LATE_MAX: Final = 8
 """Questions of one application that go on after its bound, so that the cache has their answers."""
+LATE: Final = "no answer came within the bound of"
 AWAY: Final = (DeadlineExceeded, NotFound, NotReady, Unavailable, Exhausted)
 
 
@@ -285,7 +286,7 @@ class Run:
             self._asked = []
             for question in waiting:
                 question.is_late, plan.late = True, plan.late + 1
-        error = DeadlineExceeded(f"no answer came within the bound of {plan.application.latency_ms:g} ms")
+        error = DeadlineExceeded(f"{LATE} {plan.application.latency_ms:g} ms")
         if waiting:
             self.failed(waiting[0], error)
 

@@ -41,7 +41,8 @@ WAIT_S: Final = 2.0
 AGAIN_S: Final = 0.3
 """The same for one that has no worker at the moment."""
 WAITS_FOR: Final = (
-    "it waits for a worker that is not paused, runs no other training, and has a sandbox unless the owner is an admin"
+    "it waits for a machine that runs no other training, with a worker that is not paused, and has a sandbox "
+    "unless the owner is an admin"
 )
 
 

@@ -43,6 +43,7 @@ def test_a_request_is_made_once_answered_once_and_forgotten_after_a_day(world: W
         assert [(job.job, job.number) for job in machine.ledger.open_requests(9)] == [("r2", 1)]
         assert [job.job for job in machine.ledger.unfinished()] == ["job1"]  # no worker gets a lease
         assert machine.ledger.unfinished_tasks() == before
+        assert machine.ledger.listed(2) == ["job1", "r2"]
         assert machine.ledger.job("r1").kept_ms == 86_400_000
     assert world.do(c.ExpireJob("r1", 9, world.now_ms), SYSTEM).changed
     assert world.machine.namespace.find(output_name("r1", 0)) is None
