@@ -3,7 +3,8 @@
 #
 # Rule 1: what the cluster mends by itself is not listed: an election, a suspicion, copies that are
 #         being made again, a model that is loading.
-# Rule 2: each entry has the command to type next.
+# Rule 2: each entry has the command to type next. People copy it without reading, so it is never
+#         one that cannot be undone.
 # Rule 3: many entries of one kind become one, so the list fits on a screen whatever has happened.
 from __future__ import annotations
 
@@ -80,18 +81,20 @@ def _of_the_cluster(status: StatusAnswer, members: Sequence[Member], clock_probl
 
 
 def _failed(status: StatusAnswer, member: Member, since: float) -> Attention:
-    title = f"{member.name} does not answer"
-    if status.scheduler is None:  # without one, nothing is copied and nobody can be removed
-        why = f"Start the node at {member.address} again."
-        return Attention("now", title, why, f"idunno grep -i {member.name} --since 1h", node=member.name, since=since)
-    why = "The others have taken over its work. Start it again, or take it out if it will not come back."
-    return Attention("now", title, why, f"idunno remove {member.name}", node=member.name, since=since)
+    why = f"Start the node at {member.address} again."
+    if status.scheduler is not None:  # without one, nothing is copied and nobody can be removed
+        why = f"The others have taken over its work. {_start_or_remove(member)}"
+    command = f"idunno grep -i {member.name} --since 1h"
+    return Attention("now", f"{member.name} does not answer", why, command, node=member.name, since=since)
 
 
 def _stopped(member: Member, since: float) -> Attention:
-    why = "It keeps its data and its place. Start it again, or take it out if it will not come back."
-    command = f"idunno remove {member.name}"
-    return Attention("soon", f"{member.name} is stopped", why, command, node=member.name, since=since)
+    why = f"It keeps its data and its place. {_start_or_remove(member)}"
+    return Attention("soon", f"{member.name} is stopped", why, "idunno node run --help", node=member.name, since=since)
+
+
+def _start_or_remove(member: Member) -> str:
+    return f"Start it again. Only if it will not come back, `idunno remove {member.name}` takes it out."
 
 
 def _unready(model: UnreadyModel) -> Attention:

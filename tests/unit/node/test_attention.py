@@ -36,15 +36,16 @@ def test_the_urgent_entries_come_first_and_each_has_its_command():
     )
     assert listed(facts) == [
         ("now", "Some files cannot be read", "idunno repair"),
-        ("now", "n5 does not answer", "idunno remove n5"),
+        ("now", "n5 does not answer", "idunno grep -i n5 --since 1h"),
         ("now", "b could not be set up", "idunno rollback b"),
         ("now", "n2 stores nothing more", "idunno repair"),
         ("soon", "Version 2 of a could not be set up", "idunno explain a"),
-        ("soon", "n4 is stopped", "idunno remove n4"),
+        ("soon", "n4 is stopped", "idunno node run --help"),
         ("soon", "The disk of n3 damages data", "idunno scrub n3"),
     ]
     dead, model = status(facts).attention[1:3]
     assert (dead.node, dead.since) == ("n5", 7.0)
+    assert "Only if it will not come back, `idunno remove n5`" in dead.why
     assert [line.strip() for line in lines([model])][1:] == [
         "n1: no file. Correct that and deploy it again, or end it with `idunno undeploy b`.",
         "next: idunno rollback b",
