@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
@@ -238,7 +238,8 @@ class Host:
             return False
         log.info("model unloaded", extra={"model": self.assignment.model, "version": self.assignment.version})
         self._step("slept")
-        await self._end_all()
+        # Whoever needs the memory may be cancelled. It must be given back all the same.
+        await asyncio.shield(self._ending(self._end_all()))
         return True
 
     def asked_ms(self) -> int:
@@ -257,7 +258,7 @@ class Host:
             return False
         runner = min(self._idle, key=lambda one: one is self._first)
         self._idle.remove(runner)
-        await self._bury(runner, crashed=False)
+        await asyncio.shield(self._ending(self._bury(runner, crashed=False)))
         return True
 
     async def close(self) -> None:
@@ -344,6 +345,8 @@ class Host:
         runner = await self._load_first()
         if self._contract is None and (made := self._told.get(runner)) is not None:
             self._contract = await self._stored.write(made)
+        if self._is_untried:  # it serves in a moment, so the old version must not push it out
+            self._loads.memory.online(self.key, self._loads.now_ms())
         self._loaded()
 
     async def _prepare(self) -> None:
@@ -381,12 +384,18 @@ class Host:
             self._waking = asyncio.create_task(self._wake(), name=f"load model {self.assignment.model}")
             self._waking.add_done_callback(self._ended)
         # A task that is dropped must not end the load for the others.
-        await asyncio.shield(self._waking)
+        waking = self._waking
+        await asyncio.wait([waking])
+        if waking.cancelled():
+            raise NotReady(f"model {self.assignment.model} version {self.assignment.version} is not held here any more")
+        waking.result()
 
     async def _wake(self) -> None:
         """Load the model again. Raises NotReady: what went wrong is dealt with here."""
         self._step("needed")
         try:
+            if self._burials:  # they would give back the memory that is reserved now
+                await asyncio.wait(self._burials)
             await self._loads.reserve(self.key)
             if self._pin is None:
                 self._pin = await self._cache.pin(self._parts())
@@ -534,10 +543,15 @@ class Host:
             self._crashes = 0
         if runner in self._idle:
             self._idle.remove(runner)
-            burial = asyncio.create_task(self._bury(runner, crashed=True), name=f"end of {self.assignment.model}")
-            self._burials.add(burial)
-            burial.add_done_callback(self._burials.discard)
-            burial.add_done_callback(self._ended)
+            self._ending(self._bury(runner, crashed=True))
+
+    def _ending(self, end: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        """End processes in a task of its own, for which `close` waits."""
+        burial = asyncio.create_task(end, name=f"end of {self.assignment.model}")
+        self._burials.add(burial)
+        burial.add_done_callback(self._burials.discard)
+        burial.add_done_callback(self._ended)
+        return burial
 
     def _one_less(self) -> None:
         """A process has ended, or did not come up."""

@@ -16,7 +16,7 @@ from idunno.models.contract import Contract
 from idunno.scheduler.core.messages import Lease, LoadedModel
 from idunno.worker import model_host, model_loads
 from tests.unit.worker.helpers import until
-from tests.unit.worker.test_agent import Processes, World, world
+from tests.unit.worker.test_agent import FakeRunner, Processes, World, world
 
 NEED = 100_000_000
 """What a process of the test needs, and more: needs are rounded up."""
@@ -236,6 +236,30 @@ async def test_a_version_rolls_where_there_is_no_room_for_two(tmp_path: Path) ->
         w.scheduler.assign(old, new)
         await until(lambda: w.scheduler.polls[-1].ready == [("a", 1), ("a", 2)])
         assert len([state for _, _, state in w.agent.models if state == "ready"]) == 1
+
+
+async def test_a_model_that_is_taken_away_while_it_unloads_another_leaves_that_one_usable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with full_world(tmp_path, Processes(), "ab", room_for=1) as w:
+        await w.agent.wake("b", 1)
+        ends, may_end, close = asyncio.Event(), asyncio.Event(), FakeRunner.close
+
+        async def slowly(runner: FakeRunner) -> None:
+            ends.set()
+            await may_end.wait()
+            await close(runner)
+
+        monkeypatch.setattr(FakeRunner, "close", slowly)
+        request = asyncio.create_task(w.agent.wake("a", 1))
+        await ends.wait()
+        w.scheduler.assign(w.scheduler.assignments[1])
+        await asyncio.wait([request])
+        may_end.set()
+        assert isinstance(request.exception(), NotReady)  # so it is asked elsewhere
+        await until(lambda: not w.agent._loads.memory.in_use())
+        await w.agent.wake("b", 1)
+        assert states(w) == {"b": "ready"}
 
 
 async def test_a_version_that_comes_back_is_ready_only_when_one_worker_has_loaded_it(tmp_path: Path) -> None:
