@@ -35,6 +35,7 @@ from idunno.scheduler.core.messages import (
     PlanDone,
     TaskDone,
 )
+from idunno.scheduler.unconfined import runs_code
 from idunno.sdfs.client.file_client import Uploaded
 from idunno.sdfs.client.upload import Source
 from idunno.wire.calls import Method
@@ -46,7 +47,7 @@ from idunno.worker.deadly_queries import DeadlyQueries, Processes, Run, answer
 from idunno.worker.model_host import Host
 from idunno.worker.model_process import Runner
 from idunno.worker.protocol import Counted, Ran, one_line
-from idunno.worker.query_cost import measured
+from idunno.worker.query_cost import measured, measured_by_call
 from idunno.worker.slots import Slots
 
 log = logging.getLogger("idunno.worker")
@@ -287,15 +288,17 @@ class Work:
     async def _time_queries(self, host: Host, runner: Runner, path: str, counted: Counted) -> None:
         lease, out, limit_s = self.lease, self._place.disk.local_path(self._out), self._place.task_limit_s
 
-        async def run(queries: int) -> Timing:
+        async def run(queries: int, *, is_again: bool = False) -> Timing:
             ran = await runner.run(
                 path, lease.input_kind, 0, queries, out, timeout_s=limit_s, rules=counted.rules, only_timed=True
             )
             if ran.contract is not None:
                 await host.settled(ran.contract, runner)
+                if not is_again:  # each query was run alone, too, which tasks will not do
+                    return await run(queries, is_again=True)
             return ran.timing
 
-        timing = await measured(run, counted.queries)
+        timing = await (measured_by_call if runs_code(host.assignment.runtime) else measured)(run, counted.queries)
         if timing is not None:
             host.timed(timing)
 

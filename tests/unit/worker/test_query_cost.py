@@ -5,7 +5,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.machine.records import Timing
-from idunno.worker.query_cost import TIME_US, measured
+from idunno.worker.query_cost import TIME_US, measured, measured_by_call
 
 
 @pytest.mark.parametrize(
@@ -40,3 +40,18 @@ async def test_queries_that_cannot_be_answered_say_nothing(good: int, found: Tim
         return Timing(count, 10 * count)
 
     assert await measured(run, 500) == found
+
+
+@pytest.mark.parametrize(
+    ("call_us", "each_us", "tries"),
+    [(50_000, 100, [1, 8, 64, 512]), (0, 30_000, [1, 8]), (0, 600_000, [1, 1]), (0, 5_000_000, [1])],
+)
+async def test_a_call_that_is_slow_for_any_number_of_queries_is_not_the_cost_of_one(call_us, each_us, tries):
+    asked = []
+
+    async def run(queries):
+        asked.append(queries)
+        return Timing(count=queries, sum_us=call_us + queries * each_us)
+
+    timing = await measured_by_call(run, 512)
+    assert (asked, timing.count) == (tries, tries[-1])
