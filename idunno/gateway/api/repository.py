@@ -76,7 +76,9 @@ class Repository:
         """Returns when the model answers, or none does any more."""
         person = await self._access.person(request)
         wanted = LoadModel(model, loaded, secrets.token_hex(16))
-        info = await self._node.call(LOAD, wanted, person, LOAD_S)
+        await self._node.call(LOAD, wanted, person, LOAD_S)
+        # The scheduler has answered. After a read this node knows of the change, too.
+        info = await self._node.call(GET_MODEL, GetModel(model), person, LOAD_S)
         while loaded and info.state == "undeployed" and not request.is_over:
             info = await self._node.call(GET_MODEL, GetModel(model, POLL_S, info), person, LOAD_S)
         if loaded and info.state == "failed":

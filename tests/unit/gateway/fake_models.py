@@ -14,7 +14,7 @@ import numpy as np
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.gateway.core.prediction import Body, Load, Outputs, Packed, Prediction, Route, Tensor
 from idunno.models.contract import Contract, Port
-from idunno.scheduler.core.api import ModelInfo
+from idunno.scheduler.core.api import LOAD, ModelInfo
 from idunno.wire.calls import Actor, Method
 from idunno.worker.inputs.opening import open_source
 from idunno.worker.inputs.rows import Budget
@@ -143,14 +143,19 @@ class FakeNode:
     def __init__(self, predictions: FakePredictions) -> None:
         self._routes = predictions.routes
         self.asked: list[tuple[Actor, Any]] = []
+        self._unapplied: dict[str, str] = {}  # it is not the scheduler, so it knows of a change after a read
 
     async def call(self, method: Method[Any, Any], request: Any, person: Actor, timeout_s: float) -> Any:
-        self.asked.append((person, request))
+        if method is LOAD:
+            self.asked.append((person, request))
         if request.model not in self._routes:
             raise NotFound(f"there is no model {request.model!r}")
-        state = "deployed" if request.loaded else "undeployed"
-        route = msgspec.structs.replace(self._routes[request.model], state=state)
-        self._routes[request.model] = route
+        route = self._routes[request.model]
+        if method is LOAD:
+            state = self._unapplied[request.model] = "deployed" if request.loaded else "undeployed"
+        else:
+            state = self._unapplied.pop(request.model, route.state)
+            self._routes[request.model] = msgspec.structs.replace(route, state=state)
         return ModelInfo(request.model, route.version, state, [], 0, 1.0, "onnx")
 
 

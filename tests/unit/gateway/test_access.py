@@ -143,6 +143,7 @@ async def test_on_this_machine_everybody_predicts_and_only_known_persons_change_
 async def test_the_nodes_user_needs_no_key_unless_others_may_stand_behind_the_request() -> None:
     world = World(owner=ME)
     assert (await world.ask("POST", UNLOAD)) == (200, {})
+    assert world.predictions.routes["digits"].state == "undeployed"  # here, too, when the answer has come
     assert (await world.ask("POST", UNLOAD.replace("unload", "load"))) == (200, {})
     assert [person for person, _ in world.node.asked] == [ME, ME]
     for name in ("via", "forwarded", "x-forwarded-for", "X_Forwarded_Proto", "x-real-ip", "sec-fetch-mode"):
