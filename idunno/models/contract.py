@@ -29,7 +29,8 @@ JSON: Final = "json"
 BYTES: Final = "bytes"
 """The type of an only input that holds a whole file for each query."""
 BY_CLASS: Final = "seq(map("
-"""So the type of an output begins that has a number for each class, as scikit-learn's probabilities."""
+"""So the type of an output begins that has a number for each class, as scikit-learn's
+probabilities."""
 TOKENS: Final = "input_ids"
 """The input of language models that takes what a tokenizer makes of a text."""
 
@@ -135,7 +136,8 @@ def row_size(port: Port) -> int | None:
 
 
 def takes_whole(contract: Contract) -> bool:
-    """Whether the model takes each query as it comes, a JSON value or a file, and not as tensors."""
+    """Whether the model takes each query as it comes, a JSON value or a file, and not as
+    tensors."""
     return any(port.type in (JSON, BYTES) for port in contract.inputs)
 
 
@@ -145,8 +147,8 @@ def takes_files(contract: Contract | None) -> bool:
 
 
 def fits_labels(port: Port, count: int) -> bool | None:
-    """Whether an output has a value for each of `count` labels: in all, or for each token. None: its
-    width is not known."""
+    """Whether an output has a value for each of `count` labels: in all, or for each token. None:
+    its width is not known."""
     if port.type == JSON or port.type.startswith(BY_CLASS):
         return None
     last = port.row_shape[-1:]

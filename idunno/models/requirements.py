@@ -1,7 +1,8 @@
 # idunno/models/requirements.py: reads the requirements.txt of a model.
 #
-# Rule 1: a line names a package, and perhaps extras, versions, a marker and hashes. Options, paths and
-#         addresses are refused, because only the operator of a worker says where packages come from.
+# Rule 1: a line names a package, and perhaps extras, versions, a marker and hashes. Options, paths
+#         and addresses are refused, because only the operator of a worker says where packages come
+#         from.
 from __future__ import annotations
 
 import codecs
@@ -37,7 +38,8 @@ def read_requirements(content: bytes) -> list[str]:
 def _text(content: bytes) -> str:
     if len(content) > BYTES_MAX:
         raise InvalidArgument(f"{NAME} has more than {BYTES_MAX:,} bytes")
-    # PowerShell writes UTF-16. Bytes that are no UTF-8 do no harm in a comment, and are refused elsewhere.
+    # PowerShell writes UTF-16. Bytes that are no UTF-8 do no harm in a comment, and are refused
+    # elsewhere.
     is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return content.decode("utf-16" if is_wide else "utf-8-sig", "replace")
 

@@ -1,5 +1,5 @@
-# idunno/scheduler/application_calls.py: calls about applications, trials, and the settings of models.
-# Any node answers them: nothing here is a choice of the leader.
+# idunno/scheduler/application_calls.py: calls about applications, trials, and the settings of
+# models. Any node answers them: nothing here is a choice of the leader.
 from __future__ import annotations
 
 from collections.abc import Iterator

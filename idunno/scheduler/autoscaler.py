@@ -1,4 +1,5 @@
-# idunno/scheduler/autoscaler.py: gathers what core/placement.py goes by, and carries out what it decides.
+# idunno/scheduler/autoscaler.py: gathers what core/placement.py goes by, and carries out what it
+# decides.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
@@ -71,7 +72,8 @@ class Autoscaler:
             if node not in dispatch.paused and (seen := dispatch.turns.seen(node)) is not None
         }
         records = {key: registry.version(*key) for key in sorted(keys)}
-        # While a model is on its way to a worker, that one still looks idle, and the old one shared.
+        # While a model is on its way to a worker, that one still looks idle, and the old one
+        # shared.
         is_moving = any(one.state == "assigned" for record in records.values() if record for one in record.workers)
         eligible = [] if is_moving else [node for node in self._holders.eligible() if node in workers]
         versions = []

@@ -3,8 +3,8 @@
 #
 # Rule 1: This file decides nothing; the cores do. It answers polls, proposes commands, and tells
 #         the cores what was applied.
-# Rule 2: The commands to propose are computed anew from the machine at every tick (proposals.py). So
-#         a failed proposal is repeated by itself, and one that became pointless is not.
+# Rule 2: The commands to propose are computed anew from the machine at every tick (proposals.py).
+#         So a failed proposal is repeated by itself, and one that became pointless is not.
 # Rule 3: No state survives the term. `stop` answers all polls with NotLeader and cancels all tasks.
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Leading:
         self._present = {record.node: (record.presence, record.boot) for record in cluster.machine.roster.nodes()}
         self._stopped = False
 
-    # -- life ---------------------------------------------------------------------------------------------------------
+    # -- life --------------------------------------------------------------------------------------
 
     def start(self) -> None:
         machine = self._cluster.machine
@@ -111,7 +111,7 @@ class Leading:
         await self.proposals.stop()
         log.info("scheduler ended", extra={"term": self.term})
 
-    # -- what is heard ------------------------------------------------------------------------------------------------
+    # -- what is heard -----------------------------------------------------------------------------
 
     def model_changed(self, model: str) -> None:
         record = self._cluster.machine.registry.find(model)
@@ -244,7 +244,7 @@ class Leading:
         self._ends[end.job, end.task, end.attempt] = end
         self.proposals.begin(("end", end.job, end.task, end.attempt), self._end(end))
 
-    # -- polls --------------------------------------------------------------------------------------------------------
+    # -- polls -------------------------------------------------------------------------------------
 
     async def poll(self, request: Poll, remaining_s: float) -> PollAnswer:
         """Raises NotLeader when the term ends meanwhile, Conflict for a process that was replaced,
@@ -252,8 +252,8 @@ class Leading:
         record = self._cluster.machine.roster.node(request.node)
         if self.holders.unconfined.heard(request.node, request.unconfined):
             self.holders.look_at_all()
-        # The poll is open before the core is called, because the core's outputs may answer this very
-        # poll.
+        # The poll is open before the core is called, because the core's outputs may answer this
+        # very poll.
         with self._polls.opened(request) as poll:
             self._stamp()
             for item in request.held:
@@ -275,7 +275,7 @@ class Leading:
             self._carry_out(self.dispatch.poll(polled, self._now()))
             return await self._polls.answer(poll, min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2))
 
-    # -- inside -------------------------------------------------------------------------------------------------------
+    # -- inside ------------------------------------------------------------------------------------
 
     def _now(self) -> int:
         return int(self._loop.time() * 1000)
@@ -344,7 +344,7 @@ class Leading:
             self._again_ms = again_ms
             self._loop.call_at(again_ms / 1000, self._soon_again)
 
-    # -- periodic work ------------------------------------------------------------------------------------------------
+    # -- periodic work -----------------------------------------------------------------------------
 
     def _soon_again(self) -> None:
         """Call `_look` once in the next turn of the loop, however much changed in this one."""

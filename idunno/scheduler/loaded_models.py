@@ -1,7 +1,7 @@
 # idunno/scheduler/loaded_models.py: which workers have a model loaded, as people are told.
 #
-# Rule 1: nothing is said as long as all workers have room for all models with work. What is loaded is
-#         the workers' own business then.
+# Rule 1: nothing is said as long as all workers have room for all models with work. What is loaded
+#         is the workers' own business then.
 from __future__ import annotations
 
 from collections import defaultdict
@@ -15,7 +15,8 @@ NAMES_SHOWN = 8
 
 def waits_for_memory(dispatch: Dispatch, model: str, version: int, spread: float = 0.0) -> str:
     """Why workers that serve the version do not work for it now: they load it, or other models have
-    their memory. "" when neither is so, or when it has no work. `spread`: of the rates, if known."""
+    their memory. "" when neither is so, or when it has no work. `spread`: of the rates, if
+    known."""
     if not dispatch.queues.ready_of_model(model):
         return ""
     loaded, loading = list[str](), list[str]()

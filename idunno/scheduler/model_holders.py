@@ -1,8 +1,8 @@
-# idunno/scheduler/model_holders.py: keeps the log's word on which workers hold which version true. It is
-# the shell around core/model_placement.py.
+# idunno/scheduler/model_holders.py: keeps the log's word on which workers hold which version true.
+# It is the shell around core/model_placement.py.
 #
-# Rule 1: A model is looked at when it or the roster has changed, or when a proposal about it has ended:
-#         at once if that changed something, otherwise at the next tick.
+# Rule 1: A model is looked at when it or the roster has changed, or when a proposal about it has
+#         ended: at once if that changed something, otherwise at the next tick.
 # Rule 2: Only a few models are looked at in one turn of the loop, because there may be a thousand
 #         models and a hundred nodes.
 from __future__ import annotations

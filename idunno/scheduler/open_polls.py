@@ -1,6 +1,8 @@
-# idunno/scheduler/open_polls.py: the polls of workers that wait at the scheduler, and their answers.
+# idunno/scheduler/open_polls.py: the polls of workers that wait at the scheduler, and their
+# answers.
 #
-# Rule 1: A node has one open poll. An older one came over a broken connection or from an older process.
+# Rule 1: A node has one open poll. An older one came over a broken connection or from an older
+#         process.
 # Rule 2: A poll is answered as soon as the worker is to hold or keep other models than it knows.
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 # idunno/scheduler/printed_lines.py: who sees the last lines of a model's process in an error.
 #
-# Rule 1: only the model's owner and admins do. A process serves many users, so what it has printed may
-#         hold the data of others.
+# Rule 1: only the model's owner and admins do. A process serves many users, so what it has printed
+#         may hold the data of others.
 from __future__ import annotations
 
 from typing import Final

@@ -64,7 +64,8 @@ class Proposals:
         return result
 
     async def decided(self, command: SetPresence | Assign | Unassign) -> bool:
-        """Record the command's reason for `explain`, and write it. Returns whether it changed anything."""
+        """Record the command's reason for `explain`, and write it. Returns whether it changed
+        anything."""
         about = [command.node] if isinstance(command, SetPresence) else [command.model, command.node]
         what = type(command).__struct_config__.tag
         state = f" {command.presence}" if isinstance(command, SetPresence) else f" {command.model} v{command.version}"

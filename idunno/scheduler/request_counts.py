@@ -1,9 +1,9 @@
 # idunno/scheduler/request_counts.py: adds the queries of requests to each model's count and times.
 #
-# Rule 1: They go into the log once a window, in one command, because a cluster may answer requests all
-#         day. Until then they are added to what the log says.
-# Rule 2: A command is not repeated, so nothing counts twice. A scheduler that is lost takes at most a
-#         window's counts with it.
+# Rule 1: They go into the log once a window, in one command, because a cluster may answer requests
+#         all day. Until then they are added to what the log says.
+# Rule 2: A command is not repeated, so nothing counts twice. A scheduler that is lost takes at most
+#         a window's counts with it.
 from __future__ import annotations
 
 from collections.abc import Iterable

@@ -76,7 +76,7 @@ class SchedulerService:
         for calls in self._calls:
             calls.register(registrar)
 
-    # -- for the node -------------------------------------------------------------------------------------------------
+    # -- for the node ------------------------------------------------------------------------------
 
     def start(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -147,7 +147,7 @@ class SchedulerService:
         if self._leading is not None:
             self._leading.member_changed(changed)
 
-    # -- for status ---------------------------------------------------------------------------------------------------
+    # -- for status --------------------------------------------------------------------------------
 
     def leading(self) -> Leading | None:
         """The scheduler's work; None where this node does not lead."""
@@ -174,8 +174,8 @@ class SchedulerService:
         return leading.holders.unconfined.by_name(self._cluster.machine.roster) if leading is not None else {}
 
     def jobs_wait(self) -> dict[str, str]:
-        """Why jobs stand still, by model, as the oldest jobs show it; empty where this node does not
-        lead."""
+        """Why jobs stand still, by model, as the oldest jobs show it; empty where this node does
+        not lead."""
         if self._leading is None:
             return {}
         machine, found = self._cluster.machine, dict[str, str]()
@@ -193,7 +193,7 @@ class SchedulerService:
                 rates[model] = rates.get(model, 0.0) + rate
         return rates
 
-    # -- inside -------------------------------------------------------------------------------------------------------
+    # -- inside ------------------------------------------------------------------------------------
 
     def _clock_ms(self) -> int:
         assert self._loop is not None, "start() comes first"

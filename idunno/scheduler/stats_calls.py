@@ -137,7 +137,8 @@ class StatsCalls:
             machine = await self._cluster.read(timeout_s)
             leading = self._lead()
             key, waits_for = subject(machine, leading.dispatch, what, actor, self._spread(machine))
-            # Whoever may see a job may see its errors. Those about a node or model may be of others.
+            # Whoever may see a job may see its errors. Those about a node or model may be of
+            # others.
             errors = actor.may(Role.ADMIN) or machine.ledger.find(key) is not None
             rows = [
                 Decision(

@@ -1,4 +1,5 @@
-# idunno/scheduler/unconfined.py: workers that cannot confine a process, and the code that they may run.
+# idunno/scheduler/unconfined.py: workers that cannot confine a process, and the code that they may
+# run.
 #
 # Rule 1: such a worker runs only the code of admins, who could run anything on it anyway. It judges
 #         that itself. The scheduler only spares it what it would refuse.
@@ -53,8 +54,8 @@ class Unconfined:
         return {roster.name(node): why for node, why in self._why.items() if roster.find(node) is not None}
 
     def able(self, nodes: list[NodeId], roster: Roster, owner: str, kind: str) -> list[NodeId]:
-        """Those of the nodes that would take this owner's model. If none would, all are named, so that the
-        owner hears their reason instead of waiting."""
+        """Those of the nodes that would take this owner's model. If none would, all are named, so
+        that the owner hears their reason instead of waiting."""
         if not self._why or not runs_code(kind) or is_trusted(roster, owner):
             return nodes
         return [node for node in nodes if node not in self._why] or nodes

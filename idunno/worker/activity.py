@@ -1,5 +1,5 @@
-# idunno/worker/activity.py: whether a model's process answers a request of people at the moment, as a
-# page of memory that the process writes and its agent reads.
+# idunno/worker/activity.py: whether a model's process answers a request of people at the moment, as
+# a page of memory that the process writes and its agent reads.
 #
 # Why: these requests come to the process past the agent (doors.py). If it hangs or dies, only this
 #      tells whether a request was to blame, or the agent's task.
@@ -10,8 +10,8 @@ import struct
 from typing import Final
 
 _FIELDS: Final = struct.Struct("<ddd")
-"""Since when a request is at work (0: none is), how long requests have taken in all, and when the last
-one came (0: none did)."""
+"""Since when a request is at work (0: none is), how long requests have taken in all, and when the
+last one came (0: none did)."""
 SIZE: Final = mmap.PAGESIZE
 
 

@@ -12,7 +12,8 @@
 # Rule 4: a worker takes no tasks for UNWELL_S after its own disk or cache has failed. Otherwise it
 #         would fail all tasks faster than healthy workers can do them.
 # Rule 5: polls offer all models that serve, loaded or not, because their tasks load them
-#         (model_host.py). They also say which ones are loaded, so that the scheduler can prefer them.
+#         (model_host.py). They also say which ones are loaded, so that the scheduler can prefer
+#         them.
 # Rule 6: an open poll that offers nothing is cut short when there is something to offer. Leases
 #         that are lost with its answer come back by rule 2.
 from __future__ import annotations
@@ -88,8 +89,8 @@ UNWELL_S: Final = 10.0
 just freed space."""
 RETRY_MAX_S: Final = 2.0
 BEGINS_S: Final = 1.0
-"""A new leader refuses calls until its first entry is applied. For so long pauses are short, however
-many tries have failed during the election."""
+"""A new leader refuses calls until its first entry is applied. For so long pauses are short,
+however many tries have failed during the election."""
 ASKED_AT_ONCE: Final = 4
 """Requests for the list of a model's files: an answer may have 1 MiB, and the scheduler has many
 workers."""
@@ -181,7 +182,7 @@ class Agent:
         self._well_again: asyncio.TimerHandle | None = None  # set while rule 4 holds
         self._stopping = False
 
-    # -- what the node calls ------------------------------------------------------------------------------------------
+    # -- what the node calls -----------------------------------------------------------------------
 
     async def start(self) -> None:
         """Raises DiskFailed."""
@@ -260,7 +261,8 @@ class Agent:
         return [work.held for work in self._works.values()]
 
     def task_times(self, since_s: float = -math.inf) -> list[TaskTimes]:
-        """Of the last tasks that ended after `since_s`, oldest first, and then of those that run."""
+        """Of the last tasks that ended after `since_s`, oldest first, and then of those that
+        run."""
         ended = list(takewhile(lambda times: times.ended_s > since_s, reversed(self._ended)))
         return [*reversed(ended), *(work.times for work in self._works.values())]
 
@@ -269,7 +271,7 @@ class Agent:
         """(model, version, state) of each model that the scheduler assigned to this worker."""
         return [(*key, host.state) for key, host in self._hosts.items()]
 
-    # -- polling ------------------------------------------------------------------------------------------------------
+    # -- polling -----------------------------------------------------------------------------------
 
     async def _poll_for_ever(self) -> None:
         tries = 0
@@ -373,7 +375,7 @@ class Agent:
         for lease in answer.leases:
             self._begin(lease)
 
-    # -- tasks --------------------------------------------------------------------------------------------------------
+    # -- tasks -------------------------------------------------------------------------------------
 
     def _begin(self, lease: Lease) -> None:
         key = (lease.job, lease.task)
@@ -415,7 +417,7 @@ class Agent:
             work.task.add_done_callback(self._closing.discard)
             work.task.cancel()
 
-    # -- models -------------------------------------------------------------------------------------------------------
+    # -- models ------------------------------------------------------------------------------------
 
     def _assign(self, assignments: list[Assignment]) -> None:
         wanted = {(one.model, one.version): one for one in assignments}
@@ -509,7 +511,7 @@ class Agent:
             del self._reports[key]
         _look(task)
 
-    # -- calls to the scheduler ---------------------------------------------------------------------------------------
+    # -- calls to the scheduler --------------------------------------------------------------------
 
     async def insist(self, method: Method[Q, A], request: Q, body: Buffer = b"") -> A:
         """Repeat a call until it is answered, through changes of leader.

@@ -74,8 +74,8 @@ FREE_S: Final = 10.0
 SWITCH_S: Final = 0.001
 """How long a request may wait for a thread that reads an input (Work.aside)."""
 NEXT_S: Final = 0.001
-"""So long after an answer the process waits for the next request before it goes on with a task. With
-one client, requests would else wait for a chunk of the task each."""
+"""So long after an answer the process waits for the next request before it goes on with a task.
+With one client, requests would else wait for a chunk of the task each."""
 
 
 _OUTPUT: Final = attrgetter("output")
@@ -322,8 +322,8 @@ class Work:
         return self._pipe.stopped()
 
     def aside(self, work: Callable[[], Any]) -> Any:
-        """Run `work` in a thread, and answer people's requests meanwhile. It may read a file of many
-        gigabytes."""
+        """Run `work` in a thread, and answer people's requests meanwhile. It may read a file of
+        many gigabytes."""
         if self._door is None:
             return work()
         ended, end = os.pipe()

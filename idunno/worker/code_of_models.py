@@ -1,5 +1,5 @@
-# idunno/worker/code_of_models.py: what the agent must know to run a model that brings code and packages.
-# environments/ provides it on a real node.
+# idunno/worker/code_of_models.py: what the agent must know to run a model that brings code and
+# packages. environments/ provides it on a real node.
 from __future__ import annotations
 
 import asyncio
@@ -19,8 +19,9 @@ class CodeOfModels:
     def environment(
         self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event
     ) -> AbstractAsyncContextManager[str]:
-        """The folder with the model's packages, which stays for as long as the context does; "": it has the
-        node's. `is_first` is set when this worker need not wait for another to resolve them.
+        """The folder with the model's packages, which stays for as long as the context does; "": it
+        has the node's. `is_first` is set when this worker need not wait for another to resolve
+        them.
 
         Raises IdunnoError if the model must not or cannot run here."""
         return nullcontext("")

@@ -18,7 +18,8 @@ class CoreUse:
         self.tasks_s = 0.0  # for how long it has worked for the agent since
 
     def cores(self, requests_s: float) -> float:
-        """`requests_s`: for how long it has answered requests. Returns 0 if it has not worked enough."""
+        """`requests_s`: for how long it has answered requests. Returns 0 if it has not worked
+        enough."""
         worked_s = self.tasks_s + requests_s
         return max(0.01, (self._processor_s() - self._before_s) / worked_s) if worked_s >= ENOUGH_S else 0.0
 

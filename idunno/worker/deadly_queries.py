@@ -1,5 +1,5 @@
-# idunno/worker/deadly_queries.py: finds the queries of a task that kill the model's process, so that
-# the others get their answers.
+# idunno/worker/deadly_queries.py: finds the queries of a task that kill the model's process, so
+# that the others get their answers.
 #
 # Rule 1: a process answers the parts of a task one after another. So its death tells which part
 #         killed it, and a new process goes on with that one. 4,096 queries are searched with three

@@ -38,8 +38,8 @@ class Ask(msgspec.Struct, frozen=True, gc=False, tag="rows"):
 
 
 class AskBody(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
-    """Files as the clients sent them, one after another in the data. They are read as a job's inputs
-    are."""
+    """Files as the clients sent them, one after another in the data. They are read as a job's
+    inputs are."""
 
     id: int
     kind: str
@@ -60,7 +60,8 @@ class Output(msgspec.Struct, frozen=True, gc=False):
 
     name: str
     type: str
-    """One of numpy's names, or "text" or "json": then the data has a JSON list a line, for each row."""
+    """One of numpy's names, or "text" or "json": then the data has a JSON list a line, for each
+    row."""
     shape: Annotated[list[int], msgspec.Meta(max_length=AXES_MAX)]
     """Of one row's part."""
     size: Annotated[int, msgspec.Meta(ge=0)]
@@ -80,7 +81,8 @@ class Answered(msgspec.Struct, frozen=True, gc=False):
     notes: dict[int, str] = {}
     """By request: what its client must know of how its file was read."""
     died: str = ""
-    """No answer, but the agent's last word: how the process died of a request, with its last lines."""
+    """No answer, but the agent's last word: how the process died of a request, with its last
+    lines."""
 
 
 Question: TypeAlias = Ask | AskBody

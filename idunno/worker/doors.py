@@ -1,5 +1,5 @@
-# idunno/worker/doors.py: the doors of the models' processes on this node. Through a door the gateway
-# asks a process directly, past the agent.
+# idunno/worker/doors.py: the doors of the models' processes on this node. Through a door the
+# gateway asks a process directly, past the agent.
 #
 # Rule 1: the agent makes a door when it starts a process, and keeps the gateway's end, so that it
 #         can hand the same one to the next gateway.
@@ -44,7 +44,8 @@ class Door:
         os.close(self._page)
 
     def tell_death(self, how: str) -> None:
-        """Tell the gateway how the process has died. It learns that it has when the door is closed."""
+        """Tell the gateway how the process has died. It learns that it has when the door is
+        closed."""
         with suppress(packets.Ended, OSError):
             packets.Packets(self._process).send(encode(Answered(0, [], 0.0, died=how)))
 

@@ -1,5 +1,5 @@
-# idunno/worker/given_files.py: the files that pass between the agent and a model's process, which can
-# open nothing outside its own folder.
+# idunno/worker/given_files.py: the files that pass between the agent and a model's process, which
+# can open nothing outside its own folder.
 from __future__ import annotations
 
 import itertools

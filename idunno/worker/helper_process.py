@@ -1,5 +1,6 @@
-# idunno/worker/helper_process.py: runs one step of idunno's own in a sandbox, because the step reads what
-# users have sent: to resolve requirements, to unpack a wheel, or to find the model that a script wrote.
+# idunno/worker/helper_process.py: runs one step of idunno's own in a sandbox, because the step
+# reads what users have sent: to resolve requirements, to unpack a wheel, or to find the model that
+# a script wrote.
 from __future__ import annotations
 
 import asyncio
@@ -31,8 +32,8 @@ async def finished(
     variables: Mapping[str, str] | None = None,
     lines: LastLines | None = None,
 ) -> AsyncIterator[str]:
-    """Run `main` of the module to its end, and give the folder into which it has written. `lines` gets
-    what it prints on standard error. Raises ModelFailed, whose text begins with `failure`."""
+    """Run `main` of the module to its end, and give the folder into which it has written. `lines`
+    gets what it prints on standard error. Raises ModelFailed, whose text begins with `failure`."""
     lines = lines or LastLines()
     try:
         sandbox = await sandboxes.start(

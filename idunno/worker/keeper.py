@@ -1,10 +1,10 @@
-# idunno/worker/keeper.py: gives each model of a worker as many processes as the scheduler wants kept,
-# and ends those that nobody needs.
+# idunno/worker/keeper.py: gives each model of a worker as many processes as the scheduler wants
+# kept, and ends those that nobody needs.
 #
-# Rule 1: A kept model is loaded only into memory that is free or unused (core/model_memory.py). It is
-#         tried again each second until it has its processes.
-# Rule 2: A process beyond the kept ones ends when no task has needed the model for SPARE_MS. The last
-#         one stays until another model needs its memory.
+# Rule 1: A kept model is loaded only into memory that is free or unused (core/model_memory.py). It
+#         is tried again each second until it has its processes.
+# Rule 2: A process beyond the kept ones ends when no task has needed the model for SPARE_MS. The
+#         last one stays until another model needs its memory.
 from __future__ import annotations
 
 import asyncio

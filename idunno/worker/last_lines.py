@@ -35,6 +35,7 @@ class LastLines:
         return next(filter(None, reversed(self._lines)), "")
 
     def last(self, after: str = "") -> str:
-        """The newest characters, in one line. If some lines begin with `after`, those before are left out."""
+        """The newest characters, in one line. If some lines begin with `after`, those before are
+        left out."""
         first = next((at for at, line in enumerate(self._lines) if line.startswith(after)), 0)
         return " | ".join(line.removeprefix(after) for line in list(self._lines)[first:] if line)[-SHOWN:]

@@ -1,10 +1,12 @@
 # idunno/worker/launcher.py: how every process for a model, an installer or a training begins:
-# `python -I -S launcher.py MODULE PLAN ARGUMENT...` confines itself, and calls `main` of the module.
+# `python -I -S launcher.py MODULE PLAN ARGUMENT...` confines itself, and calls `main` of the
+# module.
 #
-# Rule 1: the interpreter is the node's own. An environment has none, because a wheel could replace it.
+# Rule 1: the interpreter is the node's own. An environment has none, because a wheel could replace
+#         it.
 # Rule 2: nothing that a user has sent runs before the process is confined, not even a .pth file.
-# Rule 3: a confined process cannot store bytecode. So it imports the node's own code before, if it has
-#         no environment that would have to go first.
+# Rule 3: a confined process cannot store bytecode. So it imports the node's own code before, if it
+#         has no environment that would have to go first.
 from __future__ import annotations
 
 import importlib

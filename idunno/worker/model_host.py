@@ -2,14 +2,14 @@
 # its processes running.
 #
 # Rule 1: the first worker that loads a version stores its contract. After that the model is ready
-#         on the others, too, although they have not loaded it: it is *asleep*. All processes work by
-#         the contract.
+#         on the others, too, although they have not loaded it: it is *asleep*. All processes work
+#         by the contract.
 # Rule 2: a task wakes the model. It gets more processes (core/cores.py) when tasks need them or the
 #         scheduler wants them kept (keeper.py), and there is memory. When other models need the
 #         memory, it falls asleep again (model_loads.py). Only polls tell the scheduler of that.
-# Rule 3: a process that dies, at work or idle, is replaced with back-off. While there is none the model is not ready,
-#         and tasks for it are given back: they wait at the scheduler, where every worker can take
-#         them. A model that finds no memory is not ready for a while, either.
+# Rule 3: a process that dies, at work or idle, is replaced with back-off. While there is none the
+#         model is not ready, and tasks for it are given back: they wait at the scheduler, where
+#         every worker can take them. A model that finds no memory is not ready for a while, either.
 # Rule 4: a failure of the first set-up is reported at once. A failure to restart is reported after
 #         RESTARTS_MAX tries in a row.
 # Rule 5: the model's files are kept in the cache only while it is loaded.
@@ -40,15 +40,16 @@ log = logging.getLogger("idunno.worker")
 LOAD_S: Final = 120.0
 """For a model of a few GB from a slow disk."""
 LEARN_S: Final = 5.0
-"""To ask what others have settled, while a task waits in its slot: without an answer it settles that
-itself."""
+"""To ask what others have settled, while a task waits in its slot: without an answer it settles
+that itself."""
 BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_MAX_S: Final = 30.0
 RESTARTS_MAX: Final = 3
 MEASURE_MS: Final = 1_000
 """How often the memory of a process is looked at after its tasks."""
 COST_KEPT: Final = 0.8
-"""What an older task still counts when the next one is measured: the last five make up two thirds of the cost."""
+"""What an older task still counts when the next one is measured: the last five make up two thirds
+of the cost."""
 
 MODEL: Final[dict[str, dict[str, str]]] = {
     "fetching": {"known": "asleep", "fetched": "loading", "failed": "failed", "closed": "closed"},
@@ -156,8 +157,8 @@ class Host:
             self._loads.end(self.key)
 
     async def acquire(self) -> Runner:
-        """A process with the model loaded, for one task that keeps the model `awake`. The caller must
-        `release` it.
+        """A process with the model loaded, for one task that keeps the model `awake`. The caller
+        must `release` it.
 
         Raises NotReady when there is none now, and ModelFailed when another one could not be
         started.
@@ -275,7 +276,7 @@ class Host:
         await self._held.aclose()
         self._loads.drop(self.key, self)
 
-    # -- inside -------------------------------------------------------------------------------------------------------
+    # -- inside ------------------------------------------------------------------------------------
 
     def _step(self, event: str) -> None:
         new = MODEL[self.state].get(event)

@@ -3,8 +3,8 @@
 #
 # Rule 1: Models wait in the order in which they asked, for ROOM_S at most. Then the task that needs
 #         the model is given back, so that another worker can take it.
-# Rule 2: A model is loaded without being needed only into free memory, one at a time, and only when no
-#         task has needed any model for QUIET_MS.
+# Rule 2: A model is loaded without being needed only into free memory, one at a time, and only when
+#         no task has needed any model for QUIET_MS.
 from __future__ import annotations
 
 import asyncio
@@ -24,7 +24,8 @@ ROOM_S: Final = 30.0
 QUIET_MS: Final = 1_000
 """Whoever deploys a model often asks it at once. The processor is for that then."""
 GAUGE_MS: Final = 1_000
-"""How old the free memory may be that a poll tells of: a busy worker polls a hundred times a second."""
+"""How old the free memory may be that a poll tells of: a busy worker polls a hundred times a
+second."""
 
 
 class Sleeper(Protocol):
@@ -135,8 +136,8 @@ class ModelLoads:
                 self.memory.online(key, asked_ms)
 
     def measured(self, key: Key, size: int) -> None:
-        """A process of the model has so many bytes of its own. If that is more than was thought, others
-        are unloaded."""
+        """A process of the model has so many bytes of its own. If that is more than was thought,
+        others are unloaded."""
         self.memory.measured(key, size)
         if self._shrinking is None and self.memory.is_over:
             self._shrinking = asyncio.create_task(self._shrink(key), name=f"room for model {key[0]}")
@@ -186,8 +187,8 @@ class ModelLoads:
         return True
 
     async def clear_for(self, key: Key) -> bool:
-        """Unload unused models if a kept one needs their memory. Returns whether there is room for one more
-        process of it."""
+        """Unload unused models if a kept one needs their memory. Returns whether there is room for
+        one more process of it."""
         if self._turn.locked():
             return False
         self._note_requests()
@@ -197,8 +198,8 @@ class ModelLoads:
         return self.memory.fits(key, self._available())
 
     async def in_spare_time(self, key: Key, load: Callable[[], Awaitable[None]]) -> None:
-        """Wait until the worker has nothing to do, and call `load` if there is free memory for the model
-        then."""
+        """Wait until the worker has nothing to do, and call `load` if there is free memory for the
+        model then."""
         async with self._spare_time:
             while (left_ms := self._task_ms + QUIET_MS - self.now_ms()) > 0:
                 await asyncio.sleep(left_ms / 1000)

@@ -58,14 +58,15 @@ STOP_S: Final = 5.0
 """For a task that is not wanted any more. Chunks take a quarter of a second; only one that is much
 slower costs the process, and with it seconds without answers."""
 REQUEST_S: Final = 60.0
-"""For a question of the gateway. Its clients wait for 30 s, and the process looks at the clock between
-two chunks."""
+"""For a question of the gateway. Its clients wait for 30 s, and the process looks at the clock
+between two chunks."""
 LOOK_S: Final = 5.0
 """How often the process is looked at for that."""
 GIVEN_BACK_S: Final = 0.01
 """A task that is late only because of requests gets the time that they took, if it is worth it."""
 GIVEN_BACK_MAX: Final = 10
-"""Times its limit, because a task is owed a tenth of the time, and the process says itself what requests took."""
+"""Times its limit, because a task is owed a tenth of the time, and the process says itself what
+requests took."""
 
 REFUSALS: Final = (InvalidArgument.code, ModelFailed.code, DiskFailed.code)
 """The errors with which a child may refuse a request.
@@ -96,8 +97,8 @@ class Runner(Protocol):
     """A process that holds at most one model.
 
     Every method but `close` raises ModelDied when the process died, and ModelFailed when it was too
-    slow and was killed. It also raises the error with which the child refused: InvalidArgument for an
-    unreadable input, ModelFailed with the model's own message.
+    slow and was killed. It also raises the error with which the child refused: InvalidArgument for
+    an unreadable input, ModelFailed with the model's own message.
     """
 
     @property
@@ -160,8 +161,8 @@ class Runner(Protocol):
         only_timed: bool = False,
     ) -> Ran:
         """Answer queries [first, last), as JSON lines in `out_path`; those of `bad` with the errors
-        given there. An output of at most `inline` bytes comes back instead. `more`, `only_timed`: as in
-        protocol.Run."""
+        given there. An output of at most `inline` bytes comes back instead. `more`, `only_timed`:
+        as in protocol.Run."""
         ...
 
     async def close(self) -> None:
@@ -177,7 +178,8 @@ class RunnerFactory(Protocol):
 
 
 class ChildFactory:
-    """Starts real child processes. `doors`: by which the gateway reaches them; None: there is no gateway."""
+    """Starts real child processes. `doors`: by which the gateway reaches them; None: there is no
+    gateway."""
 
     def __init__(self, sandboxes: Sandboxes, doors: Doors | None = None) -> None:
         self._sandboxes, self._doors = sandboxes, doors
@@ -209,8 +211,8 @@ class ChildFactory:
 
 
 def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """The environment of a process that runs only idunno's code: a few variables of `environment`, and our
-    own."""
+    """The environment of a process that runs only idunno's code: a few variables of `environment`,
+    and our own."""
     kept = {name: environment[name] for name in (*INHERITED, "TMPDIR") if name in environment}
     paths = [str(Path(idunno.__file__).resolve().parent.parent), environment.get("PYTHONPATH", "")]
     return {**kept, **VARIABLES, "PYTHONPATH": os.pathsep.join(filter(None, paths)), "PYTHONUNBUFFERED": "1"}
@@ -339,7 +341,7 @@ class ChildRunner:
                 log.info("model process killed at its end", extra={"model": self._model, "pid": self.pid})
         await self._bury()
 
-    # -- inside -------------------------------------------------------------------------------------------------------
+    # -- inside ------------------------------------------------------------------------------------
 
     def _step(self, event: str) -> None:
         new = RUNNER[self._state].get(event)
@@ -468,7 +470,8 @@ class ChildRunner:
             # The last lines may hold a user's data, which does not belong into the log.
             log.warning("model's process ended", extra={"model": self._model, "error": self._how()})
         if door is not None:
-            # Otherwise a few deadly requests in a row would keep all others waiting for half a minute.
+            # Otherwise a few deadly requests in a row would keep all others waiting for half a
+            # minute.
             was_useful = door.activity.requests_s > 0 or self._in_request
             if self._in_request:
                 door.tell_death(self._how() + self._last())

@@ -122,11 +122,12 @@ class Online:
         self._activity.begin(began_s)
         answered, data = self._answered(question, packet.data, began_s)
         self._activity.end(time.monotonic() - began_s)
-        # A gateway that reads nothing has ended or hangs. Its clients have lost their answers anyway.
+        # A gateway that reads nothing has ended or hangs. Its clients have lost their answers
+        # anyway.
         self._packets.send(encode(answered), data)
         return True
 
-    # -- inside -------------------------------------------------------------------------------------------------------
+    # -- inside ------------------------------------------------------------------------------------
 
     def _answered(self, question: Question, data: memoryview, began_s: float) -> tuple[Answered, Sequence[Bytes]]:
         model, ends_s = self._model(), began_s + question.left_s
@@ -175,7 +176,8 @@ class Online:
         count, at = sum(question.rows), 0
         found: dict[str, Array] = {}
         for (name, kind, shape), size in zip(self._ports, question.sizes, strict=True):
-            # A copy, because the data does not lie where the processor wants it, and is not ours for long.
+            # A copy, because the data does not lie where the processor wants it, and is not ours
+            # for long.
             array = np.frombuffer(data[at : at + size], kind).copy()
             found[name] = array.reshape(count, *shape)
             at += size
@@ -242,7 +244,8 @@ class Online:
         return outputs, contents
 
     def _columns(self, model: Model, batch: Batch, ends_s: float) -> list[Array | list[Any]]:
-        """For each output its part for each row. Raises ModelFailed if the model rejects any row."""
+        """For each output its part for each row. Raises ModelFailed if the model rejects any
+        row."""
         count = sum(batch.rows)
         if len(batch.groups) == 1 == count and not batch.errors:  # nothing is to cut or to put together
             return model.tensors(batch.groups[0][0])
@@ -315,8 +318,8 @@ def _reason(error: IdunnoError | OSError | MemoryError) -> IdunnoError:
 
 
 def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Group], str]:
-    """How many rows a file has, the rows, and what the client must know of them. Raises IdunnoError,
-    OSError."""
+    """How many rows a file has, the rows, and what the client must know of them. Raises
+    IdunnoError, OSError."""
     file = memory_file("request")
     try:
         write(file, 0, [content])

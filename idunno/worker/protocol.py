@@ -23,7 +23,8 @@ FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest frames carry a contract with all its labels."""
 LENGTH: Final = struct.Struct("<I")
 SOURCES_MAX: Final = 2
-"""Inputs that a child keeps open (this job's, and one more), so that no task reads a zip's index again."""
+"""Inputs that a child keeps open (this job's, and one more), so that no task reads a zip's index
+again."""
 
 
 class Load(msgspec.Struct, frozen=True, tag="load"):
@@ -90,8 +91,8 @@ class Ran(msgspec.Struct, frozen=True, tag="ran"):
     contract: Contract | None = None  # if the task settled whether queries run together
     short: list[int] = []  # queries answered with an error because there was no memory for them
     content: bytes = b""  # the output, if it is inline
-    # The answers to the first tasks of `more`. Those from the first one on that fails, or has too much
-    # output, are missing.
+    # The answers to the first tasks of `more`. Those from the first one on that fails, or has too
+    # much output, are missing.
     more: list[Ran] = []
 
 

@@ -1,12 +1,12 @@
-# idunno/worker/query_cost.py: what a query of a new model costs, found by answering the first ones of
-# a job's input.
+# idunno/worker/query_cost.py: what a query of a new model costs, found by answering the first ones
+# of a job's input.
 #
 # Rule 1: the size of tasks follows from this cost, and the whole job keeps that size.
 # Rule 2: the first run of a session may take a hundred times as long as the next ones, so it is
-#         followed by a second try, unless it was very slow. Each further try has more queries, until
-#         TIME_US have passed.
-# Rule 3: a library in Python may take 50 ms for a call, however many queries it has. So its tries go on
-#         for as long as more queries take little more time.
+#         followed by a second try, unless it was very slow. Each further try has more queries,
+#         until TIME_US have passed.
+# Rule 3: a library in Python may take 50 ms for a call, however many queries it has. So its tries
+#         go on for as long as more queries take little more time.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable

@@ -1,9 +1,10 @@
-# idunno/worker/sample_page.py: a sample of the rows that a model's process answered today, in memory
-# that the process writes (sampler.py) and its node reads.
+# idunno/worker/sample_page.py: a sample of the rows that a model's process answered today, in
+# memory that the process writes (sampler.py) and its node reads.
 #
 # Why: the node can read it at any time, also when the process is busy or has died, and the process
 #      never waits for the node.
-# Rule 1: the node does not trust the process. A row that is half written, or is not a row, is passed over.
+# Rule 1: the node does not trust the process. A row that is half written, or is not a row, is
+#         passed over.
 from __future__ import annotations
 
 import mmap

@@ -1,7 +1,8 @@
-# idunno/worker/sampler.py: draws a sample of the day's rows and their answers, in a model's process.
+# idunno/worker/sampler.py: draws a sample of the day's rows and their answers, in a model's
+# process.
 #
-# Rule 1: each row of the day has the same chance, whether a request or a job brought it. Otherwise a
-#         sorted table would look like another distribution.
+# Rule 1: each row of the day has the same chance, whether a request or a job brought it. Otherwise
+#         a sorted table would look like another distribution.
 # Rule 2: it is known beforehand which row is drawn next (Li's algorithm L), so most batches cost a
 #         comparison. Of a million rows about 4,400 are looked at.
 # Rule 3: pictures, long vectors and texts are reduced to a few figures.

@@ -1,13 +1,13 @@
 # idunno/worker/sandboxes.py: starts the confined processes of a node, and keeps them within their
 # limits.
 #
-# Rule 1: a process has a folder of its own below sandboxes/, for as long as it lives. It reads what the
-#         node puts into `given`, and writes into `own`. So it can be confined before anybody knows
-#         what it will be given, and never sees the files of other models or jobs.
-# Rule 2: where the system cannot confine, the same processes run without that, and `unconfined` says
-#         why. Whoever starts one decides whether its code may run so.
-# Rule 3: the environment variables of a process come from a short list, so that no secret of the node
-#         reaches it.
+# Rule 1: a process has a folder of its own below sandboxes/, for as long as it lives. It reads what
+#         the node puts into `given`, and writes into `own`. So it can be confined before anybody
+#         knows what it will be given, and never sees the files of other models or jobs.
+# Rule 2: where the system cannot confine, the same processes run without that, and `unconfined`
+#         says why. Whoever starts one decides whether its code may run so.
+# Rule 3: the environment variables of a process come from a short list, so that no secret of the
+#         node reaches it.
 from __future__ import annotations
 
 import asyncio
@@ -31,8 +31,8 @@ log = logging.getLogger("idunno.worker")
 
 FOLDER: Final = "sandboxes"
 PRINT_PAUSE_S: Final = 0.003
-"""After each read of what a process prints, so that it cannot keep the node's loop busy. Its pipe holds some
-250 lines meanwhile."""
+"""After each read of what a process prints, so that it cannot keep the node's loop busy. Its pipe
+holds some 250 lines meanwhile."""
 INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
 VARIABLES: Final = {
     # numpy's own thread pool would cost each process a stack per core: the runtime has its own.
@@ -149,8 +149,8 @@ class Sandboxes:
     ) -> Sandbox:
         """Start a process that calls `main` of the module. Raises OSError.
 
-        `inherited`: descriptors. `environment`: the folder with its packages; "": it has the node's.
-        `read`: what else it may read.
+        `inherited`: descriptors. `environment`: the folder with its packages; "": it has the
+        node's. `read`: what else it may read.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         folder = f"{self.directory}/{FOLDER}/{_THIS_RUN}-{next(_NUMBERS)}"

@@ -1,5 +1,5 @@
-# idunno/worker/stored_files.py: moves whole files between the store and this machine's disk, past the
-# cache: wheels and the data of trainings may be larger than that, and are needed only once.
+# idunno/worker/stored_files.py: moves whole files between the store and this machine's disk, past
+# the cache: wheels and the data of trainings may be larger than that, and are needed only once.
 #
 # Rule 1: a file streams, so its size costs no memory.
 from __future__ import annotations

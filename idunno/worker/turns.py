@@ -11,7 +11,8 @@ from typing import Final
 SHARE: Final = 9.0
 """Tasks get a tenth of the time, however many requests there are."""
 CHUNK_S: Final = 0.25
-"""About how long a chunk takes: a task that nobody wants any more ends after the one that it is in."""
+"""About how long a chunk takes: a task that nobody wants any more ends after the one that it is
+in."""
 SHORT_CHUNK_S: Final = 0.02
 RECENT_S: Final = 10.0
 """So long after a request others are expected."""

@@ -1,5 +1,6 @@
-# The node cases of the onnx package: each is a model of one operator, with inputs and right outputs. The first release
-# answered those whose inputs and outputs all begin with the same number of rows.
+# The node cases of the onnx package: each is a model of one operator, with inputs and right
+# outputs. The first release answered those whose inputs and outputs all begin with the same number
+# of rows.
 from __future__ import annotations
 
 import importlib

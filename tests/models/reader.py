@@ -29,7 +29,8 @@ def sections(page: str) -> list[str]:
 def follow(page: str, section: str) -> dict[str, Any]:
     """Do in the working directory what a section says, and return what its Python code has named.
 
-    A block of commands begins with a known one, and a file with its name in a comment; others are Python.
+    A block of commands begins with a known one, and a file with its name in a comment; others are
+    Python.
     """
     names: dict[str, Any] = {}
     for block in blocks(page, section):

@@ -23,7 +23,8 @@ def from_hub(name: str, *files: str) -> None:
 
 
 def passengers() -> Any:
-    """A table with gaps in numbers and words; the columns' order is another one than the model's."""
+    """A table with gaps in numbers and words; the columns' order is another one than the
+    model's."""
     random = np.random.default_rng(7)
     count = 500
     table = pandas.DataFrame(

@@ -1,5 +1,5 @@
-# The ways in which libraries answer wrongly without a word, each beside the library's own answer. The
-# models are loaded in this process.
+# The ways in which libraries answer wrongly without a word, each beside the library's own answer.
+# The models are loaded in this process.
 # ruff: noqa: F811
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-# The pages about models as somebody would follow them, and the answers beside those of the libraries.
+# The pages about models as somebody would follow them, and the answers beside those of the
+# libraries.
 #
 # Run by `scripts/test --models`. The cluster installs what the pages say, from the package index.
 from __future__ import annotations

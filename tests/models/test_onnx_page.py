@@ -1,4 +1,5 @@
-# docs/onnx.md as somebody would follow it, and its models' answers beside those of their own libraries.
+# docs/onnx.md as somebody would follow it, and its models' answers beside those of their own
+# libraries.
 #
 # Run by `scripts/test --models`: torch is too large for every environment.
 from __future__ import annotations

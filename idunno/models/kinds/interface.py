@@ -72,7 +72,8 @@ class Predictor:
     one_at_a_time: str = ""
     """Why queries cannot run together; "": the proof decides."""
     note: Callable[[Any], str] | None = None
-    """Takes a batch, and returns what the user should hear of it, such as a category that is new."""
+    """Takes a batch, and returns what the user should hear of it, such as a category that is
+    new."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,5 +1,5 @@
-# idunno/scheduler/core/api.py: the calls of clients about models and jobs. They are promised: fields
-# may be added, and none goes or changes.
+# idunno/scheduler/core/api.py: the calls of clients about models and jobs. They are promised:
+# fields may be added, and none goes or changes.
 from __future__ import annotations
 
 from typing import Final
@@ -9,7 +9,7 @@ import msgspec
 from idunno.base.structs import AsDataclass
 from idunno.wire.calls import Empty, Method, Role
 
-# -- models -----------------------------------------------------------------------------------------------------------
+# -- models ----------------------------------------------------------------------------------------
 
 
 class FileVersion(msgspec.Struct, frozen=True):
@@ -138,7 +138,7 @@ VERSIONS: Final = Method("model.versions", ByModel, Versions, Role.READER)
 PREDICT: Final = Method("model.predict", PredictFile, Prediction, Role.USER, provisional=True)
 BATCH_SIZE: Final = Method("model.batch-size", BatchSize, ModelInfo, Role.USER, known_by="request")
 
-# -- jobs -------------------------------------------------------------------------------------------------------------
+# -- jobs ------------------------------------------------------------------------------------------
 
 
 JOB_ID_CHARS: Final = 32
@@ -236,7 +236,7 @@ CANCEL: Final = Method("job.cancel", JobRequest, JobInfo, Role.USER, known_by="r
 FORGET: Final = Method("job.forget", JobRequest, Empty, Role.USER, known_by="request")
 OUTPUTS: Final = Method("job.outputs", JobRequest, Outputs, Role.READER)
 
-# -- the operator's questions -----------------------------------------------------------------------------------------
+# -- the operator's questions ----------------------------------------------------------------------
 
 
 class ModelRate(msgspec.Struct, AsDataclass, frozen=True):

@@ -6,11 +6,12 @@
 #         files of one version never change, so it does not matter when the worker asks, or which
 #         node.
 # Rule 2: One worker loads a new version first. The others wait for its contract, and then load the
-#         version only when they need it. So a deploy costs the cluster one load, and where there is no
-#         room for two versions, the old one goes on serving on the others. When the first worker has
-#         failed, those with room try all together, and those without one after another.
-# Rule 3: That also holds for a version that comes back, although its contract is known. Otherwise all
-#         requests would wait for its load, and it would serve even if it cannot be loaded any more.
+#         version only when they need it. So a deploy costs the cluster one load, and where there is
+#         no room for two versions, the old one goes on serving on the others. When the first worker
+#         has failed, those with room try all together, and those without one after another.
+# Rule 3: That also holds for a version that comes back, although its contract is known. Otherwise
+#         all requests would wait for its load, and it would serve even if it cannot be loaded any
+#         more.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
@@ -34,7 +35,8 @@ class _Row(msgspec.Struct, frozen=True):
     bare: Assignment  # without files
     size: int  # bytes of `assignment` in an answer
     bare_size: int
-    # Model, version, and since when a report of the worker is awaited; negative while others load first.
+    # Model, version, and since when a report of the worker is awaited; negative while others load
+    # first.
     mark: tuple[str, int, int]
 
 
@@ -55,8 +57,8 @@ class Rank(NamedTuple):
 
 class Assigned:
     def __init__(self, versions: Iterable[ModelRecord], rank: Callable[[NodeId, str, int], Rank] | None = None) -> None:
-        """`versions`: those of one model stand together. `rank`: returns how well a worker can load that
-        version of a model now. None: all alike."""
+        """`versions`: those of one model stand together. `rank`: returns how well a worker can load
+        that version of a model now. None: all alike."""
         self._rank = rank
         self._rows: dict[NodeId, dict[_Key, _Row]] = {}
         self._workers: dict[str, list[tuple[NodeId, _Key]]] = {}  # the workers of each model

@@ -5,11 +5,11 @@
 #         many attempts have ended. This file never guesses that: `completed`, `ended` and `close`
 #         tell it once the change is applied.
 # Rule 2: A worker gets tasks only of models that it calls ready, and no more tasks than it has
-#         asked for, but for one that is urgent. As long as there is such a task, it gets one at every poll. The order among
-#         models, clients and jobs is in queues.py. A worker does not get tasks that failed on it
-#         while another worker may take them. While it is set aside, it gets one task now and then
-#         (health.py). A paused worker ends the tasks that it has, and counts as one that has no
-#         model ready.
+#         asked for, but for one that is urgent. As long as there is such a task, it gets one at
+#         every poll. The order among models, clients and jobs is in queues.py. A worker does not
+#         get tasks that failed on it while another worker may take them. While it is set aside, it
+#         gets one task now and then (health.py). A paused worker ends the tasks that it has, and
+#         counts as one that has no model ready.
 # Rule 3: The leases of a lost worker end at once. But a task is handed out again only when the end
 #         of its attempt is applied, so that the log counts the attempts of a poisonous task,
 #         whichever node leads.
@@ -82,7 +82,7 @@ class Dispatch:
         """The workers that have not said yet what they hold."""
         return frozenset(self._awaited)
 
-    # -- jobs ---------------------------------------------------------------------------------------------------------
+    # -- jobs --------------------------------------------------------------------------------------
 
     def open(self, head: JobHead, *, old: bool) -> None:
         """Open a job that may have ready tasks. `old`: the job is older than this leader's term.
@@ -142,8 +142,8 @@ class Dispatch:
             lease.reporting = True
 
     def leave(self, job: str, task: int, node: NodeId) -> bool:
-        """`node` has ended its work on the task without a result. Returns whether another worker goes
-        on with the same attempt."""
+        """`node` has ended its work on the task without a result. Returns whether another worker
+        goes on with the same attempt."""
         lease = self.copies.at(job, task, node)
         return lease is not None and self.copies.leave(lease)
 
@@ -159,7 +159,7 @@ class Dispatch:
             return []
         return [self._give_back(lease, f"worker {node} was lost while it reported")]
 
-    # -- workers ------------------------------------------------------------------------------------------------------
+    # -- workers -----------------------------------------------------------------------------------
 
     def poll(self, polled: Polled, now_ms: int) -> list[Output]:
         """Take in a worker's poll. The worker counts as waiting until an Answer for it comes out,
@@ -271,10 +271,11 @@ class Dispatch:
         return [Answer(node, tuple(leases)) for node, leases in given.items()]
 
     def at_hand(self, model: str) -> int:
-        """How many workers can begin with tasks of the model at once, because they have loaded it."""
+        """How many workers can begin with tasks of the model at once, because they have loaded
+        it."""
         return sum(self.turns.has(node, model) for node in self._holders.get(model, ()))
 
-    # -- inside -------------------------------------------------------------------------------------------------------
+    # -- inside ------------------------------------------------------------------------------------
 
     def _serve(self, worker: Worker, now_ms: int, drop: tuple[Held, ...] = ()) -> list[Output]:
         if not worker.waiting:
@@ -288,9 +289,9 @@ class Dispatch:
         return [Answer(worker.node, tuple(leases), drop)]
 
     def _urge(self, now_ms: int) -> dict[NodeId, list[tuple[Lease, int]]]:
-        """If it is the turn of a model that has no task at any worker, give one to a busy worker that
-        has loaded it. Otherwise a small job would wait twice for a worker to ask: to be planned, and to be
-        answered."""
+        """If it is the turn of a model that has no task at any worker, give one to a busy worker
+        that has loaded it. Otherwise a small job would wait twice for a worker to ask: to be
+        planned, and to be answered."""
         for model in self.queues.clock.next_few(URGED_MAX) if len(self.queues.clock) > 1 else ():
             if any(lease.head.model == model for lease in self.leases.values()):
                 continue

@@ -47,8 +47,8 @@ class FailedSetups:
             self._failed[model] = now
 
     def due(self, now_ms: int) -> dict[tuple[str, int], set[NodeId]]:
-        """The workers that may try again, by model and version. Each is named only once per pause, because its
-        try may not be wanted now."""
+        """The workers that may try again, by model and version. Each is named only once per pause,
+        because its try may not be wanted now."""
         found: dict[tuple[str, int], set[NodeId]] = {}
         for model, workers in self._failed.items():
             for (version, node), failed in workers.items():

@@ -104,7 +104,7 @@ class Health:
         self._failing: defaultdict[str, set[NodeId]] = defaultdict(set)
         self._failing_always: set[NodeId] = set()
 
-    # -- what is heard ------------------------------------------------------------------------------------------------
+    # -- what is heard -----------------------------------------------------------------------------
 
     def judge(
         self, model: str, task: TaskKey, failed_on: Set[NodeId], done_by: NodeId | None, error: str, now_ms: int
@@ -174,7 +174,7 @@ class Health:
         several = sum(strikes.count >= STRIKES for strikes in worker.strikes.values()) >= SEVERAL
         return _put(self._failing_always, node, several and not worker.well) or changed
 
-    # -- what follows -------------------------------------------------------------------------------------------------
+    # -- what follows ------------------------------------------------------------------------------
 
     def may_take(self, node: NodeId, model: str, holders: Set[NodeId], busy_with: Set[str], now_ms: int) -> bool:
         """Whether `node` gets a task of the model now. `busy_with`: the models of the tasks that it

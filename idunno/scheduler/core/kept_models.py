@@ -1,8 +1,8 @@
-# idunno/scheduler/core/kept_models.py: which worker keeps which version loaded, with how many processes,
-# as placement.py has decided.
+# idunno/scheduler/core/kept_models.py: which worker keeps which version loaded, with how many
+# processes, as placement.py has decided.
 #
-# Rule 1: This is not in the log. A worker repeats it in each poll, and a scheduler that does not know
-#         the worker yet takes it over.
+# Rule 1: This is not in the log. A worker repeats it in each poll, and a scheduler that does not
+#         know the worker yet takes it over.
 # Rule 2: A worker gets no tasks for which it would have to unload what it keeps, as long as another
 #         worker has room for them.
 from __future__ import annotations
@@ -16,7 +16,8 @@ from idunno.scheduler.core.messages import Kept
 
 class KeptModels:
     def __init__(self, need: Callable[[Key], int], memory: Callable[[NodeId], int]) -> None:
-        """`need`: returns the bytes of one process. `memory`: returns a worker's bytes for models."""
+        """`need`: returns the bytes of one process. `memory`: returns a worker's bytes for
+        models."""
         self._need, self._memory = need, memory
         self._on: dict[NodeId, dict[Key, int]] = {}
 

@@ -1,11 +1,11 @@
 # idunno/scheduler/core/late_models.py: models that go first although they are ahead of their share.
 #
-# Rule 1: Shares are counted in queries, and a task of a model with cheap queries may be hours ahead of
-#         a model with expensive ones. So no query counts as cheaper than a fiftieth of any other: a
-#         model with work gets a task at least as often as if its own queries cost so much.
+# Rule 1: Shares are counted in queries, and a task of a model with cheap queries may be hours ahead
+#         of a model with expensive ones. So no query counts as cheaper than a fiftieth of any
+#         other: a model with work gets a task at least as often as if its own queries cost so much.
 # Rule 2: A model is looked at once a second, and then goes first once.
-# Rule 3: If a worker has to load it for that, it gets several tasks there. They count together, or each
-#         such turn would take it further ahead.
+# Rule 3: If a worker has to load it for that, it gets several tasks there. They count together, or
+#         each such turn would take it further ahead.
 from __future__ import annotations
 
 from collections.abc import Callable

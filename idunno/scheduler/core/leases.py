@@ -1,5 +1,5 @@
-# idunno/scheduler/core/leases.py: what the dispatcher knows of workers and their tasks, what it hears,
-# and what it wants to be done.
+# idunno/scheduler/core/leases.py: what the dispatcher knows of workers and their tasks, what it
+# hears, and what it wants to be done.
 from __future__ import annotations
 
 from typing import TypeAlias

@@ -9,7 +9,8 @@ STAY_LOADS: Final = 10
 STAY_MAX_MS: Final = 10_000
 """Other models must not wait longer for their turn."""
 STAY_LOADS_MIN: Final = 3
-"""A model that loads for longer than STAY_MAX_MS / 3 would otherwise spend most of its turn on that."""
+"""A model that loads for longer than STAY_MAX_MS / 3 would otherwise spend most of its turn on
+that."""
 MEMORY_BASE: Final = 50_000_000
 """Bytes of a process without a model."""
 MEMORY_TENTHS: Final = 15

@@ -11,8 +11,8 @@
 # Rule 4: A worker that failed to set a version up is not chosen for it again. There are two
 #         exceptions: no other worker is left, or the deployed model has fewer workers than wanted
 #         and a pause has passed (failed_setups.py).
-# Rule 5: A paused worker keeps the models that it has, so that it serves at once when it is resumed.
-#         It gets no others, and nobody takes its place.
+# Rule 5: A paused worker keeps the models that it has, so that it serves at once when it is
+#         resumed. It gets no others, and nobody takes its place.
 # Rule 6: A model that has more workers than it is to have loses some when the others are ready.
 # Rule 7: Commands are proposed one round at a time, and decided anew after each round. Every
 #         command is right on its own.
@@ -66,7 +66,8 @@ def model_load(models: Iterable[ModelRecord]) -> dict[NodeId, int]:
 
 
 def retry(record: ModelRecord, able: list[NodeId], retried: Collection[NodeId]) -> list[Assign | Unassign]:
-    """Let workers try again to set up a version that has failed, because unfinished jobs need it."""
+    """Let workers try again to set up a version that has failed, because unfinished jobs need
+    it."""
     if any(worker.state != "failed" for worker in record.workers):
         return []
     nodes = [node for node in able if node in retried] if record.workers else able[:1]

@@ -1,15 +1,15 @@
 # idunno/scheduler/core/model_turns.py: of which models a worker is handed tasks, when it has not
 # loaded all that have work.
 #
-# Rule 1: A worker works on what it has loaded, and on what fits beside that. Among these the order is
-#         that of virtual time, as if all models were loaded everywhere.
-# Rule 2: It is handed a task for which it must unload a model in use only if it gets nothing else, if
-#         the model is loaded nowhere, or if the model is clearly behind its share. Of several such
-#         models the one goes first that has waited longest.
-# Rule 3: Such loads take at most a tenth of a worker's time, so models that load slowly change places
-#         less often.
-# Rule 4: While a worker goes over to another model, it gets tasks of that one first, so that the old
-#         one can be unloaded.
+# Rule 1: A worker works on what it has loaded, and on what fits beside that. Among these the order
+#         is that of virtual time, as if all models were loaded everywhere.
+# Rule 2: It is handed a task for which it must unload a model in use only if it gets nothing else,
+#         if the model is loaded nowhere, or if the model is clearly behind its share. Of several
+#         such models the one goes first that has waited longest.
+# Rule 3: Such loads take at most a tenth of a worker's time, so models that load slowly change
+#         places less often.
+# Rule 4: While a worker goes over to another model, it gets tasks of that one first, so that the
+#         old one can be unloaded.
 # Rule 5: A task that has failed goes to every worker that serves its model, loaded or not.
 # Rule 6: A worker of a release that does not say what it has loaded counts as having loaded all.
 from __future__ import annotations
@@ -39,8 +39,8 @@ FAR_MS: Final = 5_000
 PATIENT_MS: Final = 2_000
 """So soon it shows whether one worker more was enough for a model."""
 LOOK_MS: Final = 20
-"""A worker with short tasks is handed a thousand a second. Whether it should change models need not be
-asked for each."""
+"""A worker with short tasks is handed a thousand a second. Whether it should change models need not
+be asked for each."""
 LEFT_MS: Final = 500
 """A worker asks for more within a quarter of a second, unless its tasks are long."""
 WINDOW_MS: Final = 10_000
@@ -48,7 +48,8 @@ FIGURES_MS: Final = 1_000
 """A new scheduler first has to see for so long how fast the models are."""
 LONG_AGO_MS: Final = 1_000_000
 SLOW_MS: Final = 1_000
-"""A model that loads for longer does not change places within a window, so whole workers are divided."""
+"""A model that loads for longer does not change places within a window, so whole workers are
+divided."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
 
@@ -79,8 +80,8 @@ class _Worker(msgspec.Struct):
     used: int = 0  # and those of all processes of its loaded models
     said: set[Key] = msgspec.field(default_factory=set)  # what it has loaded, as it says
     used_ms: dict[Key, int] = msgspec.field(default_factory=dict)
-    """The models that are loaded, or that it was handed tasks of since its last poll, each with the time
-    until which it was seen to have tasks."""
+    """The models that are loaded, or that it was handed tasks of since its last poll, each with the
+    time until which it was seen to have tasks."""
     held: set[Key] = msgspec.field(default_factory=set)  # the models of its tasks
     going: set[Key] = msgspec.field(default_factory=set)  # for these it unloads others now
     idle_ms: int | None = None  # since when it has no task
@@ -92,8 +93,8 @@ class ModelTurns:
     def __init__(
         self, clock: FairClock[str], ready: Callable[[str], int], file_bytes: Callable[[str, int], int]
     ) -> None:
-        """`ready`: returns how many tasks of a model are ready. `file_bytes`: returns the size of the
-        files of a model's version."""
+        """`ready`: returns how many tasks of a model are ready. `file_bytes`: returns the size of
+        the files of a model's version."""
         self._clock, self._ready, self._file_bytes = clock, ready, file_bytes
         self.late = LateModels(clock, self.query_us)
         self._workers: dict[NodeId, _Worker] = {}
@@ -108,7 +109,7 @@ class ModelTurns:
         self._given = 0.0  # queries per weight, of all models
         self._marks: deque[tuple[int, float]] = deque()  # times, and `_given` then
 
-    # -- what is heard ------------------------------------------------------------------------------------------------
+    # -- what is heard -----------------------------------------------------------------------------
 
     def polled(
         self,
@@ -120,8 +121,8 @@ class ModelTurns:
         memory: int,
         room: int,
     ) -> None:
-        """The worker says what it has loaded. `held`: the models of the tasks that it has. `memory`,
-        `room`: bytes for models, and how many of them are free."""
+        """The worker says what it has loaded. `held`: the models of the tasks that it has.
+        `memory`, `room`: bytes for models, and how many of them are free."""
         if loaded is None:
             self.lost(node)
             return
@@ -187,7 +188,7 @@ class ModelTurns:
         self._clock.credit = self._each_gets(WINDOW_MS) if self._is_scarce else 0.0
         self._is_scarce = False
 
-    # -- what follows -------------------------------------------------------------------------------------------------
+    # -- what follows ------------------------------------------------------------------------------
 
     def query_us(self, model: str, version: int) -> int:
         """The present cost of a query, as a worker has measured it; 0: nobody has."""
@@ -284,11 +285,11 @@ class ModelTurns:
                 else:
                     self.again_ms = min(self.again_ms or from_ms, from_ms)
 
-    # -- inside -------------------------------------------------------------------------------------------------------
+    # -- inside ------------------------------------------------------------------------------------
 
     def _is_left(self, worker: _Worker, node: NodeId, model: str, now_ms: int) -> bool:
-        """Whether this worker, which is busy, leaves the few tasks of the model to those that have it
-        loaded, and will soon ask for more."""
+        """Whether this worker, which is busy, leaves the few tasks of the model to those that have
+        it loaded, and will soon ask for more."""
         on = self.loaded_on(model)
         if not worker.held or not on or node in on or self._ready(model) > len(on):
             return False
@@ -325,8 +326,8 @@ class ModelTurns:
         return patience if now_ms < until_ms else self._clearly(load_ms)
 
     def _be_patient(self, model: str, time: float, behind: float, load_ms: int, now_ms: int) -> None:
-        """A worker goes over to the model, which was at `time`. The next one does so only if that is not
-        enough."""
+        """A worker goes over to the model, which was at `time`. The next one does so only if that
+        is not enough."""
         for other in [one for one in self._patience if self._clock.time(one) >= time]:
             del self._patience[other]  # it has caught up
         clearly = self._clearly(load_ms)
@@ -334,13 +335,14 @@ class ModelTurns:
             self._patience[model] = behind + clearly, now_ms + PATIENT_MS
 
     def _least(self, worker: _Worker) -> float | None:
-        """The virtual time of the model that is furthest behind, of those with work that the worker has
-        loaded. None: there is none."""
+        """The virtual time of the model that is furthest behind, of those with work that the worker
+        has loaded. None: there is none."""
         times = [self._clock.time(model) for model, _ in worker.used_ms if self._clock.is_active(model)]
         return min(times, default=None)
 
     def _is_last(self, worker: _Worker) -> bool:
-        """Whether a model has work, is loaded on this worker only, and would take long to load again."""
+        """Whether a model has work, is loaded on this worker only, and would take long to load
+        again."""
         return any(
             self._load_ms(model, (version,)) > SLOW_MS
             and self._clock.is_active(model)

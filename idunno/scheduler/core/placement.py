@@ -6,13 +6,15 @@
 #         If the cores or the memory there are used up, it gets another worker.
 # Rule 3: It gives back what it would not have needed at any time in the last half minute. Between
 #         growing (HOT) and shrinking (AIM) lies a dead band, so constant load changes nothing.
-# Rule 4: Where memory is short, a model takes a process from another only if it still has no more of
-#         them per weight afterwards, or had none. Each such step helps the one that has least, so
-#         steps never go round. Jobs count with the processes for which there is room. Idle models
-#         give way to all. Nobody goes below its minimum.
-# Rule 5: A model that may have only some of the workers moves from one that it shares to an idle one.
+# Rule 4: Where memory is short, a model takes a process from another only if it still has no more
+#         of them per weight afterwards, or had none. Each such step helps the one that has least,
+#         so steps never go round. Jobs count with the processes for which there is room. Idle
+#         models give way to all. Nobody goes below its minimum.
+# Rule 5: A model that may have only some of the workers moves from one that it shares to an idle
+#         one.
 # Rule 6: A version grows only when the figures show its last change, and nothing is taken from it
-#         within a window after one, or ten loading times. A new scheduler only restores minimums during its first window.
+#         within a window after one, or ten loading times. A new scheduler only restores minimums
+#         during its first window.
 from __future__ import annotations
 
 import math
@@ -253,7 +255,8 @@ class _Plan:
         ]
 
     def _candidates(self, version: Version) -> list[NodeId]:
-        """The workers that may keep it, too: first where it computes, then where its requests come in."""
+        """The workers that may keep it, too: first where it computes, then where its requests come
+        in."""
 
         def rank(node: NodeId) -> tuple[float, float, bool, int, NodeId]:
             use, is_loaded = version.use.get(node, _UNUSED), version.key in self._workers[node].loaded
@@ -280,7 +283,8 @@ class _Plan:
         return max(version.use.get(node, _UNUSED).peak, self._kept[version.key].get(node, 0) if is_new else 0)
 
     def _short_of_cores(self, version: Version, node: NodeId) -> Version | None:
-        """Another version whose requests wait within its share, because the worker's cores are used up."""
+        """Another version whose requests wait within its share, because the worker's cores are used
+        up."""
         if sum(one.use.get(node, _UNUSED).busy for one in self._on[node]) < self._workers[node].slots + 1:
             return None
         short = (one for one in self._beside(version, node) if node in self._hot(one))
@@ -289,7 +293,8 @@ class _Plan:
     # -- memory ------------------------------------------------------------------------------------
 
     def _claim(self, version: Version, node: NodeId, *, for_jobs: bool = False) -> bool:
-        """Whether the version may have one process more there. If so, others have given up its memory."""
+        """Whether the version may have one process more there. If so, others have given up its
+        memory."""
         if self._now_ms < version.gave_way_ms.get(node, -WINDOW_MS) + WINDOW_MS:
             return False
         have = self._for_jobs(version) if for_jobs else sum(self._kept[version.key].values())

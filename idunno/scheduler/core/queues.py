@@ -157,7 +157,7 @@ class Queues:
         self._jobs: dict[str, _Job] = {}
         self._models: dict[str, _Model] = {}
 
-    # -- what there is ------------------------------------------------------------------------------------------------
+    # -- what there is -----------------------------------------------------------------------------
 
     def head(self, job: str) -> JobHead | None:
         known = self._jobs.get(job)
@@ -189,7 +189,7 @@ class Queues:
     def __bool__(self) -> bool:
         return len(self.clock) > 0
 
-    # -- changes ------------------------------------------------------------------------------------------------------
+    # -- changes -----------------------------------------------------------------------------------
 
     def set_weight(self, model: str, weight: int) -> None:
         queue = self._models.setdefault(model, _Model())
@@ -284,7 +284,7 @@ class Queues:
         known = self._models.get(model)
         return known.weight if known is not None else WEIGHT_ONE
 
-    # -- choosing -----------------------------------------------------------------------------------------------------
+    # -- choosing ----------------------------------------------------------------------------------
 
     def order(self) -> list[str]:
         """The models with queued tasks. The model that is furthest behind comes first."""
@@ -381,7 +381,7 @@ class Queues:
         job.low = task
         return task
 
-    # -- the lists ----------------------------------------------------------------------------------------------------
+    # -- the lists ---------------------------------------------------------------------------------
     # A job is in its client's lists exactly while some of it is queued. To keep that rule in one
     # place, every change ends with `_relist`.
 

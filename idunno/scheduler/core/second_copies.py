@@ -1,10 +1,10 @@
 # idunno/scheduler/core/second_copies.py: slow tasks that a second worker works on, too.
 #
-# Rule 1: A task gets a second copy if a worker has nothing to do, has the model loaded, and would have
-#         done the task in a third of the time that the first worker has been computing it, as that
-#         worker says. Time for fetching, waiting and loading does not count.
-# Rule 2: The first result counts. While both copies live, the end of one only removes it: no attempt
-#         ends, and the task is not handed out again.
+# Rule 1: A task gets a second copy if a worker has nothing to do, has the model loaded, and would
+#         have done the task in a third of the time that the first worker has been computing it, as
+#         that worker says. Time for fetching, waiting and loading does not count.
+# Rule 2: The first result counts. While both copies live, the end of one only removes it: no
+#         attempt ends, and the task is not handed out again.
 # Rule 3: `leases` has one copy of each task. If that ends first, the other one takes its place.
 from __future__ import annotations
 
@@ -56,8 +56,8 @@ class SecondCopies:
         return copy
 
     def leave(self, lease: Lease) -> bool:
-        """This copy has ended without a result. Returns whether it was only removed, because there is
-        another one."""
+        """This copy has ended without a result. Returns whether it was only removed, because there
+        is another one."""
         key = (lease.head.job, lease.task)
         other = self._copies.pop(key, None)
         if other is None:
@@ -77,8 +77,8 @@ class SecondCopies:
     def offers(
         self, version: Callable[[JobHead], int], may_take: Callable[[Worker, Lease], bool], now_ms: int
     ) -> Iterator[tuple[Lease, int]]:
-        """New copies of slow tasks for workers that have nothing to do, each with the version of the
-        model that the worker will run."""
+        """New copies of slow tasks for workers that have nothing to do, each with the version of
+        the model that the worker will run."""
         idle = [one for one in self._workers.values() if one.waiting and one.free and one.ready and not one.leases]
         for lease in self._slow(now_ms) if idle else ():
             key = lease.head.model, version(lease.head)

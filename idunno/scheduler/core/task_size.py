@@ -11,8 +11,9 @@ CHEAP_US: Final = 100_000
 """A task with more than CHEAP_QUERIES takes only so long. Shares are counted in queries, so a large
 task would put its model seconds ahead of one with dearer queries."""
 SHARE_US: Final = 25_000
-"""A job that is less than a task for each worker is shared among those that have the model loaded, in
-tasks that take at least this. Shorter ones would cost more to hand out and store than they save."""
+"""A job that is less than a task for each worker is shared among those that have the model loaded,
+in tasks that take at least this. Shorter ones would cost more to hand out and store than they
+save."""
 QUERIES_UNMEASURED: Final = 32
 """The size before the first measurement: less than half a second for models that take up to 15 ms a
 query, and a start for slower ones."""

@@ -1,5 +1,5 @@
-# idunno/scheduler/core/training_api.py: the calls of clients about trainings. They are promised, as those
-# of api.py are.
+# idunno/scheduler/core/training_api.py: the calls of clients about trainings. They are promised, as
+# those of api.py are.
 from __future__ import annotations
 
 from typing import Final

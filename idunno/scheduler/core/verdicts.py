@@ -1,5 +1,5 @@
-# idunno/scheduler/core/verdicts.py: what the end of an attempt says about its workers (health.py), and
-# how people are told of it.
+# idunno/scheduler/core/verdicts.py: what the end of an attempt says about its workers (health.py),
+# and how people are told of it.
 from __future__ import annotations
 
 from collections.abc import Callable

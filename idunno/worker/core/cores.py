@@ -1,9 +1,10 @@
 # idunno/worker/core/cores.py: how a model uses the cores of its worker: by threads or by processes.
 #
-# Rule 1: The first process may use all cores, and it is measured how many it keeps busy. Until that is
-#         known it stays the only one.
-# Rule 2: Further processes get as many threads as it used, and there are as many as fill the cores. So a
-#         small model gets a process for each core, and one for which threads pay keeps its only one.
+# Rule 1: The first process may use all cores, and it is measured how many it keeps busy. Until that
+#         is known it stays the only one.
+# Rule 2: Further processes get as many threads as it used, and there are as many as fill the cores.
+#         So a small model gets a process for each core, and one for which threads pay keeps its
+#         only one.
 # Rule 3: Where node.toml says `slots` or `threads`, nothing is measured.
 from __future__ import annotations
 

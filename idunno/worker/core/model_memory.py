@@ -1,5 +1,5 @@
-# idunno/worker/core/model_memory.py: which models of a worker are loaded, and which are unloaded when
-# another one needs their memory.
+# idunno/worker/core/model_memory.py: which models of a worker are loaded, and which are unloaded
+# when another one needs their memory.
 #
 # Rule 1: A model needs the memory of its processes. Until that was measured it is guessed from the
 #         size of its files. The need of a loaded model never falls, so that one measurement more
@@ -7,8 +7,8 @@
 # Rule 2: Models without tasks here are unloaded first, the longest unused one before all others. A
 #         model that has tasks stays for ten times the time that it took to load. Then its
 #         next tasks have to wait, and it is unloaded when the present ones are done.
-# Rule 3: A model is always tried when nothing else is left to unload, unless it is known to need more
-#         than the limit that the user set.
+# Rule 3: A model is always tried when nothing else is left to unload, unless it is known to need
+#         more than the limit that the user set.
 # Rule 4: The memory of a model is reserved from before it is loaded until it is unloaded. A process
 #         that takes the place of a dead one needs no new reservation, so it never waits.
 # Rule 5: A model that the scheduler wants kept goes last, one process after another. It comes back
@@ -66,15 +66,15 @@ class Step(NamedTuple):
 
 
 class ModelMemory:
-    """Times are in ms of one steady clock. `limit`: bytes for all models. `strict`: the user set the
-    limit, so a model that is known to need more is refused."""
+    """Times are in ms of one steady clock. `limit`: bytes for all models. `strict`: the user set
+    the limit, so a model that is known to need more is refused."""
 
     def __init__(self, limit: int, *, strict: bool) -> None:
         self.limit, self._strict = limit, strict
         self.models: dict[Key, Model] = {}
         self._needs: dict[Key, int] = {}  # measured, also of models that are not held any more
 
-    # -- what is held here --------------------------------------------------------------------------------------------
+    # -- what is held here -------------------------------------------------------------------------
 
     def hold(self, key: Key, file_bytes: int) -> None:
         """This worker may load the model from now on."""
@@ -112,10 +112,11 @@ class ModelMemory:
         model.is_dismissed = not processes and model.is_loaded and (model.is_dismissed or model.kept > 0)
         model.kept = processes
 
-    # -- loading ------------------------------------------------------------------------------------------------------
+    # -- loading -----------------------------------------------------------------------------------
 
     def make_room(self, key: Key, now_ms: int, available: int) -> Step:
-        """What must happen so that the model can be loaded. `available`: free memory of the machine.
+        """What must happen so that the model can be loaded. `available`: free memory of the
+        machine.
 
         Raises ModelFailed if it can never be loaded here.
         """
@@ -126,8 +127,8 @@ class ModelMemory:
         return step or self._reserve(model)
 
     def in_the_way(self, key: Key, now_ms: int, available: int) -> tuple[Key, ...]:
-        """The unused models that have to go so that a kept one has a process more. There are none if it
-        fits, or if that would not be enough."""
+        """The unused models that have to go so that a kept one has a process more. There are none
+        if it fits, or if that would not be enough."""
         left, goes = self._free(available) - self.models[key].need, list[Key]()
         for other, _ in self._to_unload(key, now_ms):
             one = self.models[other]
@@ -144,8 +145,8 @@ class ModelMemory:
         return len(loaded) > 1 and sum(loaded) > self.limit
 
     def shrink(self, key: Key, now_ms: int) -> Step | None:
-        """What must happen because the models need more than was thought when `key` was loaded. None:
-        nothing."""
+        """What must happen because the models need more than was thought when `key` was loaded.
+        None: nothing."""
         return self._unload(key, self.limit - sum(one.reserved for one in self.models.values()), now_ms)
 
     def _unload(self, key: Key, left: int, now_ms: int) -> Step | None:
@@ -229,7 +230,7 @@ class ModelMemory:
                 f"allows {in_words(self.limit)}"
             )
 
-    # -- what others are told -----------------------------------------------------------------------------------------
+    # -- what others are told ----------------------------------------------------------------------
 
     def tell(self) -> list[tuple[Key, Model]]:
         """The models that are loaded, and those that were for a moment since the last call."""
@@ -247,7 +248,7 @@ class ModelMemory:
         loaded = [f"{model} ({in_words(one.reserved)})" for (model, _), one in self.models.items() if one.processes]
         return ", ".join(loaded[:8]) + (f" and {len(loaded) - 8} more" if len(loaded) > 8 else "")
 
-    # -- inside -------------------------------------------------------------------------------------------------------
+    # -- inside ------------------------------------------------------------------------------------
 
     def _reserve(self, model: Model) -> Step:
         model.loading |= not model.processes

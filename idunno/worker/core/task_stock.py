@@ -2,12 +2,12 @@
 #
 # Rule 1: a worker has one task for each slot, and one more whose input is fetched meanwhile. Others
 #         wait at the scheduler, where every worker may take them.
-# Rule 2: of short tasks it has more, up to STOCK_US of measured work for each slot. Otherwise the way
-#         to the scheduler would take longer than they do.
+# Rule 2: of short tasks it has more, up to STOCK_US of measured work for each slot. Otherwise the
+#         way to the scheduler would take longer than they do.
 # Rule 3: each input of a task takes room in the cache. So there are no more tasks than by rule 1
 #         whose inputs are large and not here yet.
-# Rule 4: a lease that is more than that is not taken. The next poll does not name it, so it is given
-#         back and no attempt is counted.
+# Rule 4: a lease that is more than that is not taken. The next poll does not name it, so it is
+#         given back and no attempt is counted.
 from __future__ import annotations
 
 from collections.abc import Collection
@@ -43,8 +43,8 @@ class TaskStock:
         return len(unfinished_us) <= self.slots + AHEAD
 
     def take(self, cost_us: int, unfinished_us: Collection[int], held: int, *, fetches: int) -> bool:
-        """Whether there is room for this task, which the scheduler has sent. `fetches`: the bytes of
-        its input, if that is not here yet."""
+        """Whether there is room for this task, which the scheduler has sent. `fetches`: the bytes
+        of its input, if that is not here yet."""
         # One more than was asked for: the scheduler may know of an end before this worker does.
         if len(unfinished_us) > self.slots + AHEAD and fetches > INPUT_BYTES:
             self._last_us = 0  # until a task is taken, ask for no more of such

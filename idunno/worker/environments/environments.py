@@ -1,7 +1,7 @@
 # idunno/worker/environments/environments.py: gives each model the packages of its requirements.txt.
 #
-# Rule 1: one worker resolves, and stores the wheels (resolver.py, wheel_lists.py). All install exactly
-#         these, from the store (installed.py). A failure is not stored.
+# Rule 1: one worker resolves, and stores the wheels (resolver.py, wheel_lists.py). All install
+#         exactly these, from the store (installed.py). A failure is not stored.
 # Rule 2: a model without requirements has the node's own packages.
 # Rule 3: a worker without a sandbox does nothing with the code of a user who is no admin.
 from __future__ import annotations

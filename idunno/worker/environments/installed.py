@@ -2,10 +2,10 @@
 #
 # Rule 1: a wheel is unpacked once, into packages/. An environment is a folder of hard links to its
 #         packages, so two models with the same PyTorch have it once, on the disk and in memory.
-# Rule 2: an environment exists when its .json file does, which is written after all else is synced. What
-#         no such file names is removed.
-# Rule 3: when the packages take more than their space, the longest unused environments go. One that is
-#         held stays.
+# Rule 2: an environment exists when its .json file does, which is written after all else is synced.
+#         What no such file names is removed.
+# Rule 3: when the packages take more than their space, the longest unused environments go. One that
+#         is held stays.
 from __future__ import annotations
 
 import asyncio
@@ -76,7 +76,8 @@ class Installed:
         await on_disk(lambda: unpacked.rename(self.package(wheel)))
 
     async def finish(self, wheels: Sequence[Wheel]) -> None:
-        """Make the environment, whose packages are there. Raises ModelFailed if there is no space."""
+        """Make the environment, whose packages are there. Raises ModelFailed if there is no
+        space."""
         environment = self.environment(wheels)
         sizes = await on_disk(lambda: self._link(wheels, environment))
         needed = await self.tidy(sizes)
@@ -88,8 +89,8 @@ class Installed:
         await on_disk(lambda: _commit(environment, sizes))
 
     async def tidy(self, coming: dict[str, int] | None = None) -> int:
-        """Remove what rules 2 and 3 do not keep, with room for the packages that are `coming`. Returns the
-        bytes of all that stays."""
+        """Remove what rules 2 and 3 do not keep, with room for the packages that are `coming`.
+        Returns the bytes of all that stays."""
         async with self._changing:
             held = list(self._held)
             tidying = asyncio.ensure_future(on_disk(lambda: self._tidy(held, coming or {})))
@@ -134,7 +135,8 @@ def _commit(environment: Path, sizes: dict[str, int]) -> None:
     with open(environment.with_suffix(".new"), "w", encoding="ascii") as file:
         json.dump(sizes, file)
         file.flush()
-        # One call for the whole disk, because a sync of each of ten thousand files would take minutes.
+        # One call for the whole disk, because a sync of each of ten thousand files would take
+        # minutes.
         if ctypes.CDLL(None, use_errno=True).syncfs(file.fileno()) != 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     environment.with_suffix(".new").rename(environment.with_suffix(".json"))

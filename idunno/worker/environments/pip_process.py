@@ -1,5 +1,6 @@
-# idunno/worker/environments/pip_process.py: the confined process in which pip resolves requirements, and
-# downloads their wheels. Its arguments are those of pip, and then the wheels that the model brings.
+# idunno/worker/environments/pip_process.py: the confined process in which pip resolves
+# requirements, and downloads their wheels. Its arguments are those of pip, and then the wheels that
+# the model brings.
 from __future__ import annotations
 
 import logging
@@ -27,7 +28,8 @@ def main() -> None:
     lacks_wheel: list[bool] = []
 
     def listen(record: logging.LogRecord) -> bool:
-        # pip says only in its log that an index did not answer, and then that the package does not exist.
+        # pip says only in its log that an index did not answer, and then that the package does not
+        # exist.
         said = re.match(r"Could not fetch URL (http\S+): (?!404)(.*) - skipping", record.getMessage())
         silent.extend([f"the index does not answer at {said[1]} ({said[2][-100:]})"] if said else [])
         lacks_wheel.append("(from versions: " in record.getMessage())

@@ -1,5 +1,5 @@
-# idunno/worker/environments/pip_settings.py: what this machine's configuration of pip says about where
-# packages come from.
+# idunno/worker/environments/pip_settings.py: what this machine's configuration of pip says about
+# where packages come from.
 #
 # Why: the resolver is confined, so the node must know which files it needs. It gets the settings as
 #      variables, and does not read the configuration itself.
@@ -30,7 +30,8 @@ class PipSettings(NamedTuple):
 
 
 def pip_settings(variables: Mapping[str, str]) -> PipSettings:
-    """`variables`: those of the node. Raises InvalidArgument for a configuration that pip cannot read."""
+    """`variables`: those of the node. Raises InvalidArgument for a configuration that pip cannot
+    read."""
     home = variables.get("HOME") or os.path.expanduser("~")
     named = [(name[4:], value) for name, value in variables.items() if name.startswith("PIP_") and value]
     settings = dict(DEFAULTS)

@@ -31,8 +31,8 @@ class Resolver:
         self._sandboxes, self._limits, self._variables = sandboxes, limits, variables
 
     async def resolve(self, wanted: Sequence[str], pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
-        """Leave the wheels in the folder, each under its hash. `pins`: versions that were chosen for
-        another platform. Raises ModelFailed with pip's last lines."""
+        """Leave the wheels in the folder, each under its hash. `pins`: versions that were chosen
+        for another platform. Raises ModelFailed with pip's last lines."""
         await on_disk(lambda: (folder / "wanted.txt").write_text("\n".join(wanted), encoding="utf-8"))
         await on_disk(lambda: (folder / "pins.txt").write_text("\n".join(pins), encoding="utf-8"))
         brought = str(folder / BROUGHT) if await on_disk((folder / BROUGHT).exists) else ""

@@ -1,7 +1,8 @@
-# idunno/worker/environments/wheel_lists.py: the wheels to which requirements were resolved, in the store.
+# idunno/worker/environments/wheel_lists.py: the wheels to which requirements were resolved, in the
+# store.
 #
-# Rule 1: the first worker that stores a list decides for all that can install its wheels. Whoever loses
-#         that race goes on with the winner's.
+# Rule 1: the first worker that stores a list decides for all that can install its wheels. Whoever
+#         loses that race goes on with the winner's.
 # Rule 2: a worker with another Python or processor adds a list of its own, with the same versions.
 # Rule 3: the wheels are stored before the list that names them.
 from __future__ import annotations

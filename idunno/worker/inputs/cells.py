@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from typing import Final
 
 GAPS: Final = frozenset(("", "na", "n/a", "nan", "null", "none", "#n/a", "#nv", "<na>", "nat", "\\n"))
-"""Cells without a value, as pandas, R, databases and spreadsheets in English and German write them."""
+"""Cells without a value, as pandas, R, databases and spreadsheets in English and German write
+them."""
 TRUTH: Final = {"true": 1, "false": 0, "wahr": 1, "falsch": 0}
 
 
@@ -18,8 +19,9 @@ _GROUPED: Final = re.compile(r"[+-]?\d{1,3}([\u00a0\u2009\u202f'\u2019]\d{3})+([
 
 
 def usual(cell: str) -> str:
-    """A number with the signs and digits of programs, and without what French and Swiss spreadsheets put
-    between thousands: narrow blanks and apostrophes. Other texts are only stripped."""
+    """A number with the signs and digits of programs, and without what French and Swiss
+    spreadsheets put between thousands: narrow blanks and apostrophes. Other texts are only
+    stripped."""
     cell = cell.strip()
     if cell.isascii() and "'" not in cell:
         return cell
@@ -65,7 +67,7 @@ def is_number(cell: object) -> bool:
     return isinstance(cell, int | float) and cell == cell
 
 
-# -- decimal commas and thousands -------------------------------------------------------------------------------------
+# -- decimal commas and thousands ------------------------------------------------------------------
 
 _COMMAS: Final = re.compile(
     r"[+-]?(\d{1,3}(\.\d{3})+|\d+)?,\d+([eE][+-]?\d+)?|[+-]?\d{1,3}(,\d{2,3})*,\d{3}(\.\d*)?|[+-]?\d{1,3}(\.\d{3}){2,}"
@@ -107,8 +109,8 @@ def is_thousand(cell: str) -> bool:
 
 
 def marks(cells: Iterable[str], others: Iterable[str] = ()) -> Marks | None:
-    """The marks that these cells of numbers prove; None if they could mean either. `others`: numbers
-    without commas, whose points may decide."""
+    """The marks that these cells of numbers prove; None if they could mean either. `others`:
+    numbers without commas, whose points may decide."""
     found = [usual(cell) for cell in cells if "," in cell]
     decimal = any(_DECIMAL.fullmatch(cell) for cell in found)
     thousands = any(_THOUSANDS.fullmatch(cell) for cell in found)

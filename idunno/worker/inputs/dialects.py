@@ -106,9 +106,9 @@ def _head(lines: Sequence[str], separator: str, *, whole: bool) -> _Head:
 
 
 def _line_by_line(lines: Sequence[str], head: _Head, want: Wanted) -> _Head:
-    """The head of a file with one text in each record. Below the name of the column, quotes are those
-    of a table, and a text may have several lines. Without one each line is a text, unless all texts
-    are in quotes."""
+    """The head of a file with one text in each record. Below the name of the column, quotes are
+    those of a table, and a text may have several lines. Without one each line is a text, unless all
+    texts are in quotes."""
     records = [(lines[start], end - start) for start, end in pairwise(head.starts) if lines[start].strip()]
     if not records:
         return head

@@ -22,7 +22,8 @@ AT_ONCE_BYTES: Final = 16 * 1024 * 1024
 more are made one after the other."""
 _BLANKS: Final = re.compile(r"\s*")
 _MEANT: Final = re.compile(rb"""\{|(\[\s*)+([{"']|-?[\d.]+[, ]\s*-?[\d.])|\[[ \r]*\n""")
-"""How a file begins that is meant as JSON, right or wrong. "[deleted]" and "[1] See" begin texts."""
+"""How a file begins that is meant as JSON, right or wrong. "[deleted]" and "[1] See" begin
+texts."""
 _COMMENTED: Final = re.compile(rb"((//[^\n]*\n|/\*[^\0]*?\*/)\s*)[{\[]")
 
 
@@ -123,13 +124,14 @@ def _after_blanks(text: str, at: int) -> int:
 
 
 def is_meant(sample: bytes) -> bool:
-    """Whether a file that begins so, and is no JSON, has a mistake. Else it is a table or a text."""
+    """Whether a file that begins so, and is no JSON, has a mistake. Else it is a table or a
+    text."""
     return _MEANT.match(sample) is not None
 
 
 def check_top(sample: bytes) -> None:
-    """Raises InvalidArgument for what people copy along with JSON. It would pass for a table, or for
-    a text in each line."""
+    """Raises InvalidArgument for what people copy along with JSON. It would pass for a table, or
+    for a text in each line."""
     if sample.startswith(b"```"):
         raise InvalidArgument("the input begins with ```, as code in Markdown does: remove its first and last line")
     if _COMMENTED.match(sample):
@@ -137,8 +139,8 @@ def check_top(sample: bytes) -> None:
 
 
 def is_lines(file: IO[bytes], *, broken: bool = False) -> bool:
-    """Whether each line is a value of its own. `file` stays where it is. `broken`: the first line may
-    be damaged."""
+    """Whether each line is a value of its own. `file` stays where it is. `broken`: the first line
+    may be damaged."""
     start = file.tell()
     lines = (line for line in iter(lambda: file.readline(MEMBER_BYTES_MAX), b"") if line.strip())
     first, second = next(lines, b""), next(lines, b"")

@@ -77,7 +77,8 @@ class Objects:
         return dict(zip(self._inputs, cells, strict=True)) if self._by_input else list(cells)
 
     def _respelled(self, record: dict[str, Any]) -> dict[str, Any]:
-        """The record with the names of the others, if it has them in another spelling: "Age" for "age"."""
+        """The record with the names of the others, if it has them in another spelling: "Age" for
+        "age"."""
         found: dict[str, Any] = {}
         for name, cell in record.items():
             usual = self._spelled.get(spelled(name), name)
@@ -181,7 +182,8 @@ def _transposed(columns: Mapping[str, Any]) -> list[object]:
 
 
 def _by_index(value: dict[str, Any], contract: Contract) -> list[object]:
-    """pandas' objects of objects: the rows lie inside of the columns, or the columns in the rows."""
+    """pandas' objects of objects: the rows lie inside of the columns, or the columns in the
+    rows."""
     want = wanted(contract)
     inner = list(next(iter(value.values())))
     if any(not isinstance(part, dict) or part.keys() != set(inner) for part in value.values()):

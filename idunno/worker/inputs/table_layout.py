@@ -134,7 +134,7 @@ def _is_empty_at(record: Record, place: int) -> bool:
     return place >= len(record) or is_empty(record[place])
 
 
-# -- the top ----------------------------------------------------------------------------------------------------------
+# -- the top ---------------------------------------------------------------------------------------
 
 
 def _top(records: Sequence[Record], width: int, want: Wanted) -> tuple[int, list[str] | None, str]:
@@ -208,8 +208,8 @@ def _full(record: Record, width: int) -> bool:
 
 
 def _header(records: Sequence[Record], width: int) -> int | None:
-    """The header among the records above the first query. Titles, dates and notes may stand above it,
-    with an empty row between."""
+    """The header among the records above the first query. Titles, dates and notes may stand above
+    it, with an empty row between."""
     above = [at for at, record in enumerate(records) if len(record) in (width, width - 1) and _full(record, width)]
     gap = max((at for at, record in enumerate(records) if is_blank(record)), default=-1)
     below = [at for at in above if at > gap] or above
@@ -231,8 +231,8 @@ def _after_units(records: Sequence[Record], at: int, width: int, names: list[str
 
 
 def _more_names(records: Sequence[Record], width: int) -> int:
-    """So many records below a header belong to it: pandas writes several rows of names, and then one
-    with nothing but the name of the index."""
+    """So many records below a header belong to it: pandas writes several rows of names, and then
+    one with nothing but the name of the index."""
     for at in range(1, len(records) - 1):
         record, above = records[at], [cell for record in records[:at] for cell in record]
         alone = len(record) == width > 2 and is_blank(record[1:]) and not is_empty(record[0])
@@ -244,8 +244,8 @@ def _more_names(records: Sequence[Record], width: int) -> int:
 
 
 def _are_units(record: Record, below: Record) -> bool:
-    """(cm), kg, % ...: no number, and something in the cells above numbers that a placeholder lacks. Or
-    the line below a header in Markdown.
+    """(cm), kg, % ...: no number, and something in the cells above numbers that a placeholder
+    lacks. Or the line below a header in Markdown.
 
     Counts and years have no unit, so some cells may be empty. Then the others differ, and no text
     stands above other texts: else the record is a query with gaps.
@@ -274,8 +274,8 @@ def _commented(records: Sequence[Record], width: int) -> list[str] | None:
 
 
 def _counted(records: Sequence[Record], data: int, width: int, want: Wanted) -> tuple[int, list[str] | None, str]:
-    """Whole numbers at equal steps may be names of columns: 0, 1, 2 ... of pandas, or 400, 402 ... of
-    a spectrum."""
+    """Whole numbers at equal steps may be names of columns: 0, 1, 2 ... of pandas, or 400, 402 ...
+    of a spectrum."""
     below = [record for record in records[data + 1 :] if len(record) == width and not is_blank(record)][:SAMPLE]
     names = ["" if cell is None else str(cell).strip() for cell in records[data]]
     counted = [_whole(row[0]) for row in below] == list(range(len(below)))  # as pandas' index
@@ -321,7 +321,7 @@ def _has_decimals(cell: object) -> bool:
     return is_number(cell) and any(mark in str(cell).lower() for mark in ".,e")
 
 
-# -- the columns ------------------------------------------------------------------------------------------------------
+# -- the columns -----------------------------------------------------------------------------------
 
 
 def _without_header(body: Sequence[Record], width: int, want: Wanted) -> Found:
@@ -381,12 +381,12 @@ def _right(body: Sequence[Record], width: int, numbers: Sequence[int]) -> float:
     return right / len(body)
 
 
-# -- one column of text -----------------------------------------------------------------------------------------------
+# -- one column of text ----------------------------------------------------------------------------
 
 
 def header_of_texts(records: Sequence[Record]) -> int:
-    """The first record with anything in it, or the one with the name of a column of text below titles
-    and comments."""
+    """The first record with anything in it, or the one with the name of a column of text below
+    titles and comments."""
     width = _width(records)
     first = next(at for at, record in enumerate(records) if not is_blank(record))
     for at, record in enumerate(records[:TITLES_MAX]):

@@ -187,7 +187,8 @@ def is_usual(name: str) -> bool:
 
 
 def names_text(word: str, want: Wanted) -> bool:
-    """Whether the first line of texts is the name of their column. "Great content" may be a text."""
+    """Whether the first line of texts is the name of their column. "Great content" may be a
+    text."""
     word = word.strip()
     return word in want.inputs or (is_usual(word) and len(word.split()) == 1 and word[-1].isalnum())
 

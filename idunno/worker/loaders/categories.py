@@ -1,7 +1,8 @@
 # idunno/worker/loaders/categories.py: the categories that a model of tables was trained with.
 #
-# Rule 1: a table does not say whether 10115 is a number or a text, and an encoder takes the wrong one for
-#         a new category without a word. So a cell gets the type that the model's categories have.
+# Rule 1: a table does not say whether 10115 is a number or a text, and an encoder takes the wrong
+#         one for a new category without a word. So a cell gets the type that the model's categories
+#         have.
 # Rule 2: the user hears of a category that is new, and it is not changed: it may be meant so.
 from __future__ import annotations
 

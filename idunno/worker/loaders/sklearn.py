@@ -94,8 +94,8 @@ def _steps(model: Any) -> list[Any]:
 
 
 def _known(steps: Sequence[Any], names: Sequence[str]) -> Iterator[tuple[str, list[Any]]]:
-    """The categories of the columns that reach an encoder unchanged. `names`: the table's name for each
-    column that the first step gets, and "" for those that an earlier step has made."""
+    """The categories of the columns that reach an encoder unchanged. `names`: the table's name for
+    each column that the first step gets, and "" for those that an earlier step has made."""
     first, *others = steps
     if not type(first).__module__.startswith("sklearn."):
         return

@@ -42,7 +42,8 @@ class Rejected(Bad):
 
 
 Watcher: TypeAlias = Callable[[Contract, Group, Callable[[int], Mapping[str, Any]]], None]
-"""Hears of each group that a model has answered. The function gives a row's outputs by their names."""
+"""Hears of each group that a model has answered. The function gives a row's outputs by their
+names."""
 
 
 def named_outputs(contract: Contract, answer: Answered | Bad) -> Mapping[str, Any]:
@@ -80,7 +81,8 @@ class Model(Protocol):
         ...
 
     def tensors(self, group: Group) -> list[Array | list[Any]]:
-        """For each output its part for each query. Raises ModelFailed when the model rejects any."""
+        """For each output its part for each query. Raises ModelFailed when the model rejects
+        any."""
         ...
 
     def note(self, read: Callable[[], Chunk]) -> str:

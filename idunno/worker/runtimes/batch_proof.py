@@ -30,7 +30,8 @@ from idunno.worker.tensors.values import type_of
 PROOF_S: Final = 2.0
 QUERIES: Final = 8
 TOLERANCE: Final = 1e-3
-"""Of an output's largest value. Rows of one matrix are summed in another order than a single one."""
+"""Of an output's largest value. Rows of one matrix are summed in another order than a single
+one."""
 TOLERANCE_HALF: Final = 1e-2
 """For float16."""
 ALIKE: Final = 1e-5
@@ -42,12 +43,13 @@ LENGTHS: Final = (4, 32, 224, 1)
 
 Arrays: TypeAlias = Mapping[str, Array]
 Run: TypeAlias = Callable[[Arrays, Arrays, int], list[Any]]
-"""Runs queries: rows by input, values without a batch axis, and their number. Raises ModelFailed."""
+"""Runs queries: rows by input, values without a batch axis, and their number. Raises
+ModelFailed."""
 
 
 class OutOfTime(BaseException):
-    """A run was stopped because the time for the proof is over. A model's own `except Exception` lets it
-    pass."""
+    """A run was stopped because the time for the proof is over. A model's own `except Exception`
+    lets it pass."""
 
 
 @dataclass(frozen=True)
@@ -151,7 +153,7 @@ def _shape(result: Any) -> tuple[int, ...]:
     return np.shape(result) if isinstance(result, np.ndarray) else (len(result),) if isinstance(result, list) else ()
 
 
-# -- comparing answers ------------------------------------------------------------------------------------------------
+# -- comparing answers -----------------------------------------------------------------------------
 
 
 def _same(one: Any, other: Any, tolerance: float) -> bool:
@@ -188,7 +190,7 @@ def _largest(value: Any) -> float:
     return float(finite.max()) if finite.size else 0.0
 
 
-# -- made-up queries --------------------------------------------------------------------------------------------------
+# -- made-up queries -------------------------------------------------------------------------------
 
 
 def prove(contract: Contract, run: Run, measured: Collection[str], clock: Callable[[], float]) -> Contract:
@@ -265,8 +267,8 @@ def _fixed(contract: Contract, run: Run, made: _Made, measured: Collection[str])
 
 
 def _hangs_together(contract: Contract, run: Run, made: _Made) -> str:
-    """The first output in which a row changes if it gets other neighbours and another place. "": there
-    is none."""
+    """The first output in which a row changes if it gets other neighbours and another place. "":
+    there is none."""
     count, whole = contract.batch, made.shared()
     trials = TRIALS if made.size * count * TRIALS <= CHUNK_BYTES else 2
     rows, others = made.queries(count), made.queries(count * trials, scale=100)

@@ -1,9 +1,10 @@
 # idunno/worker/runtimes/batched_model.py: what models of all kinds do with their queries.
 #
 # Rule 1: the model's contract says which axis of each input and output is the queries, and whether
-#         they may run together. While that is open, real queries decide it before they are answered.
-# Rule 2: a model with a fixed number of queries gets exactly that many in each run. If there are too
-#         few, the last one is repeated.
+#         they may run together. While that is open, real queries decide it before they are
+#         answered.
+# Rule 2: a model with a fixed number of queries gets exactly that many in each run. If there are
+#         too few, the last one is repeated.
 from __future__ import annotations
 
 import math
@@ -144,11 +145,11 @@ class BatchedModel(ABC):
             given[port.name] = np.ascontiguousarray(array)
         return given
 
-    # -- whether queries may run together ------------------------------------------------------------
+    # -- whether queries may run together ----------------------------------------------------------
 
     def _decide(self, rows: Mapping[str, Array], whole: Mapping[str, Array]) -> None:
-        """Let real queries decide, before they are answered. Those that the model rejects alone have
-        no say."""
+        """Let real queries decide, before they are answered. Those that the model rejects alone
+        have no say."""
         try:
             self._compare(rows, whole, range(max(map(len, rows.values()))))
         except BatchRejected:

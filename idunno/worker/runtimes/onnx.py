@@ -117,7 +117,7 @@ class OnnxModel(BatchedModel):
     def free_memory(self) -> None:
         onnx_memory.free_unused()
 
-    # -- running ------------------------------------------------------------------------------------------------------
+    # -- running -----------------------------------------------------------------------------------
 
     def _answers(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
         results = self._run(rows, whole, count)
@@ -149,7 +149,7 @@ class OnnxModel(BatchedModel):
         except Exception as error:
             raise BatchRejected(count, reason(error, self._folder)) from error
 
-    # -- whether queries may run together -----------------------------------------------------------------------------
+    # -- whether queries may run together ----------------------------------------------------------
 
     def _proved(self, made: Contract, measured: frozenset[str]) -> Contract:
         """The contract after made-up queries were tried. Raises InvalidArgument if model.toml says

@@ -87,10 +87,10 @@ def contract_of(
 ) -> tuple[Contract, frozenset[str]]:
     """The contract before its proof, and the outputs whose batch axis must be measured.
 
-    `files`: the small ones of the model's folder. `categories`: by input of text those that the model
-    knows. `second`: take the second axis of inputs for which it is as good a guess as the first.
-    `whole`: take none, so that a run answers one query. `said`: what counts instead of model.toml.
-    Raises ModelFailed, and InvalidArgument for a mistake in model.toml.
+    `files`: the small ones of the model's folder. `categories`: by input of text those that the
+    model knows. `second`: take the second axis of inputs for which it is as good a guess as the
+    first. `whole`: take none, so that a run answers one query. `said`: what counts instead of
+    model.toml. Raises ModelFailed, and InvalidArgument for a mistake in model.toml.
     """
     for one in inputs:
         if one.type not in TYPES:
@@ -138,8 +138,8 @@ def contract_of(
 
 
 def in_rows(contract: Contract, rows: int) -> Contract | None:
-    """The contract by which the first release took one query as `rows` queries, because its inputs and
-    outputs all begin with this length. None if it refused them."""
+    """The contract by which the first release took one query as `rows` queries, because its inputs
+    and outputs all begin with this length. None if it refused them."""
     ports = (*contract.inputs, *contract.outputs)
     if rows < 2 or any(port.batch_axis is not None or port.shape[:1] != (rows,) for port in ports):
         return None
@@ -232,7 +232,8 @@ def _with_words(
 
 
 def _written(categories: Iterable[str]) -> str:
-    """How the whole numbers among categories are written: pandas has 1.0 where a column has gaps."""
+    """How the whole numbers among categories are written: pandas has 1.0 where a column has
+    gaps."""
     numbers = [word for word in categories if re.fullmatch(r"-?\d+(\.\d+)?", word)]
     kinds = {word.partition(".")[2] for word in numbers}
     return "1" if kinds == {""} else "1.0" if kinds == {"0"} else ""

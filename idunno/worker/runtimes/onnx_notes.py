@@ -1,5 +1,5 @@
-# idunno/worker/runtimes/onnx_notes.py: what queries hold that an ONNX model was not trained on. Such
-# a model answers all the same.
+# idunno/worker/runtimes/onnx_notes.py: what queries hold that an ONNX model was not trained on.
+# Such a model answers all the same.
 #
 # Rule 1: the user hears it, and nothing is changed: a new category or a gap may be meant so.
 from __future__ import annotations
@@ -31,7 +31,8 @@ _ASCII_WORDS: Final = b"[a-zA-Z0-9_]+"
 
 
 class Notes:
-    """Knows what a model was trained on. `model` is the .onnx file, which is looked at only once."""
+    """Knows what a model was trained on. `model` is the .onnx file, which is looked at only
+    once."""
 
     def __init__(self, model: memoryview, contract: Contract) -> None:
         self._texts = [port.name for port in contract.inputs if port.type == TEXT]

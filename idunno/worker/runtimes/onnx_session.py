@@ -1,8 +1,8 @@
 # idunno/worker/runtimes/onnx_session.py: opens a model file with onnxruntime.
 #
-# Rule 1: a model that changes the case of text wants the locale en_US.UTF-8, as each TfidfVectorizer
-#         of scikit-learn does. Containers and minimal systems lack it. They have C.UTF-8, whose
-#         letters are the same, so that one is lent under this name.
+# Rule 1: a model that changes the case of text wants the locale en_US.UTF-8, as each
+#         TfidfVectorizer of scikit-learn does. Containers and minimal systems lack it. They have
+#         C.UTF-8, whose letters are the same, so that one is lent under this name.
 from __future__ import annotations
 
 import ctypes

@@ -52,8 +52,8 @@ def values(result: Any, port: Port, rows: int) -> list[Any]:
 
 
 def best(parts: Sequence[Any], port: Port, contract: Contract) -> list[Any]:
-    """The labels with the highest values, for outputs that have a value for each label: of the whole
-    query, or of each of its tokens."""
+    """The labels with the highest values, for outputs that have a value for each label: of the
+    whole query, or of each of its tokens."""
     labels, count = contract.labels, contract.top_k
 
     def named(values: Array) -> list[Any]:

@@ -1,11 +1,11 @@
-# idunno/worker/runtimes/rejections.py: finds the queries for which a model rejects a whole batch, so
-# that the others get their answers.
+# idunno/worker/runtimes/rejections.py: finds the queries for which a model rejects a whole batch,
+# so that the others get their answers.
 #
 # Rule 1: a rejected batch is halved until the model takes the parts. What it rejects alone gets an
 #         error of its own.
 # Rule 2: an error is a query's own only if the model answers others. So a task whose queries are
-#         all rejected fails (worker/tally.py), and a large batch of which ALONE_MAX queries are rejected
-#         alone is not searched further.
+#         all rejected fails (worker/tally.py), and a large batch of which ALONE_MAX queries are
+#         rejected alone is not searched further.
 # Rule 3: a lack of memory may be the machine's fault. Such a query is named to the agent, and gets
 #         its error only if another process lacks the memory too.
 from __future__ import annotations

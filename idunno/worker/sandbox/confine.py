@@ -38,8 +38,8 @@ def why_not() -> str:
 
 
 def confine(*, read: Iterable[str], listed: Iterable[str], write: str, network: bool) -> None:
-    """From now on this process reads only below `read`, sees only names below `listed`, and writes only
-    below `write`. Raises OSError; then the process must end."""
+    """From now on this process reads only below `read`, sees only names below `listed`, and writes
+    only below `write`. Raises OSError; then the process must end."""
     if len(os.listdir("/proc/self/task")) != 1:
         raise OSError("a process with a second thread cannot be confined")
     _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)

@@ -1,5 +1,5 @@
-# idunno/worker/sandbox/folders.py: how files get into the folder of a confined process, and out of it.
-# These functions wait for the disk: call them in a thread.
+# idunno/worker/sandbox/folders.py: how files get into the folder of a confined process, and out of
+# it. These functions wait for the disk: call them in a thread.
 #
 # Rule 1: a file goes in as a hard link, so that it costs no time and no space.
 # Rule 2: what the process has left may be anything. No link in it is followed, and no depth of
@@ -46,8 +46,8 @@ def _link_file(source: str, target: str) -> None:
 
 
 def take(source: str, target: str, size: int) -> bool:
-    """Move a file out of a process's own folder. Returns False, and leaves nothing at `target`, unless it
-    is a plain file of that size."""
+    """Move a file out of a process's own folder. Returns False, and leaves nothing at `target`,
+    unless it is a plain file of that size."""
     try:
         os.rename(source, target)
     except (FileNotFoundError, NotADirectoryError, PermissionError):

@@ -1,5 +1,5 @@
-# idunno/worker/sandbox/limits.py: the node watches how much memory, disk and threads a confined process
-# takes, and how much it prints.
+# idunno/worker/sandbox/limits.py: the node watches how much memory, disk and threads a confined
+# process takes, and how much it prints.
 #
 # Rule 1: memory is what is resident. A limit of the address space would stop runtimes that reserve
 #         much and use little, and a cgroup needs rights that a node seldom has.
@@ -57,8 +57,8 @@ class Printed:
 
 
 async def passed_limit(pid: int, folder: str, limits: Limits) -> str:
-    """Watch the process, which writes below `folder`, until it has to end. Returns why; "" if it is ending
-    by itself."""
+    """Watch the process, which writes below `folder`, until it has to end. Returns why; "" if it is
+    ending by itself."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
     while True:
@@ -107,7 +107,8 @@ def _usage(pid: int) -> tuple[int, int, int]:
 
 
 def _files(pid: int, folder: str) -> tuple[int, int, int]:
-    """The bytes of the process in memory files, its bytes on the disk, and the free bytes of the disk."""
+    """The bytes of the process in memory files, its bytes on the disk, and the free bytes of the
+    disk."""
     nameless: dict[tuple[int, int], tuple[bool, int]] = {}
     with suppress(FileNotFoundError, PermissionError):  # the process is ending
         for descriptor in os.listdir(f"/proc/{pid}/fd"):
@@ -115,7 +116,8 @@ def _files(pid: int, folder: str) -> tuple[int, int, int]:
                 path = f"/proc/{pid}/fd/{descriptor}"
                 found, name = os.stat(path), os.readlink(path)
                 is_memory = name.startswith("/memfd:")
-                # An input that has left the cache has no name either, but the process has not written it.
+                # An input that has left the cache has no name either, but the process has not
+                # written it.
                 if stat.S_ISREG(found.st_mode) and not found.st_nlink and (is_memory or name.startswith(folder)):
                     nameless[found.st_dev, found.st_ino] = is_memory, found.st_blocks * 512
     in_memory = sum(size for is_memory, size in nameless.values() if is_memory)

@@ -40,7 +40,8 @@ def use_node_packages(path: Sequence[str]) -> None:
 
 
 def import_from_node(module: str, path: Sequence[str]) -> None:
-    """Import the node's module, and leave it to the environment which others of the node's are used."""
+    """Import the node's module, and leave it to the environment which others of the node's are
+    used."""
     before = set(sys.modules)
     sys.path[:] = path
     importlib.import_module(module)
@@ -65,7 +66,8 @@ class _Lender:
         return PathFinder.find_spec(name, self._path) if name in self._modules else None
 
     def find_distributions(self, context: Any) -> Iterator[Any]:
-        """For `importlib.metadata`: libraries ask for the versions of others, and idunno for plug-ins."""
+        """For `importlib.metadata`: libraries ask for the versions of others, and idunno for
+        plug-ins."""
         if context.name is not None and context.name.lower().replace("-", "_") not in LENT.values():
             return
         # Not PathFinder's: the package importlib_metadata, which MLflow imports, deletes that one.

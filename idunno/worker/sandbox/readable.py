@@ -1,8 +1,8 @@
-# idunno/worker/sandbox/readable.py: what every confined process may read: the system's libraries, and
-# the node's Python with its packages.
+# idunno/worker/sandbox/readable.py: what every confined process may read: the system's libraries,
+# and the node's Python with its packages.
 #
-# Rule 1: a folder on Python's path that is no site-packages, such as that of an editable install, may
-#         hold anything. Only its packages and modules can be read.
+# Rule 1: a folder on Python's path that is no site-packages, such as that of an editable install,
+#         may hold anything. Only its packages and modules can be read.
 from __future__ import annotations
 
 import os

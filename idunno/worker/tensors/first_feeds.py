@@ -1,5 +1,5 @@
-# idunno/worker/tensors/first_feeds.py: the arrays that a model's inputs get for some queries, as the
-# first release made them.
+# idunno/worker/tensors/first_feeds.py: the arrays that a model's inputs get for some queries, as
+# the first release made them.
 #
 # Rule 1: jobs whose plan names no rules are read so to their end: this never changes.
 # Rule 2: the first axis of every input is the queries. Models for which that is wrong are fed by

@@ -1,4 +1,5 @@
-# idunno/worker/tensors/first_rules.py: a query's value as a tensor row, as the first release made it.
+# idunno/worker/tensors/first_rules.py: a query's value as a tensor row, as the first release made
+# it.
 #
 # Rule 1: without a model.toml the input's signature decides: images are resized to a fixed height
 #         and width, in NCHW or NHWC with 1 or 3 channels, divided by 255 for floating-point inputs

@@ -81,7 +81,8 @@ def _check_values(rule: PictureRule, channels: str) -> None:
 
 
 def _check_size(rule: PictureRule, height: int | None, width: int | None, port: Port) -> None:
-    """Raises InvalidArgument if no picture, or only one of a certain shape, has the input's size."""
+    """Raises InvalidArgument if no picture, or only one of a certain shape, has the input's
+    size."""
     made = rule.crop or rule.letterbox or rule.size or (0, 0)  # 0: it depends on the picture
     if any(wanted not in (None, side) for wanted, side in zip((height, width), made, strict=True)):
         sides = " x ".join(str(side) if side else "any" for side in made)

@@ -1,7 +1,7 @@
 # idunno/worker/tensors/values.py: numbers and text in the type and shape of a model's input.
 #
-# Rule 1: the input's type decides how a value is read: "007" is text for an input of text, and 7 for
-#         one of numbers.
+# Rule 1: the input's type decides how a value is read: "007" is text for an input of text, and 7
+#         for one of numbers.
 # Rule 2: numbers are cast, never scaled. A value that the type cannot hold is refused.
 # Rule 3: many rows are read at once. Only if that fails each value is looked at.
 from __future__ import annotations

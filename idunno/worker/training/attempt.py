@@ -1,5 +1,5 @@
-# idunno/worker/training/attempt.py: one attempt at a training: its packages, its files, its script, and
-# the model that the script has written.
+# idunno/worker/training/attempt.py: one attempt at a training: its packages, its files, its script,
+# and the model that the script has written.
 #
 # Rule 1: the script runs beside the worker's slots, at the lowest priority, with all cores.
 # Rule 2: a model that runs code is served with the packages that it was trained with.
@@ -41,8 +41,8 @@ class Attempts:
         self._threads = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(cores))
 
     async def run(self, training: Training, printout: Printout) -> tuple[str, list[FileVersion]]:
-        """Returns the kind and the stored files of the model. Raises ModelFailed or InvalidArgument for
-        what another attempt would not mend, and other IdunnoErrors."""
+        """Returns the kind and the stored files of the model. Raises ModelFailed or InvalidArgument
+        for what another attempt would not mend, and other IdunnoErrors."""
         files = [self._stored(file) for file in training.files]
         async with AsyncExitStack() as stack:
             progress = Progress()

@@ -1,7 +1,8 @@
-# idunno/worker/training/finder_process.py: the confined process that finds the model which a script has
-# written, and copies its files into `model/`.
+# idunno/worker/training/finder_process.py: the confined process that finds the model which a script
+# has written, and copies its files into `model/`.
 #
-# Why: the script may have left links, and files made to break whoever reads them. Here they lead nowhere,
+# Why: the script may have left links, and files made to break whoever reads them. Here they lead
+# nowhere,
 #      and the node reads only what this process has written.
 from __future__ import annotations
 
@@ -39,8 +40,8 @@ def main() -> None:
 
 
 def written_model(model: str, work: Path, given: Path) -> FoundModel:
-    """The file or folder below `work` that is called as the model is, with or without a suffix, and that
-    the script has written. Raises InvalidArgument."""
+    """The file or folder below `work` that is called as the model is, with or without a suffix, and
+    that the script has written. Raises InvalidArgument."""
     written = [path for path in sorted(work.rglob("*")) if _is_written(path, given / path.relative_to(work))]
     found: dict[Path, FoundModel] = {}
     refusals = []

@@ -1,7 +1,7 @@
 # idunno/worker/training/records.py: the state of each training, which is a file in the store.
 #
-# Rule 1: every change names the version that it replaces. So of two workers that take a training, or of
-#         its end and a cancel, exactly one counts.
+# Rule 1: every change names the version that it replaces. So of two workers that take a training,
+#         or of its end and a cancel, exactly one counts.
 # Rule 2: a training that has ended never changes again.
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-# idunno/worker/training/script_process.py: the confined process that runs the script of a training, as
-# `python SCRIPT` would in a folder with all its files.
+# idunno/worker/training/script_process.py: the confined process that runs the script of a training,
+# as `python SCRIPT` would in a folder with all its files.
 from __future__ import annotations
 
 import os
@@ -12,8 +12,8 @@ from typing import Final
 
 FOLDER: Final = "work"
 COPIED_BYTES_MAX: Final = 256 * 10**6
-"""The smallest files are copied, so that the script may change them. The others are links, which it can only
-read."""
+"""The smallest files are copied, so that the script may change them. The others are links, which it
+can only read."""
 
 
 def main() -> None:

@@ -1,11 +1,12 @@
-# idunno/worker/training/trainer.py: takes trainings for this worker, one at a time, and sees each to its
-# end.
+# idunno/worker/training/trainer.py: takes trainings for this worker, one at a time, and sees each
+# to its end.
 #
 # Rule 1: a worker takes a training by changing its record (records.py). Workers try in the order of
 #         turns.py, a moment apart, so that they seldom meet.
-# Rule 2: a script that fails ends the training. If its worker fails, another one begins it again, up to
-#         ATTEMPTS_MAX times in all. A model that is stored is not trained again.
-# Rule 3: the model is deployed in the name of the training's owner, with the rights that the owner has then.
+# Rule 2: a script that fails ends the training. If its worker fails, another one begins it again,
+#         up to ATTEMPTS_MAX times in all. A model that is stored is not trained again.
+# Rule 3: the model is deployed in the name of the training's owner, with the rights that the owner
+#         has then.
 from __future__ import annotations
 
 import asyncio
@@ -35,7 +36,8 @@ ATTEMPTS_MAX: Final = 5
 TURN_S: Final = 0.2
 TURNS_MAX: Final = 10
 LOOK_S: Final = 5.0
-"""While there is a training that has not ended, because pauses and the grace of workers end by the clock."""
+"""While there is a training that has not ended, because pauses and the grace of workers end by the
+clock."""
 CALL_S: Final = 60.0
 POLL_S: Final = 10.0
 FINAL: Final = (ModelFailed, InvalidArgument, PermissionDenied, NotFound)
@@ -47,8 +49,8 @@ class Coordinator(Cluster, Coordination, Protocol):
 
 
 class Trainer:
-    """`here`: calls this node. `eligible`: the nodes that work. `takes`: whether this node runs the code of
-    that owner."""
+    """`here`: calls this node. `eligible`: the nodes that work. `takes`: whether this node runs the
+    code of that owner."""
 
     def __init__(
         self,

@@ -1,9 +1,10 @@
-# idunno/worker/training/turns.py: which worker may take which training. All nodes work it out alike, from
-# the roster and the records.
+# idunno/worker/training/turns.py: which worker may take which training. All nodes work it out
+# alike, from the roster and the records.
 #
-# Rule 1: a machine runs one training at a time. Nodes with the same host in their address are one machine.
-# Rule 2: a training whose worker is lost waits again. A worker that has failed gets GRACE_MS to come back,
-#         because a training may have run for days.
+# Rule 1: a machine runs one training at a time. Nodes with the same host in their address are one
+#         machine.
+# Rule 2: a training whose worker is lost waits again. A worker that has failed gets GRACE_MS to
+#         come back, because a training may have run for days.
 from __future__ import annotations
 
 import zlib

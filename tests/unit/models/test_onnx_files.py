@@ -1,4 +1,5 @@
-# The data files that an .onnx file names, found without the onnx library and checked against files that it wrote.
+# The data files that an .onnx file names, found without the onnx library and checked against files
+# that it wrote.
 from __future__ import annotations
 
 from collections.abc import Sequence

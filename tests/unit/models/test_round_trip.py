@@ -1,4 +1,5 @@
-# What a model.toml says comes back whole: a file is read, its contract written, and that read again.
+# What a model.toml says comes back whole: a file is read, its contract written, and that read
+# again.
 from __future__ import annotations
 
 import json

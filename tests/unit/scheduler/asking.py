@@ -1,5 +1,5 @@
-# A simulated cluster that answers requests: the real placement and the real figures, on virtual time.
-# Requests are a fluid, which spreads over all processes of a model as the gateways spread it.
+# A simulated cluster that answers requests: the real placement and the real figures, on virtual
+# time. Requests are a fluid, which spreads over all processes of a model as the gateways spread it.
 from __future__ import annotations
 
 import random

@@ -1,4 +1,5 @@
-"""A real machine behind a coordinator that commits at once, with a SchedulerService on each node: no wire, no disk."""
+"""A real machine behind a coordinator that commits at once, with a SchedulerService on each node:
+no wire, no disk."""
 
 from __future__ import annotations
 
@@ -161,7 +162,7 @@ class World:
         for node in self.nodes.values():
             await node.service.stop()
 
-    # -- a worker in few words ----------------------------------------------------------------------------------------
+    # -- a worker in few words ---------------------------------------------------------------------
 
     async def at_leader(self, method: Method[Any, Any], request: Any, worker: int, body: bytes = b"") -> Any:
         assert self.leader is not None

@@ -1,5 +1,6 @@
-# A simulated cluster of workers that have more models than memory: the real dispatcher and the real accounts of the
-# workers' memory, on virtual time. Computing and loading take as long as the test declares.
+# A simulated cluster of workers that have more models than memory: the real dispatcher and the real
+# accounts of the workers' memory, on virtual time. Computing and loading take as long as the test
+# declares.
 from __future__ import annotations
 
 import heapq
@@ -60,7 +61,7 @@ class Worker:
         for model in world.models.values():
             self.memory.hold(model.key, 0)
 
-    # -- what the agent does ------------------------------------------------------------------------------------------
+    # -- what the agent does -----------------------------------------------------------------------
 
     def poll(self) -> None:
         if not self.alive:
@@ -259,7 +260,7 @@ class Sharing:
         self.carry_out(self.dispatch.wake(now_ms))
         self.later(TICK_MS, self._tick)
 
-    # -- what came out ------------------------------------------------------------------------------------------------
+    # -- what came out -----------------------------------------------------------------------------
 
     def rates(self, from_ms: int, to_ms: int) -> dict[str, float]:
         """Queries per second and weight of each model."""

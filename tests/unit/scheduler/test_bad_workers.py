@@ -1,4 +1,5 @@
-"""A worker that fails what others can do: what the scheduler writes, tells, and remembers, over a real machine."""
+"""A worker that fails what others can do: what the scheduler writes, tells, and remembers, over a
+real machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Workers that die, leaders that change, answers that get lost: every query is answered once, whatever the order."""
+"""Workers that die, leaders that change, answers that get lost: every query is answered once,
+whatever the order."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ def ends(outputs: list[Output]) -> list[EndAttempt]:
     return [o for o in outputs if isinstance(o, EndAttempt)]
 
 
-# -- handing out ------------------------------------------------------------------------------------------------------
+# -- handing out -----------------------------------------------------------------------------------
 
 
 def test_tasks_of_a_job_go_out_in_order_each_once() -> None:
@@ -252,7 +252,7 @@ def test_what_comes_back_is_handed_out_first_and_then_the_lowest_that_is_ready()
         assert len(world.dispatch.queues._jobs["j"].back) <= 40
 
 
-# -- what is given back -----------------------------------------------------------------------------------------------
+# -- what is given back ----------------------------------------------------------------------------
 
 
 def test_a_lost_workers_tasks_go_to_others_when_the_log_has_counted_the_attempt() -> None:
@@ -412,7 +412,7 @@ def test_what_was_not_answered_is_not_charged() -> None:
     assert world.dispatch.queues.clock.time("a") == 0
 
 
-# -- a new leader -----------------------------------------------------------------------------------------------------
+# -- a new leader ----------------------------------------------------------------------------------
 
 
 def test_a_new_leader_takes_over_what_workers_hold_and_lends_nothing_twice() -> None:
@@ -469,7 +469,7 @@ def test_two_workers_that_hold_the_same_task_the_first_to_say_so_keeps_it() -> N
     assert drops(world.poll("n2", held, free=0), "n2") == [held]
 
 
-# -- why --------------------------------------------------------------------------------------------------------------
+# -- why -------------------------------------------------------------------------------------------
 
 
 def test_every_lease_has_a_reason_and_those_that_are_alike_are_counted() -> None:

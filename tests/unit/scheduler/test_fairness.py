@@ -19,7 +19,8 @@ from tests.unit.scheduler.ready import Readies
 
 @dataclass
 class Bench:
-    """Workers that run tasks of known cost on a virtual clock, each with one task at a time, around the real dispatcher."""
+    """Workers that run tasks of known cost on a virtual clock, each with one task at a time, around
+    the real dispatcher."""
 
     cost_us: dict[str, int]
     workers: int

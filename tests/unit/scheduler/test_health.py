@@ -1,4 +1,5 @@
-"""Who is to blame for a failed task, and what follows: by example, and in worlds of good and bad workers and tasks."""
+"""Who is to blame for a failed task, and what follows: by example, and in worlds of good and bad
+workers and tasks."""
 
 from __future__ import annotations
 
@@ -38,7 +39,7 @@ def takes(health: Health, node: NodeId, now_ms: int, *busy_with: str, model: str
     return health.may_take(node, model, ALL[model], set(busy_with), now_ms)
 
 
-# -- by example -------------------------------------------------------------------------------------------------------
+# -- by example ------------------------------------------------------------------------------------
 
 
 def test_a_worker_on_which_tasks_fail_in_a_row_is_set_aside_and_says_why() -> None:
@@ -150,12 +151,13 @@ def test_a_task_that_failed_is_for_the_best_worker_that_there_is() -> None:
     assert health.may_retry(A, "m", frozenset({A}), {A})
 
 
-# -- worlds -----------------------------------------------------------------------------------------------------------
+# -- worlds ----------------------------------------------------------------------------------------
 
 
 @dataclass
 class Toil:
-    """Workers with a speed each do the tasks of jobs; some workers fail at once at everything, some tasks everywhere."""
+    """Workers with a speed each do the tasks of jobs; some workers fail at once at everything, some
+    tasks everywhere."""
 
     speeds_ms: dict[str, int]
     bad: set[str] = field(default_factory=set)

@@ -1,4 +1,5 @@
-"""Who loads a new version first: one worker, so that the old version goes on serving on the others."""
+"""Who loads a new version first: one worker, so that the old version goes on serving on the
+others."""
 
 from __future__ import annotations
 

@@ -73,7 +73,8 @@ def test_a_node_nobody_has_seen_is_failed_after_a_while() -> None:
 
 
 def test_a_node_of_which_only_an_older_process_is_heard_is_failed_after_a_while() -> None:
-    """All lost power, its disk came from an image: nobody hears it, and nobody has seen the process that the roster knows."""
+    """All lost power, its disk came from an image: nobody hears it, and nobody has seen the process
+    that the roster knows."""
     presence = Presence(ME)
     assert say(presence, roster(boot=4), view("active", boot=3), 0) == []
     assert say(presence, roster(boot=4), view("failed", boot=3), UNSEEN_MS - 1) == []

@@ -1,4 +1,5 @@
-"""Deploys and rollbacks of a model that serves: it never stops, and a job ends with the version that it began with."""
+"""Deploys and rollbacks of a model that serves: it never stops, and a job ends with the version
+that it began with."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-# What one change costs the scheduler does not grow with what there is besides it. Looks are counted, nothing is timed.
+# What one change costs the scheduler does not grow with what there is besides it. Looks are
+# counted, nothing is timed.
 from __future__ import annotations
 
 import asyncio

@@ -57,7 +57,7 @@ from tests.unit.scheduler.users import deploy, deployed, info, planned, put, rea
 RITA = Actor("rita", Role.READER)
 
 
-# -- models -----------------------------------------------------------------------------------------------------------
+# -- models ----------------------------------------------------------------------------------------
 
 
 async def test_a_deploy_is_undeployed_until_all_workers_are_ready_and_the_long_poll_sees_each_step() -> None:
@@ -187,7 +187,7 @@ async def test_batch_size_and_undeploy() -> None:
             await world.call(GET_MODEL, GetModel("digits"))
 
 
-# -- jobs -------------------------------------------------------------------------------------------------------------
+# -- jobs ------------------------------------------------------------------------------------------
 
 
 async def test_a_job_from_submit_to_its_outputs() -> None:

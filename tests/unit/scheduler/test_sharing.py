@@ -1,5 +1,5 @@
-"""Workers with more models than memory, on virtual time: each model gets its share, no worker idles, and little time goes
-into loading. `IDUNNO_LONG=1` searches five times as many worlds."""
+"""Workers with more models than memory, on virtual time: each model gets its share, no worker
+idles, and little time goes into loading. `IDUNNO_LONG=1` searches five times as many worlds."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_every_query_is_answered_once_whatever_comes_and_dies(seed: int) -> None
     assert set(world.times_answered.values()) == {1}
 
 
-# -- mistakes that these tests must find ------------------------------------------------------------------------------
+# -- mistakes that these tests must find -----------------------------------------------------------
 
 
 def complaints_of_some() -> Iterator[str]:
@@ -76,7 +76,7 @@ def test_workers_that_never_change_models_are_noticed(monkeypatch: pytest.Monkey
     assert any(" gets 0/s" in one for one in complaints_of_some())
 
 
-# -- single stories ---------------------------------------------------------------------------------------------------
+# -- single stories --------------------------------------------------------------------------------
 
 
 def test_a_hundred_models_asked_one_after_another_are_each_loaded_once_a_round() -> None:

@@ -23,7 +23,8 @@ TASK_MS = 60.0
 
 def unfair(world: Sharing, sizes: dict[str, int], from_ms: int, to_ms: int, allowed: float = SPREAD) -> list[str]:
     """The windows in which the rates of these models were further apart than allowed. `sizes`: the
-    queries of each one's tasks. A task counts when it ends, so a window may have one more or less."""
+    queries of each one's tasks. A task counts when it ends, so a window may have one more or
+    less."""
     found = []
     tasks = {name: size / world.models[name].weight * 1000 / WINDOW_MS for name, size in sizes.items()}
     for at_ms in range(from_ms, to_ms - WINDOW_MS + 1, 1_000):

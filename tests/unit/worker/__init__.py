@@ -1,4 +1,5 @@
-"""Some of these tests import onnxruntime themselves: its telemetry is off here as in a model's process."""
+"""Some of these tests import onnxruntime themselves: its telemetry is off here as in a model's
+process."""
 
 import os
 

@@ -87,8 +87,8 @@ def add_one(path: Path, width: int = 2, *, batch: int | str = "N") -> Path:
 
 
 def endless(path: Path, *, always: bool = False) -> Path:
-    """A model that never returns for rows with a 2 in them: a Loop of 2^62 rounds. Unless it does so
-    `always`, its proof takes no time."""
+    """A model that never returns for rows with a 2 in them: a Loop of 2^62 rounds. Unless it does
+    so `always`, its proof takes no time."""
     body = helper.make_graph(
         [helper.make_node("Identity", ["go"], ["go_on"]), helper.make_node("Sin", ["value"], ["next"])],
         "body",

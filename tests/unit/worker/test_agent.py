@@ -1,4 +1,5 @@
-# The agent against a scheduler that the test plays, with processes that the test plays too (and real ones in the last story).
+# The agent against a scheduler that the test plays, with processes that the test plays too (and
+# real ones in the last story).
 from __future__ import annotations
 
 import asyncio

@@ -1,5 +1,5 @@
-# Whether queries run together: what made-up queries prove, and what real ones decide. A query's answer is the same
-# whatever its neighbours are.
+# Whether queries run together: what made-up queries prove, and what real ones decide. A query's
+# answer is the same whatever its neighbours are.
 from __future__ import annotations
 
 from pathlib import Path
@@ -146,7 +146,7 @@ def test_rows_of_a_fixed_number_that_do_not_are_queries(tmp_path: Path) -> None:
         assert answers(model, [1, 2, 3, 4]) == [-1, -2, -3, -4]
 
 
-# -- real queries -----------------------------------------------------------------------------------------------------
+# -- real queries ----------------------------------------------------------------------------------
 
 PICKY = "<int64[2] s = {-1, 6}> { w = Reshape(x, s) y = %s }"
 """Takes only queries of six numbers, although its input says nothing about that."""

@@ -339,7 +339,8 @@ async def scripted(code: str, folder: Path) -> ChildRunner:
 
 
 async def test_a_child_does_not_choose_what_its_refusal_means(tmp_path: Path) -> None:
-    """A task that is "not ready" is given back and not counted: a hostile model could have it lent for ever."""
+    """A task that is "not ready" is given back and not counted: a hostile model could have it lent
+    for ever."""
 
     ready, refused = protocol.encode(protocol.Ready()), protocol.encode(protocol.Refused("not-ready", "no" * 5000))
     runner = await scripted(

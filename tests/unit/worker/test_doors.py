@@ -1,4 +1,5 @@
-# People's requests in the process that holds a model, asked through its door as the gateway does it.
+# People's requests in the process that holds a model, asked through its door as the gateway does
+# it.
 from __future__ import annotations
 
 import asyncio

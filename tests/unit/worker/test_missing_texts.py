@@ -1,5 +1,5 @@
-# A missing text is what the model calls it. scikit-learn's encoders are exported with their categories, and a gap of
-# the training data is one named "nan".
+# A missing text is what the model calls it. scikit-learn's encoders are exported with their
+# categories, and a gap of the training data is one named "nan".
 from __future__ import annotations
 
 from collections.abc import Sequence
@@ -21,7 +21,8 @@ RULES = "2:"
 
 
 def encoder(folder: Path, **categories: Sequence[str]) -> Model:
-    """A model with an input of text for each name, and for each a 1 at the place of its category."""
+    """A model with an input of text for each name, and for each a 1 at the place of its
+    category."""
     nodes = []
     for at, (name, words) in enumerate(categories.items()):
         kind, more = ("OneHotEncoder", {"cats_strings": words, "zeros": 1})

@@ -1,4 +1,5 @@
-# The contract of an ONNX model: what its signature, a model.toml and the configuration files in its folder settle.
+# The contract of an ONNX model: what its signature, a model.toml and the configuration files in its
+# folder settle.
 from __future__ import annotations
 
 import json

@@ -1,4 +1,5 @@
-# What a job's first queries hold that the model was not trained on: the user hears it with the count.
+# What a job's first queries hold that the model was not trained on: the user hears it with the
+# count.
 from __future__ import annotations
 
 from pathlib import Path
@@ -35,7 +36,8 @@ def test_texts_that_are_no_category_are_told(tmp_path: Path) -> None:
 
 
 def tree(folder: Path, *, gaps: int, before: str = "") -> None:
-    """A tree that asks whether x is at most 1. `gaps`: whether it knows where those without x go."""
+    """A tree that asks whether x is at most 1. `gaps`: whether it knows where those without x
+    go."""
     answers: dict[str, Any] = {"target_nodeids": [1, 2], "target_weights": [10.0, 20.0]}
     nodes = [
         helper.make_node(

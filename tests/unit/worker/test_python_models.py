@@ -1,4 +1,5 @@
-# Models that are Python functions: what they get, what becomes of their answers, and of their mistakes.
+# Models that are Python functions: what they get, what becomes of their answers, and of their
+# mistakes.
 # ruff: noqa: F811
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-# What a confined process can and cannot do to a node's directory, sockets and process that the test makes.
+# What a confined process can and cannot do to a node's directory, sockets and process that the test
+# makes.
 from __future__ import annotations
 
 import asyncio

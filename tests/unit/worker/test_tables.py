@@ -1,5 +1,5 @@
-# Tables of any content: what was written comes back, any part is that part of the whole, and hostile
-# files are refused.
+# Tables of any content: what was written comes back, any part is that part of the whole, and
+# hostile files are refused.
 from __future__ import annotations
 
 import csv
