@@ -1,5 +1,5 @@
 # idunno/node/services/gateway_invitations.py: introduces the gateways of two nodes to each other
-# (docs/decisions/0020-gateways-talk-to-each-other.md).
+# (docs/decisions/0017-gateways-talk-to-each-other.md).
 from __future__ import annotations
 
 import logging
