@@ -1,6 +1,7 @@
 # idunno/gateway/api/plain.py: idunno's own routes.
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ from idunno.wire.calls import Role
 PACKED_BYTES_MAX: Final = 100 * 1024
 """Larger bodies are read in the model's process. A megabyte of JSON would hold up all requests here
 for 5 ms."""
+_VERSION: Final = re.compile(rb"[?&]version=")
 
 
 class Plain:
@@ -72,6 +74,8 @@ class Plain:
     def predict(self, request: Request, model: str) -> None:
         body, headers = request.body, request.headers
         known = self._models.asked(model)
+        if _VERSION.search(request.target):
+            raise InvalidArgument(f"this route takes no version: ask /v2/models/{model}/versions/N/infer for one")
         packed = None
         if known.packer is not None and len(body) <= PACKED_BYTES_MAX and KEY not in headers and PREFER not in headers:
             packed = known.packer.pack(body)

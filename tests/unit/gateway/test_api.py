@@ -95,6 +95,12 @@ def test_rows_and_tables_are_answered(world: World, body: bytes, labels: list[in
     assert world.ask("POST", "/models/digits", whole, content_type=kind) == (200, answer)
 
 
+def test_a_version_in_the_query_is_refused_with_the_route_that_takes_one(world: World) -> None:
+    status, answer = world.ask("POST", "/models/digits?a=b&version=2", b"[1, 2, 3, 4]")
+    assert (status, "/v2/models/digits/versions/N/infer" in answer["error"]) == (400, True)
+    assert world.ask("POST", "/models/digits?app_version=2", b"[1, 2, 3, 4]")[0] == 200
+
+
 def test_only_small_plain_rows_are_packed_here(world: World) -> None:
     world.ask("POST", "/models/digits", b"[1, 2, 3, 4]")
     world.ask("POST", "/models/digits", b"[1, 2, 3, null]")
