@@ -287,6 +287,15 @@ def test_chunks_take_the_time_that_they_should() -> None:
     assert size.rows(0.25) == 250
 
 
+@pytest.mark.parametrize(("call_s", "row_s", "least", "most"), [(0.03, 0.0001, 250, 300), (0.0, 0.03, 1, 1.2)])
+def test_only_a_slow_call_makes_chunks_longer_than_wanted(call_s, row_s, least, most) -> None:
+    size, chunks = ChunkSize(), []
+    for _ in range(100):
+        chunks.append(size.rows(0.02))
+        size.took(chunks[-1], call_s + chunks[-1] * row_s)
+    assert least <= sum(chunks[50:]) / 50 <= most
+
+
 @pytest.mark.slow
 def test_a_file_that_is_no_model_is_refused_and_the_child_can_load_another(tmp_path: Path) -> None:
     wrong = tmp_path / "wrong"
