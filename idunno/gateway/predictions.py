@@ -20,7 +20,7 @@ from idunno.gateway.core.prediction import Load, Prediction, Relayed, Route, dig
 from idunno.gateway.guests import Guests
 from idunno.gateway.links import Holds
 from idunno.gateway.neighbours import Neighbours
-from idunno.gateway.node_link import NodeLink
+from idunno.gateway.node_link import NodeLink, Passage
 from idunno.gateway.served import LONE, Served
 from idunno.gateway.ways import Door, RelayedPrediction, Way, end
 from idunno.scheduler.printed_lines import without_lines
@@ -248,13 +248,16 @@ class Dispatcher:
         """Fail what is late, forget versions that nobody asks for any more, and tell the demand."""
         now, waits = self._loop.time(), False
         for key, served in list(self._served.items()):
+            # Only the nodes know whether it is being loaded, and their word may come too late.
+            is_far = any(isinstance(way, Passage) for way in served.busy_ways())
+            why = f"; it may still be loading: see `idunno explain {key[0]}`" if is_far else ""
             for prediction in served.queue.late(now):
-                end(prediction, DeadlineExceeded(f"model {key[0]} was busy with others until the time was over"))
+                end(prediction, DeadlineExceeded(f"model {key[0]} was busy with others until the time was over{why}"))
             if served.queue:
                 self._flush(served)  # a process here may hang, and another node have one
             busy = list(served.busy_ways())
             for prediction in (one for way in busy for one in way.asked if one.deadline <= now):
-                end(prediction, DeadlineExceeded(f"model {key[0]} had not answered when the time was over"))
+                end(prediction, DeadlineExceeded(f"model {key[0]} had not answered when the time was over{why}"))
             if served.queue or busy:
                 waits = True
             elif not served.doors:

@@ -58,6 +58,9 @@ SILENT_TIMES: Final = 4
 """So many times the usual time for an answer is silence."""
 PASSED_MAX: Final = 256
 """Questions that the gateway has with other nodes. Each may hold a whole batch of requests."""
+TOLD_S: Final = 0.5
+"""A shorter wait for a model to be loaded is not worth a note."""
+WAITED: Final = "the request waited {:.1f} s for the model to be loaded"
 MISTAKE: Final = "this is a mistake in idunno: the node's log has it"
 
 
@@ -188,6 +191,7 @@ class ModelQuestions:
         loop = asyncio.get_running_loop()
         last: IdunnoError | None = None
         wake = False  # at first only who has the model loaded is asked
+        began_s = loop.time()
         while True:
             record = self._machine.registry.get(asked.model)
             if not record.unloaded_by and asked.version in self._machine.asked_versions(asked.model):
@@ -203,11 +207,14 @@ class ModelQuestions:
             self._rng.shuffle(nodes)
             nodes.sort(key=lambda node: (self._silent.get(node, 0.0) > loop.time(), node != self._me))
             found = await self._first(nodes, question, data, ends_s)
+            is_loading = wake and isinstance(last, NotReady)
             if isinstance(found, tuple):
-                return found
+                return (_with_wait(found[0], loop.time() - began_s), found[1]) if is_loading else found
             last = found or last
             if loop.time() + AGAIN_S >= ends_s:
                 why = f": {last}" if last is not None else ""
+                if is_loading and found is None and nodes:
+                    why = f": {WAITED.format(loop.time() - began_s)}; see `idunno explain {asked.model}`"
                 raise DeadlineExceeded(f"no process of model {asked.model} answered in time{why}")
             if wake:
                 await asyncio.sleep(AGAIN_S)
@@ -254,6 +261,18 @@ class ModelQuestions:
             await stream.end()
             content = await _all(stream.receive)
             return await stream.answer(), content
+
+
+def _with_wait(answer: Predicted, took_s: float) -> Predicted:
+    """The answer of a model that had to be loaded, with a note of that for each request."""
+    if not answer.answer or took_s < TOLD_S:
+        return answer
+    answered = decode_answer(answer.answer)
+    if took_s - answered.took_s < TOLD_S:
+        return answer
+    said = WAITED.format(took_s - answered.took_s)
+    notes = {at: "; ".join(filter(None, (answered.notes.get(at), said))) for at in range(len(answered.rows))}
+    return msgspec.structs.replace(answer, answer=encode(msgspec.structs.replace(answered, notes=notes)))
 
 
 def _useful(found: tuple[Predicted, bytes]) -> tuple[Predicted, bytes]:

@@ -153,7 +153,7 @@ async def test_who_is_late_does_not_wait_for_another_node(monkeypatch: pytest.Mo
         late, patient = w.submit(in_s=0.05), w.submit()
         asked, _ = await w.asked()
         await late.ended()
-        assert "had not answered when the time was over" in str(late.error)
+        assert "had not answered when the time was over; it may still be loading" in str(late.error)
         w.tell(Predicted(asked.id, encode(Answered(1, [1, 1], 0.001))), b"1\n2\n")
         await patient.ended()
         assert patient.answer == Outputs(1, (b"2",))

@@ -38,7 +38,7 @@ from idunno.node.services import gateway, http_sockets
 from idunno.node.services.gateway import GatewayProcess
 from idunno.node.services.model_questions import ModelQuestions
 from idunno.node.services.people_calls import PeopleCalls
-from idunno.worker.door_protocol import AskBody
+from idunno.worker.door_protocol import Answered, AskBody, decode_answer
 from idunno.worker.door_protocol import encode as encode_question
 from idunno.worker.doors import Door, Doors
 from idunno.worker.packets import Packet, Packets, close_all
@@ -367,6 +367,20 @@ async def test_another_node_is_asked_until_one_answers(monkeypatch: pytest.Monke
     nodes = Nodes(me=[lost], other=[lost], third=[lost])
     late = await passed(nodes, registry, left_s=0.15)
     assert (late.code, late.text) == (DeadlineExceeded.code, "no process of model m answered in time: it is off")
+
+
+async def test_a_request_is_told_how_long_it_waited_for_its_model(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("idunno.node.services.model_questions.TOLD_S", 0.0)
+    registry = Registry()
+    registry.record = record(on=(OTHER,))
+    asleep = Predicted(0, code="not-ready", text="it has no process")
+    answer = Predicted(0, encode_question(Answered(1, [1, 1], 0.0, notes={1: "guessed"})))
+    notes = decode_answer((await passed(Nodes(other=[asleep, answer]), registry)).answer).notes
+    assert notes[0].endswith(" s for the model to be loaded")
+    assert notes[1] == f"guessed; {notes[0]}"
+    assert (await passed(Nodes(other=[answer]), registry)).answer == answer.answer
+    late = await passed(Nodes(other=[asleep, "silent"]), registry, left_s=0.4)
+    assert late.text.endswith(" s for the model to be loaded; see `idunno explain m`")
 
 
 async def test_a_mistake_of_ours_is_an_answer_too() -> None:
