@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+import idunno
 from idunno.base.errors import DeadlineExceeded, InvalidArgument
 from idunno.cli import render
 from idunno.cli.running import note
@@ -47,14 +48,25 @@ def deploy_folder(cluster: Path, folder: Path) -> list[dict[str, Any]]:
     while True:
         busy = ("deploying", "waits") if time.monotonic() - began_s < COPY_S else ("deploying",)
         done = not any(entry.state in busy for entry in record.entries.values())
-        for name, entry in sorted(record.entries.items()):
+        with idunno.connect(node) as connected:
+            entries = as_they_are(record.entries, {info.model for info in connected.models()})
+        for name, entry in sorted(entries.items()):
             if shown.get(name) != entry and (done or entry.state != "waits"):
                 shown[name] = entry
                 note(render.printable(f"{folder / name}: {_said(entry)}"))
         if done:
             note(f"{node.name} deploys what is copied to {folder}; `idunno grep 'folder of models'` tells of it")
-            return [{"path": str(folder / name), **msgspec.structs.asdict(one)} for name, one in record.entries.items()]
+            return [{"path": str(folder / name), **msgspec.structs.asdict(one)} for name, one in entries.items()]
         record = _next_record(node, folder)
+
+
+def as_they_are(entries: dict[str, Entry], models: set[str]) -> dict[str, Entry]:
+    """The record tells what the node has deployed, and knows of no `undeploy` after that."""
+    why = "it was undeployed, and comes back by `idunno deploy` or when its files change"
+    return {
+        name: Entry("passed by", one.model, why) if one.state == "deployed" and one.model not in models else one
+        for name, one in entries.items()
+    }
 
 
 def _said(entry: Entry) -> str:

@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from idunno.base.errors import ModelFailed, NoQuorum
+from idunno.cli.model_folder import as_they_are
 from idunno.client import model_folder
 from idunno.client.model_folder import QUIET_S, ModelFolder
 from tests.unit.worker.python_models import write
@@ -60,6 +61,14 @@ async def test_models_are_deployed_once_and_others_are_passed_by_with_the_reason
     write(watched.folder, {"w.pkl": "new weights"})
     (watched.folder / "d.py").unlink()
     assert await watched.look() == ["a", "d"]
+
+
+async def test_a_model_that_was_undeployed_by_hand_is_not_called_deployed(watched):
+    write(watched.folder, {"a.py": CODE, "b.py": CODE})
+    await watched.look()
+    said = as_they_are(watched.watcher.record.entries, {"a"})
+    assert (said["a.py"].state, said["b.py"].state) == ("deployed", "passed by")
+    assert said["b.py"].why.startswith("it was undeployed")
 
 
 async def test_what_is_still_being_copied_waits_and_holds_up_no_other(watched):
