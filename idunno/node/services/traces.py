@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, PermissionDenied
+from idunno.base.ids import BEGINNING_MIN
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import JobRecord
 from idunno.diagnosis.core.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
@@ -209,6 +210,8 @@ class Traces:
             past for one in found for past in one.requests if actor.role is not Role.USER or past.client == actor.name
         ]
         if not jobs and not requests:
+            if len(what) < BEGINNING_MIN:
+                raise NotFound(f"{what!r} is too short: write at least {BEGINNING_MIN} characters of a job's id")
             others = f", and {', '.join(sorted(silent)[:8])} gave no answer" if silent else ""
             raise NotFound(
                 f"no job, request or trace of yours has the id {what}; a node keeps its last {KEPT:,} requests{others}"

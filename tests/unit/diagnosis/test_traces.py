@@ -82,6 +82,11 @@ async def test_a_user_sees_only_own_requests_and_a_reader_not_what_an_error_quot
     assert (await node.trace("r1", "carol", Role.READER)).spans[0].error == "400"
 
 
+async def test_too_short_an_id_is_called_so():
+    with pytest.raises(NotFound, match="'5f' is too short: write at least"):
+        await Node().trace("5f")
+
+
 async def test_only_what_the_caller_records_is_exported_and_only_once():
     traces = Node(past(1, "alice"), past(2, "alice", flags="00")).traces
     assert [len(await traces.take_sampled()) for _ in range(2)] == [1, 0]
