@@ -149,7 +149,9 @@ async def test_a_pth_file_runs_inside_and_the_nodes_other_packages_are_not_there
 async def test_a_process_that_passes_a_limit_is_ended_and_leaves_nothing(tmp_path, step, told):
     code = (
         "from idunno.base.memory_files import memory_file\n"
-        f"def main():\n    kept = []\n    for n in range(100):\n        {step}\n    time.sleep(30)\n"
+        f"def main():\n    kept = []\n    for n in range(100):\n        {step}\n"
+        # Files are measured again only when the process has computed for a tick of the clock.
+        "    for n in range(3000):\n        sum(range(100_000)); time.sleep(0.01)\n"
     )
     sandboxes = Sandboxes(str(tmp_path / "node"), Limits(60_000_000, 20_000_000, 20))
     sandbox = await sandboxes.start("fixture", environment=environment(tmp_path, code))
