@@ -43,7 +43,7 @@ class Slots:
             finally:
                 self._is_planning = False
             return
-        if self._free and not self._waiting:
+        if self._free:  # then nobody waits for it
             self._begin(model)
         else:
             await self._wait(_Waiting(model, is_plan, asyncio.get_running_loop().create_future()))
@@ -66,8 +66,10 @@ class Slots:
             raise
 
     def _next(self) -> None:
-        if self._waiting and self._free:
-            one = min(self._waiting, key=lambda one: (not one.is_plan, self._begun.get(one.model, 0)))
+        # A task that is cancelled leaves the list only when it runs again.
+        waiting = [one for one in self._waiting if not one.turn.cancelled()]
+        if waiting and self._free:
+            one = min(waiting, key=lambda one: (not one.is_plan, self._begun.get(one.model, 0)))
             self._waiting.remove(one)
             self._begin(one.model)
             one.turn.set_result(None)
