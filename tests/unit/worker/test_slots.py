@@ -55,3 +55,17 @@ async def test_a_task_that_is_dropped_gives_its_turn_away_whenever_that_happens(
     assert done == ["a4"]
     async with asyncio.timeout(1.0), slots.taken(("a", 1), is_plan=False):
         pass
+
+
+async def test_no_slot_is_lost_when_a_task_is_dropped_together_with_the_one_that_waits_for_it() -> None:
+    slots, done, ends = Slots(1), list[str](), asyncio.Event()
+    dropped = [asyncio.create_task(compute(slots, what, done, ends=ends)) for what in ("a1", "a2")]
+    await asyncio.sleep(0)
+    dropped[0].cancel()
+    newcomer = asyncio.create_task(compute(slots, "b1", done, ends=ends))  # it runs between their ends
+    dropped[1].cancel()
+    ended = await asyncio.gather(*dropped, return_exceptions=True)
+    assert [type(one) for one in ended] == [asyncio.CancelledError] * 2
+    assert done == ["a1", "b1"]
+    ends.set()
+    await newcomer
