@@ -213,8 +213,8 @@ class ModelQuestions:
             last = found or last
             if loop.time() + AGAIN_S >= ends_s:
                 why = f": {last}" if last is not None else ""
-                if is_loading and found is None and nodes:
-                    why = f": {WAITED.format(loop.time() - began_s)}; see `idunno explain {asked.model}`"
+                if is_loading and nodes:
+                    why = f": {WAITED.format(loop.time() - began_s)} ({last}); see `idunno explain {asked.model}`"
                 raise DeadlineExceeded(f"no process of model {asked.model} answered in time{why}")
             if wake:
                 await asyncio.sleep(AGAIN_S)

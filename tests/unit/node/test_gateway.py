@@ -379,8 +379,9 @@ async def test_a_request_is_told_how_long_it_waited_for_its_model(monkeypatch: p
     assert notes[0].endswith(" s for the model to be loaded")
     assert notes[1] == f"guessed; {notes[0]}"
     assert (await passed(Nodes(other=[answer]), registry)).answer == answer.answer
-    late = await passed(Nodes(other=[asleep, "silent"]), registry, left_s=0.4)
-    assert late.text.endswith(" s for the model to be loaded; see `idunno explain m`")
+    for then in ("silent", asleep):
+        late = await passed(Nodes(other=[asleep, then]), registry, left_s=0.4)
+        assert late.text.endswith(" s for the model to be loaded (it has no process); see `idunno explain m`")
 
 
 async def test_a_mistake_of_ours_is_an_answer_too() -> None:
