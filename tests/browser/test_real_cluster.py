@@ -93,7 +93,7 @@ def test_a_day_that_differs_is_told(page, cluster, client):
     client.infer("digits", noise).wait()
     assert "input mean of image: mostly" in cluster.command("models", "digits")
     page.open(f"http://{cluster.address}/#/models/digits")
-    page.shows("mean of image", ".quality .how")
+    page.shows("mean of image (input): mostly", ".quality")  # the sample decides which column is first
 
 
 def test_a_page_at_another_port_reads_and_changes_nothing(page, cluster, client):
