@@ -79,7 +79,7 @@ class Applications(Models):
         except (TypeError, ValueError) as error:
             raise InvalidArgument(f"the default of {application.name} is no JSON value: {error}") from None
         request = PutApplication(application, new_request(), only_new, missing_models)
-        return (await self._ask(SET_APPLICATION, request)).changed
+        return (await self._change_routes(SET_APPLICATION, request)).changed
 
     async def applications(self, name: str = "") -> list[Application]:
         """List the applications and the trials of models by name, or those called `name`.
@@ -118,7 +118,7 @@ class Applications(Models):
 
         >>> await cluster.remove_application("reader")
         """
-        await self._ask(REMOVE_APPLICATION, DeleteApplication(name, new_request()))
+        await self._change_routes(REMOVE_APPLICATION, DeleteApplication(name, new_request()))
 
     async def promote(self, model: str, percent: int = 100) -> ModelInfo:
         """Let the version on trial serve, or give it `percent` of the requests.

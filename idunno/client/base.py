@@ -7,16 +7,20 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import uuid
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from idunno.base.errors import DeadlineExceeded
-from idunno.wire.calls import A, Method, Q
+from idunno.base.errors import DeadlineExceeded, IdunnoError
+from idunno.scheduler.core.application_api import HEAR_S, SPREAD_NEWS
+from idunno.wire.calls import A, Empty, Method, Q
 
 if TYPE_CHECKING:
     from idunno.client.session import Session
     from idunno.sdfs.client.file_client import FileClient
+
+log = logging.getLogger("idunno.client")
 
 QUESTION_S: Final = 30.0
 """The limit for a question, or a change that is one command. Several elections fit into it."""
@@ -79,6 +83,19 @@ class Base:
     async def _ask(self, method: Method[Q, A], request: Q, deadline: Deadline | None = None) -> A:
         deadline = deadline or self._deadline()
         return await self.session.call(method, request, timeout_s=deadline.left_s(method.name))
+
+    async def _change_routes(self, method: Method[Q, A], request: Q) -> A:
+        """As `_ask`, for a change of what gateways answer, or to whom."""
+        answer = await self._ask(method, request)
+        await self._spread_news()
+        return answer
+
+    async def _spread_news(self) -> None:
+        """Wait until every node knows what has been changed, since the caller may ask any next."""
+        try:
+            await self.session.call(SPREAD_NEWS, Empty(), timeout_s=2 * HEAR_S)
+        except IdunnoError as error:  # the change is made all the same, and reaches them by the log
+            log.debug("not every node may know of the change yet: %s", error)
 
     async def _poll(self, method: Method[Q, A], request: Callable[[float], Q], deadline: Deadline) -> A | None:
         """Make one long poll with `request(wait_s)`.

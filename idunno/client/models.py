@@ -135,6 +135,7 @@ class Models(ModelFiles):
             if info.version > version:
                 raise ModelFailed(f"{info.model} version {version} was replaced by version {info.version} meanwhile")
             if info.state == "deployed":
+                await self._spread_news()
                 return info
             if info.state == "failed":
                 why = shortened(_why(info), FAILURE_CHARS)
@@ -170,7 +171,7 @@ class Models(ModelFiles):
 
         >>> await cluster.undeploy("digits")
         """
-        await self._ask(UNDEPLOY, UndeployModel(model, new_request()))
+        await self._change_routes(UNDEPLOY, UndeployModel(model, new_request()))
 
     async def models(self) -> list[ModelInfo]:
         """List the models, sorted by name.

@@ -134,7 +134,7 @@ class Operations(Base):
 
         >>> (await cluster.new_http_key("web-shop")).token
         """
-        return await self._ask(HTTP_KEY_NEW, NewHttpKey(user, new_request(), role, requests_per_s))
+        return await self._change_routes(HTTP_KEY_NEW, NewHttpKey(user, new_request(), role, requests_per_s))
 
     async def tokens(self) -> list[TokenRow]:
         """List the tokens, without their secrets.
@@ -153,7 +153,7 @@ class Operations(Base):
         """
         ids = [row.id for row in await self.tokens()]
         whole = (token_id if token_id in ids else begun_by(token_id, ids, "token")) or token_id
-        await self._ask(TOKEN_REVOKE, ById(whole, new_request()))
+        await self._change_routes(TOKEN_REVOKE, ById(whole, new_request()))
         return whole
 
     async def users(self) -> list[UserRow]:
@@ -168,7 +168,7 @@ class Operations(Base):
 
         >>> await cluster.revoke_user("alice")
         """
-        await self._ask(USER_REVOKE, ById(name, new_request()))
+        await self._change_routes(USER_REVOKE, ById(name, new_request()))
 
     async def leave(self, node: str) -> GoneNode:
         """Have a node leave for good, and wait until its copies are on other nodes.

@@ -309,6 +309,7 @@ class Node:
                 applier,
                 self.peers,
                 self.server,
+                read=self.coordinator.read,
                 doors=platform.doors,
                 spawn=platform.spawn_gateway,
                 wake=self.agent.wake,

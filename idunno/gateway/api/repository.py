@@ -17,7 +17,8 @@ from idunno.gateway.api.router import Route
 from idunno.gateway.http.errors import NotImplementedYet
 from idunno.gateway.http.request import Request
 from idunno.scheduler.core.api import GET_MODEL, LOAD, GetModel, LoadModel
-from idunno.wire.calls import A, Actor, Method, Q, Role
+from idunno.scheduler.core.application_api import SPREAD_NEWS
+from idunno.wire.calls import A, Actor, Empty, Method, Q, Role
 
 log = logging.getLogger("idunno.gateway")
 
@@ -83,6 +84,7 @@ class Repository:
             info = await self._node.call(GET_MODEL, GetModel(model, POLL_S, info), person, LOAD_S)
         if loaded and info.state == "failed":
             raise ModelFailed(f"model {model} cannot be loaded: {info.reason}")
+        await self._node.call(SPREAD_NEWS, Empty(), person, LOAD_S)
 
 
 def _parameters(body: bytes) -> dict[str, Any]:

@@ -177,7 +177,7 @@ class GatewayProcess:
         """Have a process of this node answer. Raises Exhausted, NotReady, DeadlineExceeded."""
         if not self.has(model, version):
             raise NotReady(f"node {self._name} has no process of model {model} now")
-        self._tell_now()  # the gateway must know the door
+        self.tell_now()  # the gateway must know the door
         self._number += 1
         number = self._number
         if not self._tell(Predict(number, model, version, question), [data]):
@@ -195,12 +195,12 @@ class GatewayProcess:
     def answer(self, answer: Predicted, data: bytes) -> None:
         """To a question that the gateway had for other nodes."""
         if answer.again:  # it must know first what has changed
-            self._tell_now()
+            self.tell_now()
         if self._packets is not None:
             self._answers.put(answer, [data])
 
     def _ask_application(self, asked: AskApplication, data: Sequence[Bytes]) -> bool:
-        self._tell_now()  # the gateway must know the application
+        self.tell_now()  # the gateway must know the application
         return self._tell(asked, data)
 
     def _close_sockets(self) -> None:
@@ -273,7 +273,7 @@ class GatewayProcess:
             self._untold = dict.fromkeys(record.model for record in self._machine.registry.models())
             self._untold_applications = dict.fromkeys(record.name for record in self._machine.applications.each())
             self._routes_due = True
-            self._tell_now()
+            self.tell_now()
             return await process.ended()
         finally:
             self._packets = None
@@ -306,9 +306,10 @@ class GatewayProcess:
 
     def _tell_soon(self) -> None:
         if self._telling is None:
-            self._telling = asyncio.get_running_loop().call_later(0.0, self._tell_now)
+            self._telling = asyncio.get_running_loop().call_later(0.0, self.tell_now)
 
-    def _tell_now(self) -> None:
+    def tell_now(self) -> None:
+        """Tell the gateway all that it does not know yet, as far as it has room."""
         if self._telling is not None:
             self._telling.cancel()
             self._telling = None
@@ -325,7 +326,7 @@ class GatewayProcess:
                 break
             del self._unopened[number]
         if self._untold or self._unopened or self._keys_due or self._routes_due:
-            self._telling = asyncio.get_running_loop().call_later(FULL_S, self._tell_now)
+            self._telling = asyncio.get_running_loop().call_later(FULL_S, self.tell_now)
 
     def _routes(self) -> Routes:
         routes = {model: self._models.of(model) for model in self._untold}
@@ -392,7 +393,7 @@ class GatewayProcess:
 
     async def _carry_out(self, people: PeopleCalls, call: Call) -> None:
         called = await people.carry_out(call)
-        self._tell_now()  # the next request may rely on what has changed
+        self.tell_now()  # the next request may rely on what has changed
         if self._packets is not None:
             self._answers.put(called)
 

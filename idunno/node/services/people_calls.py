@@ -16,11 +16,12 @@ from idunno.coordinator.machine.roster import Roster
 from idunno.gateway.core.access import Key
 from idunno.gateway.messages import Call, Called, ValidKeys
 from idunno.scheduler.core.api import GET_MODEL, LOAD
+from idunno.scheduler.core.application_api import SPREAD_NEWS
 from idunno.wire.calls import Actor, Caller, Method, Peer, Role
 from idunno.wire.codec import decode, encode
 from idunno.wire.local_user import local_actor
 
-METHODS: Final[dict[str, Method[Any, Any]]] = {method.name: method for method in (GET_MODEL, LOAD)}
+METHODS: Final[dict[str, Method[Any, Any]]] = {method.name: method for method in (GET_MODEL, LOAD, SPREAD_NEWS)}
 ONLOOKER: Final = Actor("anybody@http", Role.READER)
 """No user can have this name."""
 Serve = Callable[[socket.socket, Callable[[], Peer]], Awaitable[None]]

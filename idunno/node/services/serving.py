@@ -24,6 +24,7 @@ from idunno.node.services.http_addresses import HttpAddresses
 from idunno.node.services.http_sockets import addresses, is_open, listen
 from idunno.node.services.model_questions import ModelQuestions
 from idunno.node.services.people_calls import PeopleCalls
+from idunno.node.services.route_news import RouteNews
 from idunno.scheduler.core.messages import Demand
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Peers
@@ -46,6 +47,7 @@ class Serving:
         peers: Peers,
         server: Server,
         *,
+        read: Callable[[float], Awaitable[Machine]],
         doors: Doors,
         spawn: Spawn,
         wake: Callable[[str, int], Awaitable[None]],
@@ -74,6 +76,7 @@ class Serving:
         self._questions = ModelQuestions(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
         self._questions.applications = self._gateway.applications
         AllFigures(machine, self._gateway.applications, peers, server)
+        RouteNews(read, self._gateway.tell_now, peers, server)
         applier.subscribe(self._gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
 
     def start(self) -> None:

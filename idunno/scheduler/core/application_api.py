@@ -184,3 +184,7 @@ APPLICATION_FIGURES: Final = Method("application.figures", ByApplication, Applic
 PROMOTE: Final = Method("model.promote", PromoteVersion, ModelInfo, Role.USER, known_by="request")
 STORED_MODEL: Final = Method("model.stored", ByVersion, StoredModel, Role.READER)
 CONFIGURE: Final = Method("model.configure", ConfigureModel, Changed, Role.USER, known_by="request")
+SPREAD_NEWS: Final = Method("routes.spread", Empty, Empty, Role.USER, provisional=True)
+"""It is answered when every node's gateway knows all that was acknowledged before."""
+HEAR_S: Final = 2.0
+"""So long SPREAD_NEWS waits for a node. A dead one is known to be dead after about this time."""

@@ -20,6 +20,7 @@ from idunno.dashboard import api as dashboard
 from idunno.grep import messages as grep
 from idunno.quality import api as quality
 from idunno.scheduler.core import api as scheduler
+from idunno.scheduler.core.application_api import SPREAD_NEWS
 from idunno.sdfs.core import api as sdfs
 from idunno.wire.calls import Actor, Call, Empty, Method, Peer, Role, pack
 from idunno.wire.rpc import LocalCaller, Server
@@ -401,6 +402,7 @@ def _repair(world: World, call: Call[sdfs.Repair]) -> sdfs.RepairAnswer:
 
 
 HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
+    (SPREAD_NEWS, lambda world, call: Empty()),
     (sdfs.PUT_SMALL, _put_small),
     (sdfs.BEGIN, _begin),
     (sdfs.WRITE_BLOCK, _write),

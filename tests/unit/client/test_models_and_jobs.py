@@ -50,6 +50,14 @@ def onnx(tmp_path: Path) -> Path:
 # -- deploy ----------------------------------------------------------------------------------------
 
 
+def test_a_deploy_ends_when_all_nodes_know_of_it_and_also_where_they_cannot_be_told(onnx: Path) -> None:
+    fake = FakeCluster()
+    fake.world.model_story = [model("digits")]
+    fake.world.trouble = lambda node, method: NotFound("an older node") if method == "routes.spread" else None
+    assert play(fake, lambda cluster: cluster.deploy("digits", onnx)).state == "deployed"
+    assert len(fake.world.asked("routes.spread")) == 1
+
+
 def test_deploying_waits_until_every_worker_is_ready_and_shows_each_step(onnx: Path) -> None:
     fake = FakeCluster()
     half = [ModelWorker("n1", "ready"), ModelWorker("n2", "assigned")]

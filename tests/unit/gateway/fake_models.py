@@ -15,7 +15,8 @@ from idunno.base.errors import IdunnoError, NotFound
 from idunno.gateway.core.prediction import Body, Load, Outputs, Packed, Prediction, Route, Tensor
 from idunno.models.contract import Contract, Port
 from idunno.scheduler.core.api import LOAD, ModelInfo
-from idunno.wire.calls import Actor, Method
+from idunno.scheduler.core.application_api import SPREAD_NEWS
+from idunno.wire.calls import Actor, Empty, Method
 from idunno.worker.inputs.opening import open_source
 from idunno.worker.inputs.rows import Budget
 from idunno.worker.tensors.feeds import feeds
@@ -146,6 +147,8 @@ class FakeNode:
         self._unapplied: dict[str, str] = {}  # it is not the scheduler, so it knows of a change after a read
 
     async def call(self, method: Method[Any, Any], request: Any, person: Actor, timeout_s: float) -> Any:
+        if method is SPREAD_NEWS:
+            return Empty()
         if method is LOAD:
             self.asked.append((person, request))
         if request.model not in self._routes:
