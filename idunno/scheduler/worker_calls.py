@@ -37,7 +37,7 @@ from idunno.scheduler.core.messages import (
     WorkerReport,
 )
 from idunno.scheduler.core.queues import PLAN
-from idunno.scheduler.core.task_size import task_queries
+from idunno.scheduler.core.task_size import Cost, task_queries
 from idunno.scheduler.leader import Leading
 from idunno.scheduler.printed_lines import as_told_to, without_lines
 from idunno.scheduler.unconfined import present_actor
@@ -82,10 +82,10 @@ class WorkerCalls:
         if job is None or job.state != "planning":
             return Empty()  # it was reported before, or is not wanted any more
         timing = machine.registry.timing(job.model)  # of all versions of the model, which may differ
-        query_us = request.query_us or timing.sum_us / max(1, timing.count)
+        cost = Cost(request.query_us or -(-timing.sum_us // max(1, timing.count)), request.call_us)
         model = machine.registry.find(job.model)
         given = job.batch_size or (model.batch_size if model is not None else 0)
-        size = task_queries(given, request.queries, query_us, leading.dispatch.at_hand(job.model))
+        size = task_queries(given, request.queries, cost, leading.dispatch.at_hand(job.model))
         # A size that was chosen here grows as needed. A given size is kept, or refused with the
         # numbers.
         if not job.batch_size:

@@ -305,7 +305,7 @@ class Agent:
 
     def _cost_us(self, lease: Lease) -> int:
         host = self._hosts.get((lease.model, lease.model_version))
-        return host.query_us * (lease.last - lease.first) if host is not None else 0
+        return host.cost.task_us(lease.last - lease.first) if host is not None else 0
 
     async def _poll(self) -> PollAnswer | None:
         """The scheduler's answer, or None when there was something new to tell it first."""
@@ -314,9 +314,9 @@ class Agent:
         ready = [host.key for host in self._hosts.values() if host.serves]
         held = [work.now_held for work in self._works.values()]
         loaded = [
-            LoadedModel(*key, one.need, one.load_ms, self._hosts[key].query_us, not one.is_loaded, one.processes)
+            LoadedModel(*key, one.need, one.load_ms, host.cost.query_us, not one.is_loaded, one.processes)
             for key, one in self._loads.memory.tell()
-            if key in self._hosts
+            if (host := self._hosts.get(key)) is not None
         ]
         request = Poll(
             self._me,

@@ -206,7 +206,8 @@ class Child:
                 if self._pause():
                     raise Cancelled("the task is not wanted any more")
                 started = time.perf_counter_ns()
-                last = min([first + self._rows(model), task.last, *(at for at in task.bad if at > first)])
+                rows = model.rows_max if task.only_timed else self._rows(model)  # a try is to be one call
+                last = min([first + rows, task.last, *(at for at in task.bad if at > first)])
                 known = task.bad.get(first)
                 chunk = source.read(first, last if known is None else first + 1, budget)
                 if not chunk.ids:

@@ -22,7 +22,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, ModelFailed, NotReady
-from idunno.coordinator.machine.records import ModelFile, Timing
+from idunno.coordinator.machine.records import ModelFile
 from idunno.models.contract import Contract
 from idunno.scheduler.core.messages import Assignment
 from idunno.scheduler.kinds import check_kind
@@ -33,6 +33,7 @@ from idunno.worker.contracts import Store, StoredContract
 from idunno.worker.core.cores import Cores
 from idunno.worker.model_loads import ModelLoads
 from idunno.worker.model_process import Runner
+from idunno.worker.query_cost import QueryCost
 from idunno.worker.warm_runners import WarmRunners
 
 log = logging.getLogger("idunno.worker")
@@ -47,9 +48,6 @@ BACKOFF_MAX_S: Final = 30.0
 RESTARTS_MAX: Final = 3
 MEASURE_MS: Final = 1_000
 """How often the memory of a process is looked at after its tasks."""
-COST_KEPT: Final = 0.8
-"""What an older task still counts when the next one is measured: the last five make up two thirds
-of the cost."""
 
 MODEL: Final[dict[str, dict[str, str]]] = {
     "fetching": {"known": "asleep", "fetched": "loading", "failed": "failed", "closed": "closed"},
@@ -85,6 +83,7 @@ class Host:
         code: CodeOfModels,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
+        self.cost = QueryCost()
         self._cache, self._runners, self._cores = cache, runners, cores
         self._first: Runner | None = None  # the process that may use all cores
         self._cores_used = 0.0  # by that one
@@ -99,7 +98,6 @@ class Host:
         self._idle: list[Runner] = []
         self._count = 0  # processes, busy and starting ones included
         self._crashes = 0  # in a row, without a task done in between
-        self._timed = self._timed_us = 0.0  # queries of the last tasks, and their time
         self._measured_ms = self._cores_ms = 0  # when the memory and the cores of a process were looked at
         self._load_ms = 0  # how long the last load took
         self._rests = 0  # how often in a row there was no memory for the model
@@ -182,16 +180,6 @@ class Host:
             if self._count < self.processes_max and self._loads.add(self.key):
                 return await self._load_more()
             await self._loads.change()  # another task ends
-
-    def timed(self, timing: Timing) -> None:
-        """A task has taken so long. The present cost of a query is a mean that forgets."""
-        self._timed = self._timed * COST_KEPT + timing.count
-        self._timed_us = self._timed_us * COST_KEPT + timing.sum_us
-
-    @property
-    def query_us(self) -> int:
-        """The present cost of a query; 0: not measured yet."""
-        return max(1, round(self._timed_us / self._timed)) if self._timed else 0
 
     async def settled(self, contract: Contract, runner: Runner) -> bool:
         """Store the contract that a task has settled.

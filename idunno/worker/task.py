@@ -35,7 +35,7 @@ from idunno.scheduler.core.messages import (
     PlanDone,
     TaskDone,
 )
-from idunno.scheduler.unconfined import runs_code
+from idunno.scheduler.core.task_size import Cost
 from idunno.sdfs.client.file_client import Uploaded
 from idunno.sdfs.client.upload import Source
 from idunno.wire.calls import Method
@@ -47,7 +47,6 @@ from idunno.worker.deadly_queries import DeadlyQueries, Processes, Run, answer
 from idunno.worker.model_host import Host
 from idunno.worker.model_process import Runner
 from idunno.worker.protocol import Counted, Ran, one_line
-from idunno.worker.query_cost import measured, measured_by_call
 from idunno.worker.slots import Slots
 
 log = logging.getLogger("idunno.worker")
@@ -200,8 +199,8 @@ class Work:
         if isinstance(outcome, Counted):
             self._step("stored")
             host = self._host()
-            query_us = host.query_us if host is not None else 0
-            return PlanDone(place.me, lease.job, outcome.queries, outcome.rules, outcome.note, query_us), b""
+            cost = host.cost.now if host is not None else Cost()
+            return PlanDone(place.me, lease.job, outcome.queries, outcome.rules, outcome.note, *cost), b""
         done = await self._store(outcome)
         self._step("stored")
         return done
@@ -230,7 +229,7 @@ class Work:
         if host is None:
             raise NotReady(f"model {lease.model} version {lease.model_version} is not held here any more")
         if self._answered is not None:
-            host.timed(self._answered.timing)
+            host.cost.timed(self._answered.timing)
             return self._answered
         runner = await host.acquire()
         self._computing_from_s = asyncio.get_running_loop().time()
@@ -239,8 +238,7 @@ class Work:
         try:
             if lease.task == PLAN:
                 counted = await runner.count(path, lease.input_kind, timeout_s=limit_s, rules=lease.rules)
-                if not host.query_us:
-                    await self._time_queries(host, runner, path, counted)
+                await self._time_queries(host, runner, path, counted)
                 outcome: Ran | Counted = counted
             else:
                 outcome = await self._answer(host, processes)
@@ -259,7 +257,7 @@ class Work:
         new, runner = ran.contract, processes.runner
         if new is not None and runner is not None and not await host.settled(new, runner):
             ran = await answer(processes, lease.first, lease.last, lease.deadly)
-        host.timed(ran.timing)
+        host.cost.timed(ran.timing)
         if ran.done + ran.errors != lease.last - lease.first:
             raise ModelFailed(
                 f"the process of model {lease.model} answered {ran.done + ran.errors} queries of a task "
@@ -298,9 +296,7 @@ class Work:
                     return await run(queries, is_again=True)
             return ran.timing
 
-        timing = await (measured_by_call if runs_code(host.assignment.runtime) else measured)(run, counted.queries)
-        if timing is not None:
-            host.timed(timing)
+        await host.cost.measure(run, counted.queries)
 
     def _runner_of(self, path: str) -> Run:
         """How a process answers some queries of the input at `path`."""

@@ -117,7 +117,8 @@ class PlanDone(msgspec.Struct, frozen=True):
     queries: int
     rules: str = ""  # by which they were counted
     note: str = ""  # as in JobInfo
-    query_us: int = 0  # what one costs now; 0: not known
+    query_us: int = 0  # as in task_size.Cost
+    call_us: int = 0
 
 
 class TaskDone(msgspec.Struct, frozen=True):

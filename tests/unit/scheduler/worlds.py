@@ -12,7 +12,7 @@ from __future__ import annotations
 import random
 import sys
 
-from idunno.scheduler.core.task_size import task_queries as planned_queries
+from idunno.scheduler.core.task_size import Cost, best_queries
 from tests.unit.scheduler import asking
 from tests.unit.scheduler.sharing import MB, Sharing, some_models, task_queries
 
@@ -45,7 +45,7 @@ def changes(seed: int, *, exact: bool = False) -> list[str]:
     *first, last = rng.sample(list(world.models.values()), len(world.models))
 
     def submit(model) -> None:
-        size = planned_queries(0, 10**9, model.query_ms * 1000 * 3 ** rng.uniform(-1, 1), len(workers))
+        size = best_queries(Cost(round(model.query_ms * 1000 * 3 ** rng.uniform(-1, 1))))
         sizes[model.name] = 0 if exact else size
         world.submit(f"job-{model.name}", model.name, 10_000, size)
 
