@@ -125,7 +125,7 @@ class Cache:
         key = digest(joined, answer.version)
         before = self._kept.pop(key, None)
         self._size += size - (before.size if before is not None else 0)
-        self._kept[key] = _Kept(answer, joined.started, size)
+        self._kept[key] = _Kept(answer.without_wait(), joined.started, size)
         while self._size > BYTES_MAX:
             _, oldest = self._kept.popitem(last=False)
             self._size -= oldest.size

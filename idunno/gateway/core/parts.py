@@ -94,7 +94,8 @@ def _cut(content: Packed, rows: int) -> Iterator[Packed]:
 def _joined(answers: Sequence[Outputs]) -> Outputs:
     values = tuple(value for answer in answers for value in answer.values)
     tensors = tuple(map(_one, zip(*(answer.tensors for answer in answers), strict=True)))
-    return Outputs(answers[0].version, values, tensors)
+    note = next((answer.note for answer in answers if answer.note), "")
+    return Outputs(answers[0].version, values, tensors, note)
 
 
 def _one(parts: Sequence[Tensor]) -> Tensor:

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Hashable, Mapping
 from typing import Final, NamedTuple, Protocol
 
@@ -25,6 +26,9 @@ BYTES_MAX: Final = 64 * 1024 * 1024
 ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
 DEADLINE_S: Final = 30.0
 """For a request that names none."""
+WAITED: Final = "the request waited {:.1f} s for the model to be loaded"
+"""The end of a note."""
+_WAITED: Final = re.compile(f"(; )?{WAITED.replace('{:.1f}', '[0-9.]+')}$")
 
 
 class Body(msgspec.Struct, frozen=True, gc=False):
@@ -75,7 +79,11 @@ class Outputs(msgspec.Struct, frozen=True, gc=False):
     tensors: tuple[Tensor, ...] = ()
     """Instead of `values`, if these were not wanted."""
     note: str = ""
-    """What the client must know of how its input was read."""
+    """What the client must know of how its input was read, and of a wait for the model."""
+
+    def without_wait(self) -> Outputs:
+        """As it is true of a later request."""
+        return msgspec.structs.replace(self, note=_WAITED.sub("", self.note))
 
 
 class Trip(msgspec.Struct, gc=False):
@@ -109,7 +117,7 @@ class Prediction:
         self.version = version  # 0: the one that serves
         self.values = values  # JSON values, or else tensors
         # What follows belongs to the inner half.
-        self.deaths = 0  # of processes that had it
+        self.deaths = 0  # of processes that had it; one in which it was stuck counts, too
         self.over = False  # answered, failed or cancelled
         self.trip: Trip | None = None  # its last one
 

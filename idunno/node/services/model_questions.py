@@ -36,7 +36,7 @@ from idunno.base.tasks import Tasks
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import ModelRecord
 from idunno.coordinator.machine.registry import reason_of
-from idunno.gateway.core.prediction import BYTES_MAX, DEADLINE_S
+from idunno.gateway.core.prediction import BYTES_MAX, DEADLINE_S, WAITED
 from idunno.gateway.messages import Predict, Predicted
 from idunno.node.services.application_questions import ApplicationQuestions
 from idunno.scheduler.core.api import PREDICT, PredictFile, Prediction
@@ -60,7 +60,6 @@ PASSED_MAX: Final = 256
 """Questions that the gateway has with other nodes. Each may hold a whole batch of requests."""
 TOLD_S: Final = 0.5
 """A shorter wait for a model to be loaded is not worth a note."""
-WAITED: Final = "the request waited {:.1f} s for the model to be loaded"
 MISTAKE: Final = "this is a mistake in idunno: the node's log has it"
 
 

@@ -6,6 +6,7 @@ import pytest
 from idunno.base.errors import DeadlineExceeded
 from idunno.gateway.core import cache
 from idunno.gateway.core.cache import max_age
+from idunno.gateway.core.prediction import WAITED, Outputs
 from tests.unit.gateway.test_api import World
 
 AGE = {"cache_control": "max-age=60"}
@@ -38,6 +39,15 @@ def test_equal_requests_are_one_until_the_last_client_has_left() -> None:
     world.send("POST", "/models/digits", OTHER, **AGE)
     world.client.leave()
     assert world.predictions.asked[-1] in world.predictions.cancelled
+
+
+@pytest.mark.parametrize("note", ["", "columns were guessed"])
+def test_a_kept_answer_says_how_the_input_was_read_but_not_that_it_waited(note: str) -> None:
+    world, first = World(holds=True), "; ".join(filter(None, (note, WAITED.format(12.5))))
+    world.send("POST", "/models/digits", ROW, **AGE)
+    world.predictions.asked[0].done(Outputs(3, (b"1",), note=first))
+    assert first.encode() in world.client.answers()[0][2]
+    assert world.ask("POST", "/models/digits", ROW, **AGE)[1].get("note", "") == note
 
 
 def test_who_has_time_left_is_asked_for_again() -> None:
