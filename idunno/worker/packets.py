@@ -7,6 +7,8 @@
 # Rule 2: neither side ever waits for the other here. Whoever sends hears that there is no room.
 # Rule 3: the other side may end at any time, even with unread packets. What came before that is
 #         still read.
+# Rule 4: a file is copied, never mapped: its sender may still cut it, and whoever had mapped it
+#         would die of that.
 from __future__ import annotations
 
 import array
@@ -133,6 +135,8 @@ class Packets:
         if head_in_file > head_max or in_file - head_in_file > data_max:
             raise TooLarge(f"a packet of {in_file:,} bytes is too large")
         content = memoryview(read(descriptors[0], 0, in_file))
+        if len(content) != in_file:
+            raise DecodeError("the file of a packet was cut while it was read")
         head = bytes(self._room[start : start + head_size] if head_size else content[:head_in_file])
         content = content[head_in_file:]
         os.close(descriptors[0])

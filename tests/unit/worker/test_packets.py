@@ -6,7 +6,10 @@ import socket
 
 import pytest
 
+from idunno.base.descriptors import read
 from idunno.base.errors import DecodeError
+from idunno.base.memory_files import memory_file
+from idunno.worker.doors import Door
 from idunno.worker.packets import INLINE_BYTES, Ended, Packets, close_all, pair
 
 
@@ -71,3 +74,29 @@ def test_what_is_no_packet_is_a_decode_error(content: bytes) -> None:
         packets.receive()
     here.close()
     packets.close()
+
+
+def test_a_sender_that_cuts_its_file_harms_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    here, there = ends()
+    file, data = memory_file("kept"), b"d" * 2 * INLINE_BYTES
+    monkeypatch.setattr("idunno.worker.packets.memory_file", lambda _: os.dup(file))
+    assert here.send(b"h", [data])
+    packet = there.receive()
+    os.ftruncate(file, 0)
+    assert bytes(packet.data) == data
+
+    assert here.send(b"h", [data])
+    monkeypatch.setattr("idunno.worker.packets.read", lambda *where: os.ftruncate(file, 5) or read(*where))
+    with pytest.raises(DecodeError, match="was cut"):
+        there.receive()
+    os.close(file)
+    here.close()
+    there.close()
+
+
+def test_the_page_that_a_process_shares_with_its_node_cannot_be_cut() -> None:
+    door = Door()
+    with pytest.raises(PermissionError):
+        os.ftruncate(door.descriptors[1], 0)
+    door.inherited()
+    door.close()
