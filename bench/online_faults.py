@@ -62,10 +62,10 @@ class Load:
         self.outcomes[f"failed: {answer['error']}" if "error" in answer else f"version {answer['model_version']}"] += 1
 
 
-def measure(cluster: HttpCluster, what: str, fault: Callable[[], object], lost: str = "") -> int:
+def measure(cluster: HttpCluster, what: str, fault: Callable[[], object], lost: str = "", after_s: float = 2) -> int:
     """Returns how many requests failed."""
     load = Load([cluster.address(name) for name in cluster.names() if name != lost])
-    uvloop.run(load.around(fault, after_s=4 if lost else 2))
+    uvloop.run(load.around(fault, after_s=4 if lost else after_s))
     failed = sum(count for outcome, count in load.outcomes.items() if outcome.startswith("failed"))
     seconds = sorted(load.seconds)
     p99_ms, longest_ms = seconds[len(seconds) * 99 // 100] * 1000, seconds[-1] * 1000
@@ -97,6 +97,11 @@ def main() -> None:
         failed = measure(cluster, "a version rolls", deploy)
         children = cluster.processes(worker(), "idunno.worker")
         failed += measure(cluster, "the model's process is killed", lambda: send(children, signal.SIGKILL))
+        children = cluster.processes(worker(), "idunno.worker")
+        try:
+            failed += measure(cluster, "the model's process hangs", lambda: send(children, signal.SIGSTOP), after_s=4)
+        finally:
+            send(children, signal.SIGCONT)
         name = worker()
         processes = cluster.processes(name)
         try:

@@ -38,8 +38,8 @@ class Ticket(msgspec.Struct, frozen=True, tag="ticket"):
 class Holds(msgspec.Struct, frozen=True, tag="holds"):
     """The host's first message, and again after each change."""
 
-    processes: list[tuple[str, int, int]]
-    """Model, version, and how many processes it has."""
+    processes: list[tuple[str, int, int, int]]
+    """Model, version, how many processes it has, and in how many a question is stuck."""
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping"):

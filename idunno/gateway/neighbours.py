@@ -73,7 +73,8 @@ class Bridge(FarWay):
 
 
 class Neighbour:
-    """Implements links.Listener. `changed` hears of the versions whose replicas came or went."""
+    """Implements links.Listener. `changed` hears of the versions whose replicas came, went or work
+    again."""
 
     def __init__(self, node: str, changed: Callable[[Collection[Key]], None]) -> None:
         self.node, self._changed = node, changed
@@ -130,10 +131,13 @@ class Neighbour:
 
     def _hold(self, holds: Holds) -> None:
         before, self.replicas = self.replicas, {}
-        for model, version, processes in holds.processes:
+        freed = set()
+        for model, version, processes, stuck in holds.processes:
             replica = self.replicas[model, version] = before.get((model, version)) or Replica(self)
-            replica.processes = processes
-        self._changed(before.keys() ^ self.replicas.keys())
+            if stuck < replica.said_stuck:
+                freed.add((model, version))
+            replica.processes, replica.said_stuck = processes, stuck
+        self._changed(before.keys() ^ self.replicas.keys() | freed)
 
     def _ping(self) -> None:
         self._timer = None

@@ -5,18 +5,22 @@
 # Rule 2: what was in a process that died is asked again, once and alone. What kills a process twice
 #         is refused for DEADLY_S, whoever sends it.
 # Rule 3: a prediction that is not answered in time fails then, wherever it is.
+# Rule 4: what is stuck in a process (core/routing.py) has its second try as soon as another one is
+#         free. Until then, and where there is no other, it waits for the first.
 from __future__ import annotations
 
 import asyncio
 import logging
 import time
+from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady
 from idunno.gateway.core.demand import Meter
 from idunno.gateway.core.parts import Part
-from idunno.gateway.core.prediction import Load, Prediction, Relayed, Route, digest
+from idunno.gateway.core.prediction import Load, Prediction, Relayed, Route, Trip, digest
+from idunno.gateway.core.routing import Slowest
 from idunno.gateway.guests import Guests
 from idunno.gateway.links import Holds
 from idunno.gateway.neighbours import Neighbours
@@ -47,6 +51,7 @@ class Dispatcher:
         self._served: dict[tuple[str, int], Served] = {}
         self._leaving: dict[int, Door] = {}  # doors that close when their question is answered
         self._batches: dict[str, int] = {}  # by model, of versions that nobody asks for any more
+        self._slowest: defaultdict[tuple[str, int], Slowest] = defaultdict(Slowest)
         self._deadly: dict[bytes, float] = {}  # contents that killed two processes, until when they are refused
         self._timer: asyncio.TimerHandle | None = None  # set while anything waits for an answer
         self._meter, self._demand_due = Meter(), 0.0
@@ -91,6 +96,9 @@ class Dispatcher:
             self._batches.pop(model, None)
         for served in self._served.values():
             served.holders = self._holders(served.key)
+        for model, version in list(self._slowest):
+            if model not in self.routes or self.routes[model].of(version) is None:
+                del self._slowest[model, version]
 
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         served = self._ways(key)
@@ -140,11 +148,16 @@ class Dispatcher:
             return
         else:
             served.idle.append(way)
+            if served.said_stuck:
+                self._tell_guests()
         if served.queue:
             self._flush(served, has_waited=True)
 
     def has_computed(self, door: Door, rows: int, took_s: float) -> None:
         self._meter.computed(door.key, rows, took_s)
+
+    def has_answered(self, way: Way, trip: Trip) -> None:
+        self._slowest[way.key].took(trip.compute_s, trip.back)
 
     def has_died(self, way: Way, asked: list[Prediction]) -> None:
         self._drop(way)
@@ -215,7 +228,10 @@ class Dispatcher:
             self._flush(self._served[key])
 
     def _tell_guests(self) -> None:
-        self.guests.tell(Holds([(*key, len(served.doors)) for key, served in self._served.items() if served.doors]))
+        for served in self._served.values():
+            served.said_stuck = served.stuck_doors()
+        held = [(*key, len(one.doors), one.said_stuck) for key, one in self._served.items() if one.doors]
+        self.guests.tell(Holds(held))
 
     def _drop(self, way: Way) -> None:
         """This way is over: its process has ended, or there is a shorter one."""
@@ -253,6 +269,7 @@ class Dispatcher:
             why = f"; it may still be loading: see `idunno explain {key[0]}`" if is_far else ""
             for prediction in served.queue.late(now):
                 end(prediction, DeadlineExceeded(f"model {key[0]} was busy with others until the time was over{why}"))
+            self._relieve(served)
             if served.queue:
                 self._flush(served)  # a process here may hang, and another node have one
             busy = list(served.busy_ways())
@@ -269,6 +286,17 @@ class Dispatcher:
             self._link.tell_demands(demands)
             self._demand_due = now + DEMAND_S - LOOK_S / 2
         self._timer = self._loop.call_later(LOOK_S, self._look) if waits else None
+
+    def _relieve(self, served: Served) -> None:
+        """Give a second try to what is stuck. The nodes do that for what goes through them."""
+        slowest, now = self._slowest[served.key], time.monotonic()
+        for way in list(served.busy_ways()):
+            if not isinstance(way, Passage) and way.is_overdue(slowest, now):
+                for prediction in way.stick():
+                    prediction.deaths += 1
+                    self.submit(prediction)
+        if served.stuck_doors() != served.said_stuck:
+            self._tell_guests()
 
     def _remember(self, prediction: Prediction, version: int) -> None:
         log.warning("request refused from now on: it killed two processes", extra={"model": prediction.model})

@@ -39,6 +39,7 @@ class Served:
         self.idle: list[Door] = []
         self.holders: tuple[str, ...] = ()  # other nodes that may have it
         self.planned = False  # a flush comes in this turn of the loop
+        self.said_stuck = 0  # of the doors, as other gateways have heard
         self.batches = 0
         self.lone = 0  # batches in a row of one request that did not wait
         self._passages = [Passage(key, owner, link) for _ in range(PASSAGES)]  # those that are idle
@@ -49,6 +50,9 @@ class Served:
     def busy_ways(self) -> Iterator[Way]:
         yield from (door for door in self.doors.values() if door.asked)
         yield from self._away
+
+    def stuck_doors(self) -> int:
+        return sum(door.is_stuck for door in self.doors.values())
 
     def is_back(self, way: Way) -> None:
         """A way to another node has no question any more."""

@@ -5,6 +5,8 @@
 #         handed on.
 # Rule 2: a process is not trusted: an answer that does not fit its question fails the predictions,
 #         not the gateway.
+# Rule 3: the predictions of a stuck question have their second try elsewhere. The first answer
+#         counts, and the end of the stuck process fails nobody.
 from __future__ import annotations
 
 import logging
@@ -30,7 +32,7 @@ from idunno.base.errors import (
 )
 from idunno.gateway.core.prediction import Body, Outputs, Prediction, Relayed, Tensor, Trip
 from idunno.gateway.core.queueing import Line
-from idunno.gateway.core.routing import Pace
+from idunno.gateway.core.routing import Pace, Slowest
 from idunno.gateway.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
 from idunno.worker.door_protocol import Answered, Ask, AskBody, Output, Question, decode_answer, encode
 from idunno.worker.packets import Bytes, Ended, Packets, close_all
@@ -71,6 +73,10 @@ class Owner(Protocol):
     def is_idle(self, way: Way) -> None: ...
     def has_computed(self, door: Door, rows: int, took_s: float) -> None: ...
 
+    def has_answered(self, way: Way, trip: Trip) -> None:
+        """So long the model can take."""
+        ...
+
     def has_died(self, way: Way, asked: list[Prediction]) -> None:
         """A process died while it had these."""
         ...
@@ -88,6 +94,8 @@ class Way:
         self.asked: list[Prediction] = []
         self.rows = 0  # of the last question; a file counts as one
         self.death = ""  # how its process has died last, if that is known
+        self.is_stuck = False
+        self._is_relieved = False  # its predictions have their second try
         self._owner = owner
         self._id = random.getrandbits(48)  # no answer to an earlier gateway has one of ours
         self._line: Line | None = None
@@ -105,14 +113,37 @@ class Way:
         self.pace.left(trip.left)
         self._send(question, data)
 
+    def is_overdue(self, slowest: Slowest, now: float) -> bool:
+        return bool(self.asked) and not self.is_stuck and now - self._trip.left > self.pace.patience_s(slowest)
+
+    def stick(self) -> list[Prediction]:
+        """The question is stuck. Returns the predictions whose second try is due. Another node sees
+        to its own."""
+        self.is_stuck = True
+        self.pace.stuck += 1
+        first = self.asked[0]  # what has its second try is asked alone
+        self._is_relieved = not first.deaths and not isinstance(first, RelayedPrediction)
+        return [one for one in self.asked if not one.over] if self._is_relieved else []
+
     def _send(self, question: Question, data: Sequence[Bytes]) -> None:
         raise NotImplementedError
+
+    def _is_overtaken(self, asked: list[Prediction]) -> bool:
+        """Whether a second try was quicker. Then the process was slow, and not the model."""
+        return any(one.trip is not None and one.trip is not self._trip and one.trip.back for one in asked)
+
+    def _unstick(self) -> None:
+        self.pace.stuck -= self.is_stuck
+        self.is_stuck = self._is_relieved = False
 
     def _unanswered(self) -> list[Prediction]:
         """Take back what is on the way."""
         asked, self.asked = self.asked, []
         if asked:
             self.pace.came(self._trip, 0)
+        if self._is_relieved:
+            asked = []
+        self._unstick()
         return asked
 
     def _fail(self, error: IdunnoError) -> None:
@@ -126,9 +157,21 @@ class Way:
         asked, self.asked, content = self.asked, [], bytes(data)
         self._trip.back, self._trip.compute_s = time.monotonic(), max(answered.took_s, 0.0)
         self.pace.came(self._trip, self.rows)
+        if not (self._is_relieved and self._is_overtaken(asked)):
+            self._owner.has_answered(self, self._trip)
         if self._line is not None:
             self._line.speed.took(max(1, sum(answered.rows)), max(answered.took_s, 0.0))
-        self._owner.is_idle(self)
+        if self.is_stuck:  # the answers go first, or this process would get their second tries
+            self._unstick()
+            for prediction in asked:
+                prediction.trip = self._trip
+            self._hand_on(asked, answered, head, content)
+            self._owner.is_idle(self)
+        else:
+            self._owner.is_idle(self)
+            self._hand_on(asked, answered, head, content)
+
+    def _hand_on(self, asked: list[Prediction], answered: Answered, head: bytes, content: bytes) -> None:
         first = asked[0]
         if isinstance(first, RelayedPrediction):
             if not first.over:

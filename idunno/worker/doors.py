@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import select
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -33,6 +34,7 @@ class Door:
         self._page = memory_file("idunno-activity")
         fix_size(self._page, SIZE + sample_page.SIZE)
         self.activity, self.sample = Activity(self._page), sample_page.SamplePage(self._page)
+        self._unread_s: float | None = None
 
     @property
     def descriptors(self) -> tuple[int, int]:
@@ -42,6 +44,17 @@ class Door:
     def inherited(self) -> None:
         """The process has them. Its end stays open here as well, for `tell_death`."""
         os.close(self._page)
+
+    def unread_since(self, now_s: float, *, is_idle: bool) -> float | None:
+        """Since which of these calls a question waits for a process that has nothing else to do,
+        as for one that a signal has stopped. None: none does."""
+        waiting = select.poll()
+        waiting.register(self._process, select.POLLIN)
+        if not is_idle or not waiting.poll(0):
+            self._unread_s = None
+        elif self._unread_s is None or self.activity.last_s > self._unread_s:
+            self._unread_s = now_s
+        return self._unread_s
 
     def tell_death(self, how: str) -> None:
         """Tell the gateway how the process has died. It learns that it has when the door is

@@ -486,8 +486,10 @@ class ChildRunner:
 
     def _look(self) -> None:
         """Kill the process if a request hangs in it. The gateway cannot tell that from a task."""
-        loop = asyncio.get_running_loop()
-        since_s = None if self._door is None else self._door.activity.request_since()
+        loop, door = asyncio.get_running_loop(), self._door
+        since_s, is_idle = None, self._state == "idle"
+        if door is not None:
+            since_s = door.activity.request_since() or door.unread_since(loop.time(), is_idle=is_idle)
         if since_s is not None and loop.time() - since_s > REQUEST_S:
             log.warning("request hangs: model killed", extra={"model": self._model, "seconds": REQUEST_S})
             self._sandbox.passed = f"it did not answer a request within {REQUEST_S:g} s"

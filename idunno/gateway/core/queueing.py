@@ -7,7 +7,7 @@
 # Rule 3: what can be asked together stands in one line: rows by the same contract, or files of one
 #         kind, with answers of one form.
 # Rule 4: what comes from another node is a batch already, and is asked here as it is.
-# Rule 5: what was in a process that died goes first, and alone.
+# Rule 5: what was in a process that died or hangs goes first, and alone.
 from __future__ import annotations
 
 from collections import OrderedDict, deque

@@ -14,7 +14,7 @@ from idunno.gateway.core.prediction import Body, Outputs, Route
 from idunno.gateway.links import End
 from idunno.gateway.messages import Meet, Predict, encode, from_gateway
 from idunno.worker.door_protocol import Answered, Ask
-from tests.unit.gateway.test_predictions import Process, Request, World, next_of, world
+from tests.unit.gateway.test_predictions import Process, Request, World, hang, next_of, world
 from tests.unit.worker.helpers import until
 
 KEY = ("m", 1)
@@ -110,6 +110,33 @@ async def test_what_the_other_node_had_is_asked_again(fault: str, monkeypatch: p
                 "node is removed": lambda: there.dispatcher.guests.keep(["n2"]),
             }[fault]()
         assert await passed_to_node(here) == b"aaaa"
+
+
+async def test_what_is_stuck_at_another_node_is_asked_again_and_nothing_follows_it(monkeypatch) -> None:
+    async with linked() as (here, _, far):
+        stuck = here.submit(content=b"aaaa")
+        await far.question()
+        hang(here, monkeypatch)
+        here.submit(content=b"bbbb")
+        await asyncio.sleep(0)
+        assert here.dispatcher.load("m") == (1, 2)
+        await Process(here).answer()
+        await stuck.ended()
+        assert (stuck.answer, stuck.trip.worker) == (Outputs(1, (b'"aaaa"',)), None)
+
+
+async def test_other_gateways_hear_that_a_process_hangs_and_that_it_works_again(monkeypatch) -> None:
+    async with linked() as (here, there, process):
+        (replica,) = here.dispatcher.neighbours.replicas(KEY, float("inf"))
+        there.submit()
+        await until(lambda: there.dispatcher.load("m").batches == 1)
+        hang(there, monkeypatch)
+        await until(lambda: not replica.has_room)
+        request = here.submit()
+        await process.answer()
+        await process.answer()
+        await request.ended()
+        assert request.answer is not None
 
 
 async def test_a_slow_model_is_no_silence(monkeypatch: pytest.MonkeyPatch) -> None:

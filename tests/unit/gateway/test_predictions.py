@@ -12,10 +12,12 @@ import pytest
 from idunno.base.errors import IdunnoError
 from idunno.gateway import predictions
 from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Route
+from idunno.gateway.core.routing import Pace
 from idunno.gateway.messages import DoorFree, Predict, Predicted, encode, from_gateway
 from idunno.gateway.node_link import NodeLink
 from idunno.gateway.predictions import Dispatcher
 from idunno.gateway.served import LONE
+from idunno.worker.chunk_size import FIRST
 from idunno.worker.door_protocol import Answered, Ask, AskBody, Output, Refusal, decode_question
 from idunno.worker.packets import Ended, Packet, Packets, pair
 from tests.unit.worker.helpers import until
@@ -184,6 +186,47 @@ async def test_what_was_in_a_process_that_died_is_asked_again_alone_and_what_kil
         assert "it is refused for 10 minutes" in str(again.error)
 
 
+def hang(w: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All that is under way has taken too long."""
+    with monkeypatch.context() as patch:
+        patch.setattr(Pace, "patience_s", lambda *_: -1.0)
+        w.dispatcher._look()
+
+
+@pytest.mark.parametrize("then", ["it hangs on", "it dies", "it answers"])
+async def test_what_is_stuck_in_a_process_has_one_more_try_and_the_first_answer_counts(then, monkeypatch) -> None:
+    async with world() as w:
+        first = Process(w)
+        request = w.submit(content=b"aaaa")
+        question, _ = await first.question()
+        second, third = Process(w), Process(w)
+        hang(w, monkeypatch)
+        hang(w, monkeypatch)
+        if then == "it dies":
+            first.die()
+            await until(lambda: first.number not in w.dispatcher._served["m", 1].doors)
+        elif then == "it answers":
+            first.packets.send(encode(Answered(question.id, [1], 0.001)), [b'"aaaa"\n'])
+            await request.ended()
+        await second.answer()
+        await request.ended()
+        assert request.answer == Outputs(1, (b'"aaaa"',))
+        assert request.trip.back
+        assert third.packets.receive() is None
+
+
+async def test_a_slow_model_does_not_run_twice_in_its_only_process_and_is_waited_for_next_time(monkeypatch) -> None:
+    async with world() as w:
+        process = Process(w)
+        request = w.submit()
+        await until(lambda: w.dispatcher.load("m").batches == 1)
+        hang(w, monkeypatch)
+        await process.answer(took_s=7.0)
+        await request.ended()
+        assert (request.error, w.dispatcher.load("m")) == (None, (1, 0))
+        assert Pace().patience_s(w.dispatcher._slowest["m", 1]) == 28.0
+
+
 async def test_what_killed_processes_is_refused_as_a_whole_and_by_that_version_alone() -> None:
     async with world() as w:
         content = b"evil" * 3_000  # more rows than are asked at once
@@ -269,6 +312,16 @@ async def test_a_note_goes_to_the_client_whose_file_it_is_about() -> None:
         for request in requests:
             await request.ended()
         assert [request.answer.note for request in requests if request.answer] == ["", "b, a"]
+
+
+async def test_an_answer_in_parts_keeps_its_note() -> None:
+    async with world() as w:
+        process = Process(w)
+        request = w.submit(content=b"aaaa" * (FIRST + 1))
+        await process.answer(notes={0: "it waited"})
+        await process.answer()
+        await request.ended()
+        assert request.answer.note == "it waited"
 
 
 async def test_a_process_does_not_choose_what_its_refusal_means() -> None:

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from idunno.gateway.core.prediction import Trip
-from idunno.gateway.core.routing import Pace, better_of_two, last_answer_s
+from idunno.gateway.core.routing import Pace, Slowest, better_of_two, last_answer_s
 
 
 def measured(way_s: float, compute_s: float = 0.01, processes: int = 1, at: float = 100.0) -> Pace:
@@ -46,3 +46,19 @@ def test_a_replica_gets_one_question_more_than_it_has_processes() -> None:
         assert better_of_two([pace], 0.0, rng) is pace
         pace.left(0.0)
     assert better_of_two([pace], 0.0, rng) is None
+
+
+def test_a_process_in_which_a_question_is_stuck_does_not_count() -> None:
+    one, two = Pace(1), Pace(2)
+    for pace in (one, two):
+        pace.left(0.0)
+        pace.stuck = pace.said_stuck = 1  # both gateways have seen the same one
+    assert (one.has_room, two.has_room) == (False, True)
+
+
+def test_patience_goes_by_the_slowest_recent_answer() -> None:
+    pace, slowest = Pace(), Slowest()
+    assert pace.patience_s(slowest) == 5.0
+    for now, took_s, patience_s in ((1, 0.01, 1), (2, 3, 12), (62, 0.01, 6), (9000, 3, 12), (9600, 0.01, 1)):
+        slowest.took(took_s, now)
+        assert pace.patience_s(slowest) == patience_s

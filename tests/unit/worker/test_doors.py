@@ -242,6 +242,18 @@ async def test_a_process_in_which_a_request_hangs_is_killed(tmp_path: Path, monk
         await until(lambda: not runner.alive)
 
 
+def test_a_question_that_an_idle_process_leaves_unread_hangs_too() -> None:
+    door = Door()
+    assert door.unread_since(1.0, is_idle=True) is None
+    door.gateways.send(b"question")
+    assert [door.unread_since(now_s, is_idle=True) for now_s in (2.0, 3.0)] == [2.0, 2.0]
+    door.activity.begin(3.5)  # it has read one, and this is the next
+    assert door.unread_since(4.0, is_idle=True) == 4.0
+    assert door.unread_since(5.0, is_idle=False) is None  # a task has a limit of its own
+    door.inherited()
+    door.close()
+
+
 async def test_the_time_of_requests_does_not_count_against_a_task(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
