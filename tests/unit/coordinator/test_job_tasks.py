@@ -80,7 +80,7 @@ def test_an_old_job_goes_in_steps_and_leaves_no_key() -> None:
     assert not world.do(expire, SYSTEM).changed  # it has not finished
     for task in range(3):
         world.do(done("job1", task, 4), SYSTEM)
-    keys = world.machine._recent.state()
+    keys = world.machine.recent.state()
     first = world.apply(expire, SYSTEM)
     assert first.effects[0] == JobChanged("job1")
     assert [effect.name for effect in first.effects if isinstance(effect, FileDeleted)] == [
@@ -94,7 +94,7 @@ def test_an_old_job_goes_in_steps_and_leaves_no_key() -> None:
     assert world.do(c.ExpireJob("job1", 3, world.now_ms - 1), SYSTEM).changed
     assert not world.do(expire, SYSTEM).changed
     assert world.machine.namespace.below(".idunno/jobs/job1/") == [".idunno/jobs/job1/input"]
-    assert world.machine._recent.state() == keys
+    assert world.machine.recent.state() == keys
     assert world.machine.recount() == world.machine.references
 
 

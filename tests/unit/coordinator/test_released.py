@@ -57,5 +57,5 @@ def test_that_log_leaves_keys_of_repeated_requests_of_every_kind() -> None:
     machine = Machine()
     for index, payload in enumerate(_log(), 1):
         machine.apply(Index(index), payload)
-    kinds = {key.split("\n")[0] for key in machine._recent.state().answered}
+    kinds = {key.split("\n")[0] for key in machine.recent.state().answered}
     assert kinds == {text for kind, text in c.REPEATED_AS.items() if kind not in c.SINCE}
