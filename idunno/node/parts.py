@@ -1,0 +1,437 @@
+# idunno/node/parts.py: the composition root. It makes every part of a node, and hands each part
+# what it needs. Nothing runs yet: node.py starts them.
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import asdict
+from typing import Final
+
+from idunno.base.disk import Buffer
+from idunno.base.errors import IdunnoError, Unavailable
+from idunno.consensus.core.config import RaftConfig
+from idunno.consensus.core.log_claims import Run
+from idunno.consensus.driver import RaftDriver
+from idunno.consensus.log_vouching import Vouching
+from idunno.coordinator.applier import Applier
+from idunno.coordinator.coordinator import Coordinator
+from idunno.coordinator.leader.machine_digests import Digests
+from idunno.coordinator.leader.node_pauses import NodePauses
+from idunno.coordinator.leader.node_removal import Departures
+from idunno.coordinator.leader.version_upgrade import Upgrades
+from idunno.coordinator.leader.voter_changes import Elector
+from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.machine_snapshots import Keeper
+from idunno.coordinator.service import CoordinatorService
+from idunno.diagnosis.checkup import Checkups
+from idunno.gateway.core.node_api import STOP_NODE
+from idunno.grep.copy_store import CopyStore
+from idunno.grep.service import GrepService
+from idunno.membership import service as membership_service
+from idunno.membership.core.config import SwimConfig
+from idunno.membership.core.events import Self
+from idunno.membership.detector import Membership
+from idunno.node.dashboard.service import DashboardService
+from idunno.node.directory.config import NodeConfig, parse_size
+from idunno.node.members.cluster_keys import Keys
+from idunno.node.members.early_failures import Vacant
+from idunno.node.members.known_members import Known
+from idunno.node.members.recovered_cluster import Lineage
+from idunno.node.members.self_fencing import Outcast
+from idunno.node.members.stalled_followers import Standstill
+from idunno.node.platform import Platform
+from idunno.node.services.address_check import Reach
+from idunno.node.services.backup import Backups
+from idunno.node.services.clock import ClockCalls
+from idunno.node.services.dump import Dumping, consensus_state, software, work_under_way
+from idunno.node.services.durable_requests import DurableRequests
+from idunno.node.services.serving import Serving
+from idunno.node.services.status import Seat
+from idunno.node.services.stop_call import stop_node
+from idunno.node.services.traces import Traces
+from idunno.node.services.user_code import UserCode
+from idunno.node.system.clocks import Clocks
+from idunno.node.system.loop_delay import Lateness
+from idunno.scheduler.core.config import SchedulerConfig
+from idunno.scheduler.service import SchedulerService
+from idunno.sdfs.client.file_client import FileClient
+from idunno.sdfs.core.config import SdfsConfig
+from idunno.sdfs.node.block_transfer import DataNode
+from idunno.sdfs.service import FileService
+from idunno.sdfs.small.fetch import SmallCopies
+from idunno.sdfs.small.store import SmallStore
+from idunno.sdfs.store.blocks import BlockStore
+from idunno.wire.calls import A, Actor, Caller, Method, Peer, Q, Role
+from idunno.wire.loopback import LocalCaller
+from idunno.wire.peers import PeerPool
+from idunno.wire.sealed_datagrams import Opener, Sealer
+from idunno.wire.server import Server
+from idunno.worker.agent import Agent, WorkerConfig
+from idunno.worker.core.cores import cores_of
+
+log = logging.getLogger("idunno.node")
+
+MODEL_MEMORY_PERCENT: Final = 60
+"""Of the memory that the node may use, where the user has set no limit for models. The rest is for
+the node, for inputs, and for the system's copies of files."""
+
+
+class Parts:
+    def __init__(self, config: NodeConfig, platform: Platform) -> None:
+        self.config, self.platform = config, platform
+        self.me, self.boot = platform.identity.node, platform.boot
+        self.disk = platform.disk
+        self.problem = ""
+        """The reason why this node cannot go on; "" while it can."""
+        self.failed = asyncio.Event()
+        self.again = False
+        """Read once `failed` is set: whether a new process of this node must replace this one."""
+        self.lateness = Lateness()
+        self.serving: Serving | None = None
+        self.dashboard: DashboardService | None = None
+
+    # -- making ------------------------------------------------------------------------------------
+
+    def _make(self) -> None:
+        config, me, platform, rng = self.config, self.me, self.platform, self.platform.rng
+        held, remembered = platform.secrets, platform.remembered
+        self.machine = Machine()
+        self.known = Known(lambda: self.machine.roster, remembered, self.disk)
+        self.server = Server(self.known.identify, name=config.name)
+        self.local: Caller = LocalCaller(self.server, Peer(Actor(me, Role.NODE), node=me, local=True))
+        self.peers = PeerPool(self.known.endpoint, lambda: platform.client_tls, me=me, local=self.local)
+
+        self.applier = applier = Applier(self.machine)
+        self.small = SmallStore(self.disk, self.platform.offload)
+        self.small_copies = SmallCopies(me, self.small, self.peers, self.server)
+        self.driver = RaftDriver(
+            me,
+            platform.log_disk,
+            send=lambda to, message: self.vouching.send(to, message),
+            apply=applier,
+            config=RaftConfig(snapshot_entries=config.snapshot_entries, keep_entries=config.snapshot_entries // 5),
+            rng=rng,
+            voters=[member.node for member in remembered.members if member.voter],
+            members=[member.node for member in remembered.members],
+            copies_needed=min(4, max(1, len(remembered.members))),
+            machine=Keeper(applier, self.small, self.small_copies.fetch, platform.offload, lasting=platform.lasting),
+            proved=False,
+        )
+        self.outcast = Outcast(
+            me,
+            config.name,
+            platform.identity.cluster,
+            self.boot,
+            self.disk,
+            leader=lambda: self.driver.leader,
+            refuse=self._refuse,
+            fail=self.fail,
+            end=self._end,
+        )
+        self.vouching = Vouching(
+            me,
+            self.driver,
+            self.peers,
+            self.server,
+            self.disk,
+            run=Run(self.boot, int.from_bytes(platform.boot_salt[:4], "big")),
+            cluster=platform.identity.cluster,
+            members=lambda: [member.node for member in self.known.members()],
+            boot_seen=self.known.boot,
+            name=self.known.name,
+            begin_again=self.outcast.begin_again,
+            is_copy=self.outcast.is_copy,
+        )
+        over_tcp = membership_service.OverTcp(self.peers)
+        sealer = Sealer([held.cluster_key], me, self.boot, platform.boot_salt)
+        opener = Opener([held.cluster_key])
+        self.keys = Keys(held, sealer, opener, self.disk, self.server)
+        self.membership = Membership(
+            Self(me, config.name, config.address, self.boot),
+            SwimConfig(),
+            rng,
+            sealer.seal,
+            opener.open,
+            self.known.is_member,
+            platform.now_ms,
+            tcp_probe=over_tcp.probe,
+            exchange=over_tcp.exchange,
+        )
+        membership_service.register(self.server, self.membership)
+        self.clocks = Clocks(
+            self.machine,
+            self.membership,
+            members=lambda: len(self.known.members()),
+            wall_ms=platform.now_ms,
+            steady_ms=platform.steady_ms,
+        )
+        self.coordinator = Coordinator(
+            self.driver,
+            self.machine,
+            self.peers,
+            me,
+            self.clocks.now_ms,
+            crowded=lambda: self.files.leading.crowded,
+        )
+        coordination = CoordinatorService(
+            self.coordinator,
+            self.server,
+            ca_pem=held.ca_pem,
+            ca_key_pem=lambda: self.keys.ca_key_pem,
+            succeeds=platform.succeeds,
+        )
+        self.elector = Elector(
+            self.coordinator,
+            self.driver,
+            self.peers,
+            ca_key_pem=lambda: self.keys.ca_key_pem,
+            new_key=lambda: platform.random_bytes(32),
+            silent_s=float(config.voter_silent_s),
+        )
+        self.digests = Digests(self.coordinator, self.driver, self.peers, self.server, differs=self.outcast.differs)
+        self.upgrades = Upgrades(self.coordinator, self.peers, self.server, problem=lambda: self.driver.problem or "")
+        Reach(self.server, coordination.check_token)
+        self._make_files()
+        self.departures = Departures(
+            self.coordinator, self.elector, self.peers, self.server, drained=self.files.leading.drain
+        )
+        NodePauses(self.coordinator, self.server)
+        self.vacant = Vacant(self.membership.view, lambda: asyncio.get_running_loop().time())
+        standstill = Standstill(
+            self.vacant.view,
+            lambda: self.driver.followers(),
+            lambda: (self.driver.term, self.driver.commit),
+            lambda: asyncio.get_running_loop().time(),
+        )
+        self.scheduler = SchedulerService(
+            self.coordinator,
+            self.server,
+            me,
+            standstill.view,
+            SchedulerConfig(scheduler_works=config.scheduler_works),
+        )
+        self._cores = cores_of(config.cores or platform.cores, config.slots, config.threads)
+        stored = FileClient(lambda: self.local, offload=platform.offload, rng=rng)
+        self.user_code = UserCode(
+            me,
+            self.boot,
+            config,
+            self.coordinator,
+            applier,
+            self.peers,
+            self.server,
+            sandboxes=platform.sandboxes,
+            files=stored,
+            cores=config.cores or platform.cores,
+        )
+        self.agent = Agent(
+            me,
+            self.boot,
+            self._call_scheduler,
+            stored,
+            self.disk,
+            platform.spawn_runner,
+            rng=rng,
+            config=WorkerConfig(
+                slots=self._cores.slots,
+                threads=self._cores.threads,
+                cache_bytes=config.cache_bytes,
+                memory_bytes=(
+                    parse_size("model_memory", config.model_memory)
+                    if config.model_memory
+                    else platform.memory_bytes * MODEL_MEMORY_PERCENT // 100
+                ),
+                memory_is_strict=bool(config.model_memory),
+                task_limit_s=float(config.task_limit_s),
+                warm_runner=config.warm_runner,
+            ),
+            available_memory=platform.available_memory,
+            code=self.user_code.of_models,
+        )
+        self.requests: DurableRequests | None = None
+        if platform.spawn_gateway is not None:
+            self.requests = DurableRequests(me, self.coordinator, applier, self.peers.to(me), stored)
+            self.server.register(STOP_NODE, stop_node)
+            self.serving = Serving(
+                me,
+                config,
+                self.machine,
+                applier,
+                self.peers,
+                self.server,
+                read=self.coordinator.read,
+                doors=platform.doors,
+                spawn=platform.spawn_gateway,
+                wake=self.agent.wake,
+                heard=self.agent.heard,
+                rng=rng,
+                certificate=platform.certificate_paths,
+                store=FileClient(lambda: self.local, offload=platform.offload, rng=rng),
+            )
+        GrepService(
+            self.server,
+            self.peers,
+            self.membership.view,
+            me,
+            self.disk,
+            spawn=platform.spawn_search,
+            count=platform.count_lines,
+        )
+        CopyStore(self.server, self.disk, self.membership.view, platform.now_ms)
+        self.lineage = Lineage(
+            platform.identity.cluster,
+            held,
+            platform.anonymous_tls,
+            endpoint=self.known.endpoint,
+            leader=lambda: self.driver.leader,
+            is_no_member=self.outcast.is_no_member,
+            fail=self.fail,
+        )
+        self._make_services()
+        self._make_diagnosis()
+
+    def _make_services(self) -> None:
+        """What administrators ask a node for."""
+        platform, name = self.platform, self.config.name
+        ClockCalls(self.clocks, self.coordinator, self.membership, self.server, platform.now_ms)
+        Backups(
+            self.coordinator,
+            self.peers,
+            self.server,
+            self.small,
+            self.small_copies.fetch,
+            ca_pem=platform.secrets.ca_pem,
+            ca_key_pem=lambda: self.keys.ca_key_pem,
+        )
+        seat = Seat(
+            name,
+            self.machine,
+            self.driver,
+            self.membership,
+            self.known,
+            self.peers,
+            self.server,
+            files=self.files.leading,
+            scheduler=self.scheduler,
+            now_ms=self.clocks.now_ms,
+            shortage=platform.shortage,
+            clock_problem=self.clocks.problem,
+            loop_late=self.lateness.counts,
+            http=None if self.serving is None else self.serving.http.add_to,
+        )
+        if self.serving is not None:
+            self.dashboard = DashboardService(
+                name,
+                platform,
+                self.machine,
+                self.applier,
+                seat,
+                self.serving,
+                self.peers,
+                self.server,
+                now_ms=self.clocks.now_ms,
+                task_times=self.agent.task_times,
+                blocks=self.blocks.__len__,
+                gossip=lambda: self.membership.counters,
+            )
+        Dumping(
+            name,
+            self.machine,
+            self.disk,
+            self.peers,
+            self.server,
+            others=lambda: [(member.node, member.name) for member in self.known.members() if member.node != self.me],
+            sources={
+                "status": seat.own_status,
+                "members": seat.own_members,
+                "events": seat.own_events,
+                "raft": lambda: consensus_state(self.driver, self.machine.roster),
+                "queues": lambda: work_under_way(self.server, self.scheduler, self.small, self.blocks, self.membership),
+                "config": lambda: asdict(self.config),
+                "version": lambda: software(self.me, self.boot, platform.now_ms()),
+            },
+        )
+
+    def _make_diagnosis(self) -> None:
+        platform, members = self.platform, self.membership.view
+        self.traces = Traces(
+            self.config.name,
+            self.server,
+            self.peers,
+            members,
+            self.machine,
+            read=self.coordinator.read,
+            tasks=self.agent.task_times,
+            requests=None if self.serving is None else self.serving.looks.requests,
+            now_ms=platform.now_ms,
+        )
+        if (examine := platform.examine) is not None:
+            self.membership.overhear = Checkups(
+                self.server,
+                self.peers,
+                members,
+                self.me,
+                examine=lambda: platform.offload(examine),
+                machine_version=lambda: self.machine.roster.machine_version,
+                now_ms=platform.now_ms,
+                random_bytes=platform.random_bytes,
+            ).overheard
+
+    def _make_files(self) -> None:
+        sdfs = SdfsConfig(
+            floor_bytes=self.config.disk_reserve_bytes,
+            repair_link_percent=self.config.repair_link_percent,
+            scrub_bytes_per_s=self.config.scrub_bytes_per_s,
+            stopped_wait_ms=self.config.stopped_wait_s * 1_000,
+        )
+        self.blocks = BlockStore(self.disk, sdfs)
+        self.files = FileService(
+            self.me,
+            self.coordinator,
+            self.blocks,
+            self.small,
+            self.peers,
+            config=sdfs,
+            rng=self.platform.rng,
+            fetch=self.small_copies.fetch,
+        )
+        self.datanode = DataNode(
+            self.me,
+            self.blocks,
+            self.small,
+            self.peers,
+            config=sdfs,
+            may_write=self.files.may_write,
+            may_read=self.files.may_read,
+            locate=self.files.locate,
+            report=self.files.report,
+            heard=self.files.witness.heard,
+            must_show=self.files.must_show,
+        )
+        self.files.register(self.server)
+        self.datanode.register(self.server)
+
+    # -- what the parts may call -------------------------------------------------------------------
+
+    def fail(self, error: IdunnoError) -> None:
+        """Note that this node cannot go on. The log says why, and so does the process when it
+        ends."""
+        log.error("node cannot go on", extra={"error": str(error)})
+        self.problem = self.problem or str(error)
+        self.failed.set()
+
+    def _end(self, again: bool) -> None:
+        """End this process. `again`: another one must replace it."""
+        self.again = again
+        self.failed.set()
+
+    def _refuse(self, why: str) -> None:
+        """Neither apply nor vote any more."""
+        self.applier.refused = why
+        self.driver.refuse(why)
+
+    async def _call_scheduler(self, method: Method[Q, A], request: Q, body: Buffer = b"", *, timeout_s: float) -> A:
+        leader = self.driver.leader
+        if leader is None:
+            raise Unavailable("no scheduler is elected: wait, or see `idunno status`")
+        return await self.peers.to(leader).call(method, request, timeout_s=timeout_s, body=body)
