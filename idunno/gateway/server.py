@@ -69,7 +69,7 @@ class HttpServer(Server):
             spoken = dialect(address.dialect)
             routes, refusal = [*spoken.routes(models, people), durable.route()], spoken.refusal
         else:
-            routes = own_routes(models, access, node or NoNode(), durable)
+            routes = own_routes(models, people, node or NoNode(), durable)
         if connect is not no_node:
             models.durably = durable.submit
         dashboard = None
@@ -98,6 +98,6 @@ class HttpServer(Server):
             self._connection = GrpcConnection
 
 
-def own_routes(models: Models, access: Access, node: Node, durable: Durable) -> list[Route]:
-    routes = [*Plain(models).routes(), *Oip(models).routes(), *Repository(access, node).routes(), durable.route()]
+def own_routes(models: Models, people: People, node: Node, durable: Durable) -> list[Route]:
+    routes = [*Plain(models).routes(), *Oip(models).routes(), *Repository(people, node).routes(), durable.route()]
     return with_document(routes)

@@ -73,8 +73,9 @@ def test_triton_unloads_and_loads(client: triton.InferenceServerClient) -> None:
     assert "digits" in [model["name"] for model in client.get_model_repository_index()]
     client.load_model("digits")
     assert client.is_model_ready("digits")
-    with pytest.raises(InferenceServerException, match="idunno deploy digits PATH"):
-        client.load_model("digits", config="{}", files={"file:1/model.onnx": b"onnx"})
+    model = (Path(__file__).parents[2] / "examples" / "digits" / "digits.onnx").read_bytes()
+    client.load_model("sent", config='{"backend": "onnxruntime"}', files={"file:1/model.onnx": model})
+    assert client.get_model_metadata("sent")["inputs"] == client.get_model_metadata("digits")["inputs"]
     with pytest.raises(InferenceServerException, match="no model"):
         client.load_model("none")
 

@@ -1,6 +1,7 @@
 # Models asked over HTTP, while processes die and the node of the model stops.
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import os
@@ -46,9 +47,9 @@ def ask(address: str, row: list[float]) -> Any:
     return get(address, "/models/digits", row)["outputs"][0]["label"]
 
 
-def change(address: str, how: str) -> int:
+def change(address: str, how: str, **parameters: str) -> int:
     connection = http.client.HTTPConnection(address, timeout=60)
-    connection.request("POST", f"/v2/repository/models/digits/{how}")
+    connection.request("POST", f"/v2/repository/models/digits/{how}", json.dumps({"parameters": parameters}))
     status = connection.getresponse().status
     connection.close()
     return status
@@ -89,5 +90,8 @@ def test_every_node_answers_over_http_whatever_process_dies(tmp_path: Path) -> N
         assert cluster.json("models")[0]["state"] == "undeployed"
         assert change(addresses[holder], "load") == 200  # only one of the two is the scheduler
         assert ask(addresses[other], zeros) == label
+        file = base64.b64encode((DIGITS / "digits.onnx").read_bytes()).decode()
+        assert change(addresses[other], "load", **{"config": "{}", "file:1/model.onnx": file}) == 200
+        assert [get(address, "/models/digits", zeros)["version"] for address in addresses.values()] == [2, 2]
         cluster.kill(other)
         assert ask(addresses[holder], zeros) == label

@@ -35,7 +35,7 @@ SUMMARIES: Final = {
     "GET /v2/models/{model}/config": "Not available: see the metadata",
     "POST /v2/models/{model}/infer": "Answer tensors",
     "POST /v2/repository/index": "All models and their states",
-    "POST /v2/repository/models/{model}/load": "Have an unloaded model answer again",
+    "POST /v2/repository/models/{model}/load": "Have an unloaded model answer again, or deploy files",
     "POST /v2/repository/models/{model}/unload": "Let a model answer nothing until it is loaded",
 }
 ERROR: Final = {

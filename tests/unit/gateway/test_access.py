@@ -153,17 +153,12 @@ async def test_the_nodes_user_needs_no_key_unless_others_may_stand_behind_the_re
     assert len(world.node.asked) == 2
 
 
-async def test_load_takes_no_files_and_no_get_changes_anything() -> None:
+async def test_load_takes_what_clients_send_and_no_get_changes_anything() -> None:
     world = World(owner=ME)
     load = UNLOAD.replace("unload", "load")
-    body = json.dumps({"parameters": {"file:1/model.onnx": "AAAA"}}).encode()
-    status, answer = await world.ask("POST", load, body)
-    assert (status, "`idunno deploy digits PATH` brings new ones" in answer["error"]) == (501, True)
     assert (await world.ask("POST", load, b'{"name": "digits", "load": true}'))[0] == 200  # as KServe sends it
     assert (await world.ask("POST", load.replace("digits", "none")))[0] == 404
     assert (await world.ask("POST", load, b"["))[0] == 400
-    status, answer = await world.ask("POST", load, b"x" * 2_000_000)
-    assert (status, "load takes no files yet" in answer["error"]) == (501, True)
     for path in (load, UNLOAD):
         assert (await world.ask("GET", path))[0] == 405
 

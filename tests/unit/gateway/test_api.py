@@ -15,7 +15,7 @@ from idunno.gateway.api.durable import Durable
 from idunno.gateway.api.guard import Guard
 from idunno.gateway.api.models import Models
 from idunno.gateway.api.openapi import SUMMARIES
-from idunno.gateway.api.people import no_node
+from idunno.gateway.api.people import People, no_node
 from idunno.gateway.api.plain import PACKED_BYTES_MAX
 from idunno.gateway.api.router import Router
 from idunno.gateway.core.access import Keys
@@ -38,7 +38,8 @@ class World:
         models = self.models = Models(self.predictions, lambda: self.now)
         access = Access(Keys(), lambda: self.now, lambda client, server: None)
         router = Router(
-            own_routes(models, access, FakeNode(self.predictions), Durable(access, no_node)), Guard(["gpu-box"])
+            own_routes(models, People(access, no_node), FakeNode(self.predictions), Durable(access, no_node)),
+            Guard(["gpu-box"]),
         )
         self.site = Site(router, Memory(10**9), lambda: self.now)
         self.site.connections_max = 10
