@@ -191,8 +191,7 @@ class JobCalls:
         request = call.request
         machine = await self._cluster.read(left_s(call))
         record = visible(machine, request.job, call.actor)
-        size = machine.ledger.task_queries(record.job)
-        ended = machine.ledger.ended(record.job, max(0, request.first) // size if size else 0)
+        ended = machine.ledger.ended(record.job, machine.ledger.task_at(record.job, max(0, request.first)))
         found: list[OutputInfo] = []
         left_bytes = OUTPUTS_BYTES_MAX
         for row in ended:

@@ -30,6 +30,7 @@ from idunno.scheduler.core.messages import Demands, Poll, PollAnswer
 from idunno.scheduler.core.presence import Presence
 from idunno.scheduler.core.queues import PLAN, JobHead
 from idunno.scheduler.core.recall import Recall
+from idunno.scheduler.job_cuts import JobCuts
 from idunno.scheduler.ledger_tasks import LedgerReady
 from idunno.scheduler.model_holders import ModelHolders
 from idunno.scheduler.open_polls import OpenPolls
@@ -80,6 +81,7 @@ class Leading:
         )
         self.autoscaler = Autoscaler(cluster, self.dispatch, self.holders, self._now)
         self.counts = RequestCounts(cluster, self.proposals)
+        self.cuts = JobCuts(cluster, self.dispatch, self.proposals)
         self._polls = OpenPolls(cluster, term, self.dispatch, self.assigned)
         self._present = {record.node: (record.presence, record.boot) for record in cluster.machine.roster.nodes()}
         self._stopped = False
@@ -175,6 +177,7 @@ class Leading:
                 self.holders.look_at(record.model)  # it may have been the last job of its version
             self._unopened.pop(job, None)
             self.dispatch.deadly.drop(job)
+            self.cuts.job_ended(job)
             self._carry_out(self.dispatch.close(job))
         elif job in self._unopened:
             pass  # the dispatcher reads the ledger when it opens the job
@@ -184,6 +187,8 @@ class Leading:
             self._open(record, known.order if known is not None else self._order, old=False)
         elif task is not None:
             self.sync_task(job, task)
+        elif len(record.cuts) != len(known.cuts):
+            self._carry_out(self.dispatch.cut(job, record.cuts))
         self._soon_again()
 
     def _judge_failure(self, record: JobRecord, task: int) -> None:
@@ -310,7 +315,9 @@ class Leading:
         if old and record.state == "running":
             self._recall.job(self._cluster.machine.ledger, record, self._now())
         queries, planned = self._cluster.machine.ledger.task_queries(record.job) or 1, record.state == "running"
-        head = JobHead(record.job, record.model, record.client, order, queries, record.model_version, planned)
+        head = JobHead(
+            record.job, record.model, record.client, order, queries, record.model_version, planned, record.cuts
+        )
         self.dispatch.open(head, old=old)
 
     def _may_hold_tasks(self) -> set[NodeId]:

@@ -22,9 +22,11 @@ from idunno.coordinator.views import paused
 from idunno.scheduler.core.api import JobInfo, ModelInfo, ModelWorker, TaskCounts
 from idunno.scheduler.core.dispatch import Dispatch
 from idunno.scheduler.core.queues import PLAN
+from idunno.scheduler.core.second_copies import SLOW_MS
 from idunno.scheduler.loaded_models import waits_for_memory
 
 NAMES_SHOWN: Final = 8
+SLOW_SHOWN: Final = 3
 
 
 class Work:
@@ -36,6 +38,7 @@ class Work:
         self.dispatch = dispatch
         self.leased = Counter(lease.head.job for lease in leases if lease.task != PLAN and not lease.ended)
         """How many tasks of each job are at workers. Planning does not count."""
+        self.slow = cache(lambda: _slow_tasks(dispatch))
         self.model_waits_for = cache(lambda model, version: _version_waits_for(machine, model, version, dispatch))
         self.waits_for_memory = cache(lambda model, version: waits_for_memory(dispatch, model, version))
         self.all_busy = cache(lambda model: _all_busy(dispatch, model))
@@ -155,7 +158,7 @@ def job_info(machine: Machine, record: JobRecord, work: Work | None, now_ms: int
 
 
 def job_waits_for(machine: Machine, record: JobRecord, work: Work | None) -> str:
-    """Why the job does not go on, or not faster; "" when it only waits for its workers to
+    """Why the job does not go on, or not faster; "" when its workers are about to
     finish."""
     if record.state in FINISHED:
         return ""
@@ -177,14 +180,32 @@ def job_waits_for(machine: Machine, record: JobRecord, work: Work | None) -> str
         return f"recovering: the new scheduler is waiting for {work.awaited()} to say what they work on"
     if not leased and (why := work.model_waits_for(record.model, record.model_version)):
         return why
+    if not ready and leased:
+        return "; ".join(work.slow().get(record.job, [])[:SLOW_SHOWN])
     if not ready:
-        return "the end of a lost attempt is being written" if not leased and record.state == "running" else ""
+        return "the end of a lost attempt is being written" if record.state == "running" else ""
     if busy := work.waits_for_memory(record.model, record.model_version) or work.all_busy(record.model):
         return f"planning: {busy}" if record.state == "planning" else busy
     if not leased and (failed_on := dispatch.queues.failed_on(record.job)):
         what = "planning" if record.state == "planning" else "what is left"
         return f"{what} failed on {_names(machine, failed_on)}, and waits for another worker of {record.model}"
     return "planning: the input's queries are counted next" if record.state == "planning" else ""
+
+
+def _slow_tasks(dispatch: Dispatch) -> dict[str, list[str]]:
+    """By job: a sentence about each task that a worker has computed or queued for long, the longest
+    first."""
+    found = []
+    for worker in dispatch.workers.values():
+        for lease in worker.leases.values():
+            if (ms := lease.computes_for(worker.heard_ms)) >= SLOW_MS:
+                found.append((ms, lease.head.job, f"{worker.name} has computed {lease.what} for {ms // 1000} s"))
+            elif (ms := lease.queued_ms) >= SLOW_MS:
+                found.append((ms, lease.head.job, f"{lease.what} has waited at {worker.name} for {ms // 1000} s"))
+    said: dict[str, list[str]] = {}
+    for _, job, sentence in sorted(found, reverse=True):
+        said.setdefault(job, []).append(sentence)
+    return said
 
 
 def _all_busy(dispatch: Dispatch, model: str) -> str:

@@ -15,7 +15,8 @@ import msgspec
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotLeader, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.coordinator.machine.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker
-from idunno.coordinator.machine.ledger import ATTEMPTS_ALLOWED, TASKS_MAX
+from idunno.coordinator.machine.job_tasks import TASKS_MAX
+from idunno.coordinator.machine.ledger import ATTEMPTS_ALLOWED
 from idunno.coordinator.ports import Cluster
 from idunno.scheduler.core.leases import EndAttempt
 from idunno.scheduler.core.messages import (
@@ -37,7 +38,7 @@ from idunno.scheduler.core.messages import (
     WorkerReport,
 )
 from idunno.scheduler.core.queues import PLAN
-from idunno.scheduler.core.task_size import Cost, task_queries
+from idunno.scheduler.core.task_size import Cost, least_queries, task_queries
 from idunno.scheduler.leader import Leading
 from idunno.scheduler.printed_lines import as_told_to, without_lines
 from idunno.scheduler.unconfined import present_actor
@@ -89,10 +90,10 @@ class WorkerCalls:
         # A size that was chosen here grows as needed. A given size is kept, or refused with the
         # numbers.
         if not job.batch_size:
-            size = max(size, -(-request.queries // TASKS_MAX))
+            size = max(size, least_queries(request.queries, TASKS_MAX))
         command = PlanJob(request.job, request.queries, size)
         if machine.roster.machine_version >= 5:
-            command = msgspec.structs.replace(command, rules=request.rules, note=request.note)
+            command = msgspec.structs.replace(command, rules=request.rules, note=request.note, call_us=cost.call_us)
         leading.dispatch.reporting(request.job, PLAN, request.node)
         try:
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
@@ -133,6 +134,7 @@ class WorkerCalls:
             raise
         finally:
             self._reported(leading, request.job, request.task, request.node)
+        leading.cuts.timed(request.job, request.task, request.timing)
         return Empty()
 
     async def attempt_failed(self, call: Call[AttemptFailed]) -> Empty:

@@ -129,11 +129,13 @@ class Work:
 
     @property
     def now_held(self) -> Held:
-        """As `held`, with the time that the task has been computed for."""
-        if self._computing_from_s is None or self.state != "computing":
+        """As `held`, with the time that the task has been computed for, or has waited for that."""
+        if self.state not in ("queued", "computing"):
             return self.held
-        passed_s = asyncio.get_running_loop().time() - self._computing_from_s
-        return msgspec.structs.replace(self.held, computing_ms=max(1, int(passed_s * 1000)))
+        now_s = asyncio.get_running_loop().time()
+        if self._computing_from_s is None:
+            return msgspec.structs.replace(self.held, queued_ms=int((now_s - self.times.ended_s) * 1000))
+        return msgspec.structs.replace(self.held, computing_ms=max(1, int((now_s - self._computing_from_s) * 1000)))
 
     @property
     def computed(self) -> bool:

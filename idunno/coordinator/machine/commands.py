@@ -343,6 +343,17 @@ class PlanJob(Record, frozen=True, tag="plan-job"):
     task_queries: int
     rules: str = ""  # as in JobRecord; only from machine version 5 on
     note: str = ""
+    call_us: int = 0
+
+
+class CutJob(Record, frozen=True, tag="cut-job"):
+    """Make the tasks from `from_task` on void, as far as nothing has happened to them or to later
+    ones, and cut their queries into new tasks."""
+
+    job: str
+    cuts: int  # how many there were before, so that a repeated command changes nothing
+    from_task: int
+    task_queries: int
 
 
 class CompleteTask(Record, frozen=True, tag="complete-task"):
@@ -429,6 +440,7 @@ Command: TypeAlias = (
     | SubmitJob
     | SubmitRequest
     | PlanJob
+    | CutJob
     | CompleteTask
     | FailAttempt
     | CancelJob
@@ -447,6 +459,7 @@ SINCE: Final[dict[type[Any], int]] = {
     Rollback: 5,
     PauseNode: 5,
     ExpireJob: 5,
+    CutJob: 5,
     SubmitRequest: 5,
     AddKey: 5,
     SetLoaded: 5,

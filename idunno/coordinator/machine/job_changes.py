@@ -50,6 +50,10 @@ def _plan_job(machine: MachineState, command: c.PlanJob, asked: Asked) -> msgspe
     return machine.told(machine.ledger.plan(command, machine.now_ms), e.JobChanged(command.job))
 
 
+def _cut_job(machine: MachineState, command: c.CutJob, asked: Asked) -> Done:
+    return machine.told(machine.ledger.cut(command), e.JobChanged(command.job))
+
+
 def _complete_task(machine: MachineState, command: c.CompleteTask, asked: Asked) -> msgspec.Struct:
     name = output_name(command.job, command.task)
     put = machine.namespace.open_put(command.put)
@@ -136,6 +140,7 @@ HANDLERS: Final[Handlers] = {
     c.SubmitJob: _submit_job,
     c.SubmitRequest: _submit_request,
     c.PlanJob: _plan_job,
+    c.CutJob: _cut_job,
     c.CompleteTask: _complete_task,
     c.FailAttempt: _fail_attempt,
     c.CancelJob: _cancel_job,

@@ -1,8 +1,8 @@
 # idunno/coordinator/machine/ledger.py: the jobs and their tasks.
 #
-# Rule 1: The states of a task are ready -> success | failed. Those of a job are planning -> running
-#         -> success | failed | cancelled. A "waiting" task is a ready task with a lease. Leases are
-#         soft state of the scheduler, and are not here.
+# Rule 1: The states of a task are ready -> success | failed | void. Those of a job are planning ->
+#         running -> success | failed | cancelled. A "waiting" task is a ready task with a lease.
+#         Leases are soft state of the scheduler, and are not here.
 # Rule 2: A task counts once: its first completion makes the result, and later ones change nothing.
 #         A failed attempt counts only if it names how many attempts had ended before it.
 # Rule 3: A job may have a million tasks, so no method here walks over all of them (job_tasks.py).
@@ -21,13 +21,24 @@ import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound
 from idunno.base.ids import NodeId, check_label
-from idunno.coordinator.machine.commands import CompleteTask, FailAttempt, PlanJob, SubmitJob, SubmitRequest
-from idunno.coordinator.machine.job_tasks import FAILED, READY, SUCCESS, HeldJob, JobState, task_count
+from idunno.coordinator.machine.commands import CompleteTask, CutJob, FailAttempt, PlanJob, SubmitJob, SubmitRequest
+from idunno.coordinator.machine.job_tasks import (
+    FAILED,
+    READY,
+    SUCCESS,
+    TASKS_MAX,
+    VOID,
+    HeldJob,
+    JobState,
+    Rest,
+    task_count,
+)
 from idunno.coordinator.machine.names import check_request, input_name
 from idunno.coordinator.machine.records import (
     NOTE_CHARACTERS_MAX,
     RULES_CHARACTERS_MAX,
     Attempt,
+    Cut,
     JobRecord,
     ModelRecord,
     Output,
@@ -36,14 +47,14 @@ from idunno.coordinator.machine.records import (
     VersionRecord,
     not_after,
 )
-from idunno.coordinator.machine.results import JobResult, TaskResult
+from idunno.coordinator.machine.results import Done, JobResult, TaskResult
 from idunno.coordinator.machine.snapshot_rows import Row, runs
 
 JOBS_MAX: Final = 100_000
 """The limit for all jobs. Finished jobs count until they are forgotten."""
 REQUESTS_MAX: Final = JOBS_MAX // 2
 """The limit for durable requests, which leaves room for other jobs."""
-TASKS_MAX: Final = 1_000_000  # of one job
+CUTS_MAX: Final = 32  # of one job
 QUERIES_MAX: Final = 10**12
 ATTEMPTS_ALLOWED: Final = 3
 KIND_CHARACTERS_MAX: Final = 64
@@ -88,14 +99,14 @@ class _Totals:
         between the two: take it out, change it, add it again."""
         if held.record.digest:
             return
-        ready = len(held.states) - held.success - held.failed
+        ready, size = held.ready, max(cut.task_queries for cut in held.cuts)
         self.ready += sign * ready
         self.success += sign * held.success
         self.failed += sign * held.failed
         # The error of a failed task answers its queries. The last task may have fewer queries than
         # the others.
         model, unanswered = held.record.model, held.record.queries - held.done - held.errors
-        left = self.unanswered.pop(model, 0) + sign * min(unanswered, ready * held.task_queries)
+        left = self.unanswered.pop(model, 0) + sign * min(unanswered, ready * size)
         if left:
             self.unanswered[model] = left
 
@@ -185,8 +196,7 @@ class Ledger:
 
     def counts(self, job: str) -> Counts:
         held = self._job(job)
-        ready = len(held.states) - held.success - held.failed
-        return Counts(len(held.states), ready, held.success, held.failed, held.done, held.errors)
+        return Counts(held.tasks, held.ready, held.success, held.failed, held.done, held.errors)
 
     def unfinished_tasks(self) -> Counts:
         """The counts of all unfinished jobs together. O(1)."""
@@ -202,8 +212,24 @@ class Ledger:
         return (model, version) in self._of_version
 
     def task_queries(self, job: str) -> int:
-        """The number of queries in each task (the last may have fewer); 0 while planning."""
+        """The number of queries in each task of the plan (the last may have fewer); 0 while
+        planning."""
         return self._job(job).task_queries
+
+    def last_cut(self, job: str) -> Cut:
+        """The plan, if the job was not cut anew."""
+        return self._job(job).cuts[-1]
+
+    def rest(self, job: str, from_task: int) -> Rest:
+        """What a cut from that task on would take. This looks at one byte for each task, in C."""
+        return self._job(job).rest(from_task)
+
+    def task_numbers(self, job: str) -> int:
+        """How many are in use, those of void tasks included."""
+        return len(self._job(job).states)
+
+    def task_at(self, job: str, query: int) -> int:
+        return self._job(job).task_at(query)
 
     def task(self, job: str, task: int) -> TaskRecord:
         """Raises NotFound."""
@@ -215,7 +241,7 @@ class Ledger:
     def tasks(self, job: str) -> Iterator[TaskRecord]:
         """All tasks in order. Do not hold the iterator across awaits."""
         held = self._job(job)
-        return (held.task(number) for number in range(len(held.states)))
+        return (held.task(number) for number, state in enumerate(held.states) if state != VOID)
 
     def next_ready(self, job: str, after: int = -1) -> int:
         """The lowest ready task above `after`; -1: there is none. This searches one byte for each
@@ -343,8 +369,7 @@ class Ledger:
             number=self.job(last).number + 1 if last is not None else 0,
         )
         held = self._jobs[command.job] = HeldJob(JobState(record), self._captures)
-        held.task_queries = 1
-        held.cut(1)
+        held.plan(1)
         self._list_request(record)
         self._of_client.setdefault(client, {})[command.job] = None
         return JobResult(command.job, "running")
@@ -375,18 +400,38 @@ class Ledger:
                 f"job {command.job} would have {tasks} tasks, at most {TASKS_MAX}: at least {least} queries a task"
             )
         held = self._own(command.job)
-        held.task_queries = command.task_queries
-        held.cut(tasks)
         held.record = msgspec.structs.replace(
             held.record,
             state="running",
             queries=command.queries,
             rules=command.rules[:RULES_CHARACTERS_MAX],
             note=command.note[:NOTE_CHARACTERS_MAX],
+            call_us=max(0, command.call_us),
         )
+        held.plan(command.task_queries)
         self._totals.add(held, 1)  # while the job was in planning, it had nothing to count
         self._finish_if_done(held, now_ms)
         return JobResult(command.job, held.record.state)
+
+    def cut(self, command: CutJob) -> Done:
+        """Cut the rest of a running job anew. Nothing changes if it was cut meanwhile, or if nothing
+        is left. Jobs in the form of release 0.1.0 cannot keep void tasks."""
+        held = self._jobs.get(command.job)
+        if held is None or held.record.state != "running" or held.record.digest or not held.is_brief:
+            return Done(changed=False)
+        rest, size = held.rest(command.from_task), command.task_queries
+        if command.cuts != len(held.record.cuts) or not rest.queries:
+            return Done(changed=False)
+        if not 1 <= size <= QUERIES_MAX or task_count(rest.queries, size) > rest.numbers or command.cuts >= CUTS_MAX:
+            raise InvalidArgument(
+                f"{rest.queries} queries of job {command.job} cannot be cut into tasks of {size}: a job has at most "
+                f"{TASKS_MAX} tasks and {CUTS_MAX} cuts"
+            )
+        held = self._own(command.job)
+        self._totals.add(held, -1)
+        held.cut(rest, size)
+        self._totals.add(held, 1)
+        return Done()
 
     def cancel(self, job: str, by: str, now_ms: int) -> JobResult:
         """Cancel the job. Idempotent; a job that has finished stays as it is."""
@@ -497,14 +542,14 @@ class Ledger:
         self._finish_if_done(held, now_ms)
 
     def _finish_if_done(self, held: HeldJob, now_ms: int) -> None:
-        tasks = len(held.states)
-        if held.success + held.failed < tasks:
+        if held.ready:
             return
         if not held.failed:
             self._finish(held, "success", "", now_ms)
             return
         first = held.task(held.states.find(FAILED))
-        self._finish(held, "failed", f"{held.failed} of {tasks} tasks failed: {first.attempts[-1].error}", now_ms)
+        reason = f"{held.failed} of {held.tasks} tasks failed: {first.attempts[-1].error}"
+        self._finish(held, "failed", reason, now_ms)
 
     def _finish(self, held: HeldJob, state: str, reason: str, now_ms: int) -> None:
         held.record = msgspec.structs.replace(held.record, state=state, reason=reason, finished_ms=now_ms)

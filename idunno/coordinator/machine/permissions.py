@@ -238,6 +238,7 @@ RULES: Final[dict[type[Any], tuple[Role, Owns | None]]] = {
     c.SubmitJob: (Role.USER, _submit),
     c.SubmitRequest: (Role.USER, _own_input),
     c.PlanJob: (Role.NODE, None),
+    c.CutJob: (Role.NODE, None),
     c.CompleteTask: (Role.NODE, None),
     c.FailAttempt: (Role.NODE, None),
     c.CancelJob: (Role.USER, _job),

@@ -213,13 +213,23 @@ class TaskRecord(Record, frozen=True):
     task: int
     first: int  # queries [first, last) of the job's input, in input order
     last: int
-    # Ready | success | failed ("waiting" is a ready task with a lease, and is not in the log).
+    # Ready | success | failed | void ("waiting" is a ready task with a lease, which the log lacks).
     state: str
     attempts: tuple[Attempt, ...] = ()  # the attempts that ended without a result
     output: Output | None = None
     done: int = 0  # queries answered with an output
     errors: int = 0  # queries answered with an error of their own
     node: NodeId | None = None  # the node that completed it
+
+
+class Cut(Record, frozen=True):
+    """A job's queries from `first` on make tasks of `task_queries` each, numbered from `task` on.
+    The tasks [void_from, task) had these queries before."""
+
+    void_from: int
+    task: int
+    first: int
+    task_queries: int
 
 
 class JobRecord(Record, frozen=True):
@@ -250,6 +260,9 @@ class JobRecord(Record, frozen=True):
     # Its `model` may be an application, and it has no version.
     digest: str = ""
     number: int = 0
+    # These two are written from machine version 5 on.
+    call_us: int = 0  # what a call of the model costs without any query, as measured at planning
+    cuts: tuple[Cut, ...] = ()  # those after the plan
 
 
 class Timing(Record, frozen=True):

@@ -136,6 +136,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     commands.SubmitJob: JobResult,
     commands.SubmitRequest: JobResult,
     commands.PlanJob: JobResult,
+    commands.CutJob: Done,
     commands.CompleteTask: TaskResult,
     commands.FailAttempt: TaskResult,
     commands.CancelJob: JobResult,

@@ -17,6 +17,8 @@
 #         have them. It waits until every awaited worker has said what it holds, but at most
 #         GRACE_MS. Handing out a task twice is harmless (a second completion changes nothing), but
 #         it is waste.
+# Rule 5: A task that waits at a worker for SLOW_MS, behind a slow one or for memory, is taken back
+#         if another worker has nothing to do. That ends no attempt.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -24,6 +26,7 @@ from typing import Final
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
+from idunno.coordinator.machine.records import Cut
 from idunno.scheduler.core.deadly_queries import DeadlyQueries
 from idunno.scheduler.core.decisions import Decisions
 from idunno.scheduler.core.fairness import WEIGHT_ONE
@@ -33,7 +36,7 @@ from idunno.scheduler.core.leases import Answer, EndAttempt, Lease, Output, Poll
 from idunno.scheduler.core.messages import Held
 from idunno.scheduler.core.model_turns import ModelTurns
 from idunno.scheduler.core.queues import PLAN, JobHead, Pick, Queues, Ready, Tried
-from idunno.scheduler.core.second_copies import SecondCopies
+from idunno.scheduler.core.second_copies import SLOW_MS, SecondCopies
 from idunno.scheduler.core.verdicts import Verdicts
 
 GRACE_MS: Final = 3_000
@@ -92,13 +95,14 @@ class Dispatch:
     def close(self, job: str) -> list[Output]:
         """The job is finished, cancelled or gone. Hand out no more of its tasks, and tell the
         workers that have some to stop."""
-        outputs: list[Output] = []
-        for task in sorted(self.queues.drop_job(job)):
-            outputs += self._end_copy(job, task)
-            lease = self.leases[job, task]
-            self._end(lease)
-            outputs += self._tell_void(lease)
-        return outputs
+        return self._void(job, sorted(self.queues.drop_job(job)))
+
+    def cut(self, job: str, cuts: tuple[Cut, ...]) -> list[Output]:
+        """The open job was cut anew. Call `wake` afterwards."""
+        void = self.queues.cut(job, cuts)
+        for lease in (self.leases[job, task] for task in void):
+            self.queues.refund(lease.head, lease.queries)
+        return self._void(job, void)
 
     def completed(self, job: str, task: int, now_ms: int) -> list[Output]:
         """The task has a result, whichever worker made it."""
@@ -145,7 +149,7 @@ class Dispatch:
         """`node` has ended its work on the task without a result. Returns whether another worker
         goes on with the same attempt."""
         lease = self.copies.at(job, task, node)
-        return lease is not None and self.copies.leave(lease)
+        return lease is not None and self.copies.leave(lease, has_failed=True)
 
     def reported(self, job: str, task: int, node: NodeId) -> list[Output]:
         """The proposal that `reporting` announced is over. If the lease is still here, the proposal
@@ -339,9 +343,8 @@ class Dispatch:
             self.turns.given(worker.node, self._key(pick.head), pick.queries / weight, now_ms)
             if pick.task != PLAN:
                 self.turns.late.given(*self._key(pick.head), pick.queries, now_ms)
-            what = "planning" if pick.task == PLAN else f"task {pick.task}"
             self._decided(
-                f"{what} of job {pick.head.job}, attempt {pick.attempt + 1}, went to "
+                f"{lease.what} of job {pick.head.job}, attempt {pick.attempt + 1}, went to "
                 f"{worker.name}: {model} comes first of {len(order)} models with work, "
                 f"{self.queues.ready_of_model(model)} more of its tasks are ready, and it is "
                 f"{self.queues.clock.lag(model):.0f} queries behind the model that was served most",
@@ -423,7 +426,12 @@ class Dispatch:
                     # Also after the worker counted as lost while its report was on the way.
                     worker.leases[key] = lease
                     lease.computing_from_ms = now_ms - item.computing_ms if item.computing_ms else None
-                    kept.add(key)
+                    lease.queued_ms = item.queued_ms
+                    if self._take_back(lease):
+                        worker.free = 0  # or it would get the task again at once
+                        drop.append(item)
+                    else:
+                        kept.add(key)
                 else:
                     drop.append(item)
                 continue
@@ -441,8 +449,8 @@ class Dispatch:
             )
         for key, lease in list(worker.leases.items()):
             if key not in kept and not lease.reporting:
-                # The answer with this lease got lost, so no worker has begun: no attempt ended, and
-                # the task is as ready as before.
+                # It is taken back, or the answer with this lease got lost. So no worker has begun: no
+                # attempt ended, and the task is as ready as before.
                 if self.copies.leave(lease):
                     continue
                 self._end(lease)
@@ -451,15 +459,36 @@ class Dispatch:
                 gave_back = True
         return tuple(drop), gave_back
 
-    def _copy_slow_tasks(self, now_ms: int) -> list[Output]:
-        def may_take(worker: Worker, lease: Lease) -> bool:
-            model = lease.head.model
-            if worker.node in self._ready.failed_on(lease.head.job, lease.task):
-                return False
-            return self.health.may_take(worker.node, model, self._holders[model], set(), now_ms)
+    def _take_back(self, lease: Lease) -> bool:
+        """Whether the task has waited for longer than an idle worker would take to begin it."""
+        if lease.queued_ms < SLOW_MS:
+            return False
+        model, version = self._key(lease.head)
+        is_worth_a_load = lease.queued_ms >= SLOW_MS + (self.turns.load_ms(model, version) or SILENT_MS)
+        now_ms = self.workers[lease.node].heard_ms
+        able = (one for one in self.copies.idle() if version in one.ready.get(model, ()))
+        near = (one for one in able if is_worth_a_load or self.turns.has(one.node, model))
+        if not any(self._may_help(one, lease, now_ms) for one in near):
+            return False
+        self._decided(
+            f"{lease.what} of job {lease.head.job} was taken back from {self._name(lease.node)}: it has waited there "
+            f"for {lease.queued_ms // 1000} s, and another worker is idle",
+            model,
+            lease.head.job,
+            lease.node,
+        )
+        return True
 
+    def _may_help(self, worker: Worker, lease: Lease, now_ms: int) -> bool:
+        """Whether the worker may have a task that another one has."""
+        model = lease.head.model
+        if worker.node in self._ready.failed_on(lease.head.job, lease.task):
+            return False
+        return self.health.may_take(worker.node, model, self._holders[model], set(), now_ms)
+
+    def _copy_slow_tasks(self, now_ms: int) -> list[Output]:
         outputs: list[Output] = []
-        for copy, version in self.copies.offers(lambda head: self._key(head)[1], may_take, now_ms):
+        for copy, version in self.copies.offers(lambda head: self._key(head)[1], self._may_help, now_ms):
             worker = self.workers[copy.node]
             worker.waiting = False
             outputs.append(Answer(worker.node, ((copy, version),)))
@@ -472,6 +501,16 @@ class Dispatch:
                 worker.node,
                 first.node,
             )
+        return outputs
+
+    def _void(self, job: str, tasks: list[int]) -> list[Output]:
+        """End the leases of these tasks, and tell their workers."""
+        outputs: list[Output] = []
+        for task in tasks:
+            outputs += self._end_copy(job, task)
+            lease = self.leases[job, task]
+            self._end(lease)
+            outputs += self._tell_void(lease)
         return outputs
 
     def _end_copy(self, job: str, task: int) -> list[Output]:

@@ -8,7 +8,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.messages import Held, Kept, LoadedModel
-from idunno.scheduler.core.queues import JobHead
+from idunno.scheduler.core.queues import PLAN, JobHead
 
 
 class Lease(msgspec.Struct):
@@ -21,10 +21,16 @@ class Lease(msgspec.Struct):
     reporting: bool = False  # the end of the attempt is being written into the log
     ended: bool = False  # the task was given back, but the end of the attempt is not applied yet
     computing_from_ms: int | None = None  # since when the worker computes it, as it says
+    queued_ms: int = 0  # as in the worker's last poll
+    has_failed: bool = False  # another copy of this attempt has
 
     @property
     def held(self) -> Held:
         return Held(job=self.head.job, task=self.task, attempt=self.attempt)
+
+    @property
+    def what(self) -> str:
+        return "planning" if self.task == PLAN else f"task {self.task}"
 
     def computes_for(self, now_ms: int) -> int:
         return now_ms - self.computing_from_ms if self.computing_from_ms is not None else 0

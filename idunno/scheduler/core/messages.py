@@ -60,6 +60,7 @@ class Held(msgspec.Struct, frozen=True):
     task: int
     attempt: int
     computing_ms: int = 0  # for how long a process has been computing it
+    queued_ms: int = 0  # for how long it has been waiting for the model, a slot or a process
 
 
 class LoadedModel(msgspec.Struct, frozen=True):

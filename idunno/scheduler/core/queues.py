@@ -27,6 +27,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.machine.ledger import ATTEMPTS_ALLOWED
+from idunno.coordinator.machine.records import Cut
 from idunno.scheduler.core.fairness import WEIGHT_ONE, FairClock
 
 PLAN: Final = -1
@@ -51,8 +52,8 @@ class Tried(NamedTuple):
 
 
 class JobHead(msgspec.Struct, frozen=True):
-    """The facts that decide the order. `order` rises with submission; `task_queries` is the charge
-    for one task."""
+    """The facts that decide the order. `order` rises with submission; `task_queries` is the size
+    of the planned tasks."""
 
     job: str
     model: str
@@ -61,6 +62,13 @@ class JobHead(msgspec.Struct, frozen=True):
     task_queries: int
     version: int = 0  # of the model, to which the job belongs
     planned: bool = True  # False: the job has no tasks yet, and only its planning can be handed out
+    cuts: tuple[Cut, ...] = ()
+
+    def queries(self, task: int) -> int:
+        """The charge for the task."""
+        if task == PLAN:
+            return 1
+        return next((cut.task_queries for cut in reversed(self.cuts) if cut.task <= task), self.task_queries)
 
 
 class Pick(msgspec.Struct, frozen=True):
@@ -186,6 +194,11 @@ class Queues:
         known = self._jobs.get(job)
         return NOWHERE.union(*(tried.failed_on for tried in known.lists)) if known is not None else NOWHERE
 
+    def last_taken(self, job: str) -> int:
+        """The highest task of the job that a worker has; -1: there is none."""
+        known = self._jobs.get(job)
+        return max(known.out, default=-1) if known is not None else -1
+
     def __bool__(self) -> bool:
         return len(self.clock) > 0
 
@@ -215,6 +228,18 @@ class Queues:
         if not head.planned and PLAN not in known.out:
             self._enter(known, PLAN)
         self._relist(known)
+
+    def cut(self, job: str, cuts: tuple[Cut, ...]) -> list[int]:
+        """The job was cut anew. Returns which of its void tasks were taken."""
+        known = self._jobs[job]
+        known.head = msgspec.structs.replace(known.head, cuts=cuts)
+        void = [task for task in (*known.out, *known.back) if any(cut.void_from <= task < cut.task for cut in cuts)]
+        taken = sorted(known.out.intersection(void))
+        known.out.difference_update(void)
+        for task in void:
+            known.leave(task)
+        self._relist(known)
+        return taken
 
     def put(self, job: str, task: int) -> None:
         """Hand out a task again that was taken. A task that is still queued keeps its place."""
@@ -253,7 +278,7 @@ class Queues:
         elif attempt < 0:
             known.out.discard(task)
         self._relist(known)
-        return Pick(known.head, task, attempt, 1 if task == PLAN else known.head.task_queries) if taken else None
+        return Pick(known.head, task, attempt, known.head.queries(task)) if taken else None
 
     def drop_job(self, job: str) -> set[int]:
         """Hand out no more tasks of the job. Returns which of its tasks were taken."""

@@ -27,7 +27,7 @@ class Recall:
         task at once.
         """
         long_ago_ms, at = now_ms - PAUSE_MAX_MS, ledger.next_ready(record.job)
-        numbers = range(max(0, at - TASKS_OF_JOB), min(at + TASKS_OF_JOB, ledger.counts(record.job).tasks))
+        numbers = range(max(0, at - TASKS_OF_JOB), min(at + TASKS_OF_JOB, ledger.task_numbers(record.job)))
         for number in numbers[: self._left]:
             self._left -= 1
             task, key = ledger.task(record.job, number), (record.job, number)

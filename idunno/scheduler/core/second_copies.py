@@ -6,6 +6,8 @@
 # Rule 2: The first result counts. While both copies live, the end of one only removes it: no
 #         attempt ends, and the task is not handed out again.
 # Rule 3: `leases` has one copy of each task. If that ends first, the other one takes its place.
+# Rule 4: After a copy has failed, the attempt gets no other. A task that hangs wherever it runs
+#         would else go from worker to worker, and never use up an attempt.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
@@ -55,7 +57,7 @@ class SecondCopies:
         self._copies[key] = self._workers[node].leases[key] = copy
         return copy
 
-    def leave(self, lease: Lease) -> bool:
+    def leave(self, lease: Lease, *, has_failed: bool = False) -> bool:
         """This copy has ended without a result. Returns whether it was only removed, because there
         is another one."""
         key = (lease.head.job, lease.task)
@@ -64,6 +66,7 @@ class SecondCopies:
             return False
         if other is not lease:
             self._leases[key] = other
+        self._leases[key].has_failed |= has_failed
         self._remove(key, lease)
         return True
 
@@ -74,18 +77,22 @@ class SecondCopies:
             self._remove((job, task), copy)
         return copy
 
+    def idle(self) -> list[Worker]:
+        """The workers that have nothing to do."""
+        return [one for one in self._workers.values() if one.waiting and one.free and one.ready and not one.leases]
+
     def offers(
-        self, version: Callable[[JobHead], int], may_take: Callable[[Worker, Lease], bool], now_ms: int
+        self, version: Callable[[JobHead], int], may_take: Callable[[Worker, Lease, int], bool], now_ms: int
     ) -> Iterator[tuple[Lease, int]]:
         """New copies of slow tasks for workers that have nothing to do, each with the version of
         the model that the worker will run."""
-        idle = [one for one in self._workers.values() if one.waiting and one.free and one.ready and not one.leases]
+        idle = self.idle()
         for lease in self._slow(now_ms) if idle else ():
             key = lease.head.model, version(lease.head)
             for worker in idle:
                 cost_us = self._cost_us(worker, key)
                 if cost_us and lease.computes_for(now_ms) * 1000 >= SLOWER_BY * cost_us * lease.queries:
-                    copy = self.add(lease, worker.node, now_ms) if may_take(worker, lease) else None
+                    copy = self.add(lease, worker.node, now_ms) if may_take(worker, lease, now_ms) else None
                     if copy is not None:
                         idle.remove(worker)
                         yield copy, key[1]
@@ -93,7 +100,7 @@ class SecondCopies:
 
     def _slow(self, now_ms: int) -> list[Lease]:
         """The tasks that have been computed for long, the longest first."""
-        found = [lease for lease in self._leases.values() if lease.computes_for(now_ms) >= SLOW_MS]
+        found = [one for one in self._leases.values() if one.computes_for(now_ms) >= SLOW_MS and not one.has_failed]
         return sorted(found, key=lambda lease: lease.computes_for(now_ms), reverse=True)
 
     def _cost_us(self, worker: Worker, key: tuple[str, int]) -> int:

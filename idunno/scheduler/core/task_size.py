@@ -26,6 +26,8 @@ QUERIES_UNMEASURED: Final = 32
 query, and a start for slower ones."""
 QUERIES_MAX: Final = 65_536
 """This limits a task's output."""
+OFF_BY: Final = 3
+"""A size that is off by less is kept: a busy machine alone makes tasks take twice as long."""
 
 
 class Cost(NamedTuple):
@@ -64,3 +66,12 @@ def task_queries(given: int, queries: int, cost: Cost, workers: int) -> int:
     if tasks < workers:
         tasks = max(tasks, min(workers, queries * cost.query_us // max(SHARE_US, cost.call_us)))
     return max(1, -(-queries // tasks))
+
+
+def least_queries(queries: int, numbers: int) -> int:
+    """The size that leaves half of a job's unused task `numbers` for later cuts."""
+    return -(-queries // max(1, numbers // 2))
+
+
+def is_far_off(size: int, better: int) -> bool:
+    return max(size, better) >= OFF_BY * min(size, better)

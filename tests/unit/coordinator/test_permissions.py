@@ -78,6 +78,7 @@ COMMANDS: list[c.Command] = [
     c.SubmitJob("job2", "digits", "file", 1, "lines"),
     c.SubmitRequest("job2", "digits", 1, "json", "digest"),
     c.PlanJob("job1", 1, 1),
+    c.CutJob("job1", 0, 0, 1),
     done("job1", 0, 4),
     c.FailAttempt("job1", 0, N1, 0, ""),
     c.CancelJob("job1"),

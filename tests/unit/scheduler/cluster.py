@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from idunno.base.errors import IdunnoError, NoQuorum, NotLeader
 from idunno.base.ids import Index, NodeId, Term
 from idunno.coordinator.machine import commands as c
+from idunno.coordinator.machine.latency import timing_of
 from idunno.coordinator.machine.machine import Machine
 from idunno.membership.core.events import Changed, MemberView
 from idunno.membership.core.messages import State
@@ -184,7 +185,7 @@ class World:
             for record in self.machine.registry.all_versions()
             if any(w.node == node_id(worker) and w.state == "ready" for w in record.workers)
         ]
-        items = [Held(item.job, item.task, item.attempt) for item in held]
+        items = [item if isinstance(item, Held) else Held(item.job, item.task, item.attempt) for item in held]
         if seen is None:
             assert self.leader is not None
             leading = self.leader.service.leading()
@@ -194,10 +195,11 @@ class World:
         assert isinstance(answer, PollAnswer)
         return answer
 
-    async def finish(self, worker: int, lease: Lease, *, errors: int = 0) -> None:
+    async def finish(self, worker: int, lease: Lease, *, errors: int = 0, took_us: int = 0) -> None:
         queries = lease.last - lease.first
         body, done = b"{}\n" * queries, queries - errors
-        request = TaskDone(node_id(worker), lease.job, lease.task, "", len(body), [], done, errors, timing(queries))
+        timed = timing_of([(took_us // queries, queries)]) if took_us else timing(queries)
+        request = TaskDone(node_id(worker), lease.job, lease.task, "", len(body), [], done, errors, timed)
         await self.at_leader(TASK_DONE, request, worker, body)
 
 

@@ -95,6 +95,14 @@ def test_when_one_of_the_two_is_lost_or_fails_the_other_goes_on_with_the_same_at
         assert end == EndAttempt("j", 0, 0, NodeId(left), "worker is failed")
 
 
+def test_a_task_that_hangs_everywhere_does_not_go_from_worker_to_worker() -> None:
+    world = Copies()
+    assert world.dispatch.leave("j", 0, NodeId("n1"))
+    world.says("n2", world.held(9_000))
+    world.says("n1")
+    assert world.dispatch.tick(world.now_ms) == []
+
+
 def test_a_new_scheduler_lets_both_go_on() -> None:
     old = Copies()
     new = Copies.__new__(Copies)
@@ -116,6 +124,23 @@ def test_a_cancelled_job_ends_on_both() -> None:
     world.says("n2", world.held(1))
     outputs = world.dispatch.close("j")
     assert len(drops(outputs, "n1")) == len(drops(outputs, "n2")) == 1
+
+
+@pytest.mark.parametrize(
+    ("queued_ms", "helper", "is_taken_back"),
+    [(2_500, "idle", True), (1_900, "idle", False), (2_500, "busy", False), (2_000, "asleep", False)],
+)
+def test_a_task_behind_a_slow_one_goes_to_an_idle_worker(queued_ms, helper, is_taken_back) -> None:
+    world = Copies(computed_ms=100)
+    world.dispatch.poll_over(NodeId("n2"))
+    world.job("k", 2 if helper == "busy" else 1)
+    assert [lease.head.job for lease in world.says("n1", world.held(100))] == ["k"]
+    world.says("n2", *(lease.held for lease in world.says("n2", loaded=helper != "asleep")), loaded=helper != "asleep")
+    queued = Held("k", 0, 0, queued_ms=queued_ms)
+    outputs = world.hears("n1", world.held(3_000), queued)
+    assert drops(outputs, "n1") == [queued] * is_taken_back
+    assert [lease.held for lease in leases(outputs, "n2")] == [Held("k", 0, 0)] * is_taken_back
+    assert ends(outputs) == leases(outputs, "n1") == []
 
 
 class Workers(World):
@@ -168,7 +193,8 @@ class Workers(World):
         elif what < 0.3:
             self.take(self.dispatch.tick(self.now_ms))
         else:
-            items = tuple(Held("j", task, attempt, self.rng.choice([0, 9_000])) for task, attempt in held.items())
+            times = [(0, 0), (9_000, 0), (9_000, 0), (0, 9_000)]
+            items = tuple(Held("j", task, attempt, *self.rng.choice(times)) for task, attempt in held.items())
             polled = Polled(NodeId(node), node, 1, 1, 1, (("m", 1),), items, (LoadedModel("m", 1, 1, 1, QUERY_US),))
             self.take(self.dispatch.poll(polled, self.now_ms))
 
