@@ -115,6 +115,10 @@ def deploy(
 
 
 def say_deployed(info: ModelInfo, began: float) -> None:
+    from idunno.scheduler.core.api import outage_in_words
+
+    if info.outage_s:
+        note(outage_in_words(info.outage_s))
     ready = [worker.node for worker in info.workers if worker.state == "ready"]
     document = {
         "model": info.model,

@@ -19,7 +19,7 @@ from idunno.coordinator.machine.ledger import FINISHED
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import NEVER_SERVED, JobRecord, ModelRecord, NodeRecord, WorkerRecord, may_work
 from idunno.coordinator.views import paused
-from idunno.scheduler.core.api import JobInfo, ModelInfo, ModelWorker, TaskCounts
+from idunno.scheduler.core.api import JobInfo, ModelInfo, ModelWorker, TaskCounts, outage_in_words
 from idunno.scheduler.core.dispatch import Dispatch
 from idunno.scheduler.core.queues import PLAN
 from idunno.scheduler.core.second_copies import SLOW_MS
@@ -61,6 +61,7 @@ def model_info(machine: Machine, record: ModelRecord) -> ModelInfo:
         runtime=record.runtime,
         reason="; ".join(reason for reason in reasons if reason),
         failures=list(record.failures),
+        outage_s=record.outage_ms / 1000 if record.state != "undeployed" else 0.0,
     )
 
 
@@ -110,7 +111,8 @@ def _model_reason(machine: Machine, record: ModelRecord) -> str:
     serving = machine.registry.get(record.model)
     still = f", so version {serving.version} still serves" if serving.version != record.version else ""
     said = (failure.partition(": ") for failure in record.failures)
-    return f"no worker could set it up{still}: {_said((name, error) for name, _, error in said)}"
+    outage = f"; {outage_in_words(record.outage_ms / 1000)}" if record.outage_ms else ""
+    return f"no worker could set it up{still}: {_said((name, error) for name, _, error in said)}{outage}"
 
 
 def _said(words: Iterable[tuple[str, str]]) -> str:

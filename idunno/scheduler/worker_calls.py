@@ -168,13 +168,23 @@ class WorkerCalls:
         self._leader_for(call, request.node)
         if self._is_known(request):
             return Empty()
-        command = ReportWorker(request.model, request.version, request.node, request.error)
+        command = ReportWorker(request.model, request.version, request.node, request.error, self._outage_ms(request))
         await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         return Empty()
 
     async def demand(self, call: Call[Demands]) -> Empty:
         self._leader_for(call, call.request.node).demand_heard(call.request)
         return Empty()
+
+    def _outage_ms(self, report: WorkerReport) -> int:
+        """For how long nobody could answer with the version that serves."""
+        machine = self._cluster.machine
+        serving = machine.registry.find(report.model) if report.displaced_ms else None
+        if serving is None or serving.version == report.version or machine.roster.machine_version < 5:
+            return 0
+        holders = {worker.node for worker in serving.workers if worker.state == "ready"}
+        present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
+        return report.displaced_ms if holders & present == {report.node} else 0
 
     def _is_known(self, report: WorkerReport) -> bool:
         """Whether the machine says so already. Workers report all their models whenever one of them

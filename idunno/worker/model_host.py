@@ -84,6 +84,7 @@ class Host:
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self.cost = QueryCost()
+        self.displaced_ms = 0  # as in WorkerReport
         self._cache, self._runners, self._cores = cache, runners, cores
         self._first: Runner | None = None  # the process that may use all cores
         self._cores_used = 0.0  # by that one
@@ -331,9 +332,13 @@ class Host:
         self._pin = await self._cache.pin(self._parts())
         self._step("fetched")
         await self._loads.reserve(self.key)
-        runner = await self._load_first()
-        if self._contract is None and (made := self._told.get(runner)) is not None:
-            self._contract = await self._stored.write(made)
+        displaces, began_ms = self._loads.displaces(self.key), self._loads.now_ms()
+        try:
+            runner = await self._load_first()
+            if self._contract is None and (made := self._told.get(runner)) is not None:
+                self._contract = await self._stored.write(made)
+        finally:
+            self.displaced_ms = max(1, self._loads.now_ms() - began_ms) if displaces else 0
         if self._is_untried:  # it serves in a moment, so the old version must not push it out
             self._loads.memory.online(self.key, self._loads.now_ms())
         self._loaded()

@@ -102,6 +102,9 @@ class ModelLoads:
             self._note_requests()
         return self.memory.room(self._free)
 
+    def displaces(self, key: Key) -> bool:
+        return self.memory.displaces(key, self._available())
+
     def changed(self) -> None:
         """Let those that wait look again."""
         self._changed.set()

@@ -414,8 +414,8 @@ class Ledger:
         return JobResult(command.job, held.record.state)
 
     def cut(self, command: CutJob) -> Done:
-        """Cut the rest of a running job anew. Nothing changes if it was cut meanwhile, or if nothing
-        is left. Jobs in the form of release 0.1.0 cannot keep void tasks."""
+        """Cut the rest of a running job anew. Nothing changes if it was cut meanwhile, or if
+        nothing is left. Jobs in the form of release 0.1.0 cannot keep void tasks."""
         held = self._jobs.get(command.job)
         if held is None or held.record.state != "running" or held.record.digest or not held.is_brief:
             return Done(changed=False)

@@ -116,9 +116,7 @@ def _unassign(machine: MachineState, command: c.Unassign, asked: Asked) -> Done:
 
 
 def _report_worker(machine: MachineState, command: c.ReportWorker, asked: Asked) -> msgspec.Struct:
-    done = machine.registry.report(
-        command.model, command.version, command.node, command.error, machine.roster.name, machine.now_ms
-    )
+    done = machine.registry.report(command, machine.roster.name, machine.now_ms)
     return machine.told(done, e.ModelChanged(command.model))
 
 

@@ -193,6 +193,9 @@ class ModelRecord(Record, frozen=True):
     before: int = 0
     # Who wants it to answer nothing, until it is loaded again; written from machine version 5 on.
     unloaded_by: str = ""
+    # For how long nobody could answer while it was set up, because the only worker of the version
+    # that served had no room for both; written from machine version 5 on.
+    outage_ms: int = 0
 
 
 class Output(Record, frozen=True):

@@ -24,7 +24,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady
 from idunno.base.ids import NodeId, check_label
-from idunno.coordinator.machine.commands import Configure, Deploy, Promote, Rollback, SetLoaded
+from idunno.coordinator.machine.commands import Configure, Deploy, Promote, ReportWorker, Rollback, SetLoaded
 from idunno.coordinator.machine.latency import TimingTotal
 from idunno.coordinator.machine.namespace import Namespace
 from idunno.coordinator.machine.records import (
@@ -40,6 +40,7 @@ from idunno.coordinator.machine.snapshot_rows import Row
 
 MODELS_MAX: Final = 10_000
 MODEL_FILES_MAX: Final = 1_000
+OUTAGE_MS_MAX: Final = 1 << 40  # so that the sum can always be encoded
 FAILURES_KEPT: Final = 16
 FAILURES_ALLOWED: Final = 3
 """This many workers may fail to set a model up before the model counts as failed, because one or
@@ -315,7 +316,7 @@ class Registry:
             workers = _assigned(command.assign, now_ms)
             held.coming = to
             target = msgspec.structs.replace(
-                target, workers=workers, state="undeployed", reason="", failures=(), unloaded_by=""
+                target, workers=workers, state="undeployed", reason="", failures=(), unloaded_by="", outage_ms=0
             )
             held.put(judge(target, name_of))
         return ModelResult(command.model, to, target.state)
@@ -430,9 +431,10 @@ class Registry:
             self.unassign(record.model, record.version, node, "it left the cluster", name_of)
         return list(dict.fromkeys(record.model for record in held))
 
-    def report(self, model: str, version: int, node: NodeId, error: str, name_of: NameOf, now_ms: int) -> ModelResult:
+    def report(self, command: ReportWorker, name_of: NameOf, now_ms: int) -> ModelResult:
         """A worker is ready, or has failed. The report changes nothing if the version is gone, or
         if the node is not assigned."""
+        model, version, node, error = command.model, command.version, command.node, command.error
         record = self.version(model, version)
         state = "failed" if error else "ready"
         old = next((w for w in record.workers if w.node == node), None) if record is not None else None
@@ -440,7 +442,9 @@ class Registry:
             there = self.find(model)
             return ModelResult(model, version, there.state if there is not None else "undeployed", changed=False)
         new = WorkerRecord(node, state, now_ms, error[:ERROR_MAX])
-        record = msgspec.structs.replace(record, workers=tuple(new if w.node == node else w for w in record.workers))
+        workers = tuple(new if w.node == node else w for w in record.workers)
+        outage_ms = min(record.outage_ms + max(0, command.outage_ms), OUTAGE_MS_MAX)
+        record = msgspec.structs.replace(record, workers=workers, outage_ms=outage_ms)
         if error:
             line = f"{name_of(node)}: {error[:ERROR_MAX]}"
             record = msgspec.structs.replace(record, failures=(*record.failures, line)[-FAILURES_KEPT:])

@@ -52,6 +52,11 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     runtime: str
     reason: str = ""
     failures: list[str] = []
+    outage_s: float = 0.0  # for how long nobody could answer while this version was set up
+
+
+def outage_in_words(seconds: float) -> str:
+    return f"the only worker had no room for both versions, so nobody could answer for {seconds:.1f} s"
 
 
 class GetModel(msgspec.Struct, frozen=True):

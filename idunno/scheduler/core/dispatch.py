@@ -449,8 +449,8 @@ class Dispatch:
             )
         for key, lease in list(worker.leases.items()):
             if key not in kept and not lease.reporting:
-                # It is taken back, or the answer with this lease got lost. So no worker has begun: no
-                # attempt ended, and the task is as ready as before.
+                # It is taken back, or the answer with this lease got lost. No worker has begun:
+                # no attempt ended, and the task is as ready as before.
                 if self.copies.leave(lease):
                     continue
                 self._end(lease)

@@ -152,6 +152,7 @@ class WorkerReport(msgspec.Struct, frozen=True):
     model: str
     version: int
     error: str = ""  # "" means ready
+    displaced_ms: int = 0  # for how long its set-up left no room for another version of the model
 
 
 class Demand(msgspec.Struct, frozen=True):

@@ -188,6 +188,13 @@ class ModelMemory:
         """Whether the model can be loaded, or have one process more, without unloading another."""
         return self._free(available) >= self.models[key].need
 
+    def displaces(self, key: Key, available: int) -> bool:
+        """Whether another version of the model cannot be loaded beside this one, whatever else is
+        unloaded."""
+        most = self._free(available) + sum(one.reserved for other, one in self.models.items() if other != key)
+        versions = (one for other, one in self.models.items() if other[0] == key[0] and other != key)
+        return any(not one.processes and one.need > most for one in versions)
+
     def reserve(self, key: Key) -> None:
         """The model is loaded now, or has one process more."""
         self._reserve(self.models[key])

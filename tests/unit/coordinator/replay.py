@@ -65,9 +65,8 @@ def _story(rng: random.Random, world: World, job: str) -> None:
         queries = 2 if task == 3 else 3
         error = c.FailAttempt(job, task, N1, 0, "broke", rng.random() < 0.1)
         steps += [(error, SYSTEM), (done(job, task, queries, errors=rng.randrange(queries)), SYSTEM)]
-    if version % 2:  # tasks 2 and 3 are void then
-        steps.insert(6, (c.CutJob(job, 0, 2, 4), SYSTEM))
-        steps += [(done(job, 4, 4), SYSTEM), (done(job, 5, 1), SYSTEM)]
+        if task == 3 and version % 2 and world.machine.roster.machine_version >= 5:
+            steps[-2:] = [(c.CutJob(job, 0, 3, 2), SYSTEM), (done(job, 4, 2), SYSTEM)]
     if rng.random() < 0.3:
         steps.insert(rng.randrange(6, len(steps)), (c.CancelJob(job), ALICE))
     if rng.random() < 0.5:

@@ -197,7 +197,7 @@ class World:
 
     async def finish(self, worker: int, lease: Lease, *, errors: int = 0, took_us: int = 0) -> None:
         queries = lease.last - lease.first
-        body, done = b"{}\n" * queries, queries - errors
+        body, done = b"{}\n" * min(queries, 1_000), queries - errors
         timed = timing_of([(took_us // queries, queries)]) if took_us else timing(queries)
         request = TaskDone(node_id(worker), lease.job, lease.task, "", len(body), [], done, errors, timed)
         await self.at_leader(TASK_DONE, request, worker, body)

@@ -266,3 +266,28 @@ async def test_a_deploy_or_rollback_ends_the_unloading_and_a_roll_is_not_interru
         while (await serving(world)).version != 1:
             await report(world, 1)
         assert (await serving(world)).state == "deployed"
+
+
+@pytest.mark.parametrize(("nodes", "error", "outage_s"), [(1, "", 1.5), (1, "broken", 4.5), (2, "", 0.0)])
+async def test_a_deployer_hears_for_how_long_nobody_could_answer(nodes, error, outage_s) -> None:
+    async with World(nodes) as world:
+        world.do(c.RaiseVersion(MACHINE_VERSION), ROOT)
+        world.lead(1)
+        put(world, "m")
+
+        async def roll(request, error=""):
+            seen = await world.call(
+                DEPLOY, DeployModel("digits", "onnx", [FileVersion("m.onnx", "m", 1)], request), at=1
+            )
+            while seen.state == "undeployed":
+                for at in range(1, nodes + 1):
+                    await world.at_leader(
+                        WORKER_REPORT, WorkerReport(node_id(at), "digits", seen.version, error, 1_500), at
+                    )
+                seen = await world.call(GET_MODEL, GetModel("digits", seen=seen), at=1)
+            return seen
+
+        assert (await roll("first")).outage_s == 0
+        second = await roll("second", error)
+        assert second.outage_s == outage_s
+        assert ("nobody could answer for 4.5 s" in second.reason) == bool(error)

@@ -236,6 +236,7 @@ async def test_a_version_rolls_where_there_is_no_room_for_two(tmp_path: Path) ->
         w.scheduler.assign(old, new)
         await until(lambda: w.scheduler.polls[-1].ready == [("a", 1), ("a", 2)])
         assert len([state for _, _, state in w.agent.models if state == "ready"]) == 1
+        assert {one.version for one in w.scheduler.reports if one.displaced_ms} == {2}
 
 
 async def test_a_model_that_is_taken_away_while_it_unloads_another_leaves_that_one_usable(
