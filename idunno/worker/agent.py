@@ -60,7 +60,7 @@ from idunno.worker.core.task_times import TASKS_KEPT, TaskTimes
 from idunno.worker.demand_sender import DemandSender
 from idunno.worker.keeper import Keeper
 from idunno.worker.model_host import Host
-from idunno.worker.model_loads import ModelLoads
+from idunno.worker.model_loads import ROOM_S, ModelLoads
 from idunno.worker.model_process import RunnerFactory
 from idunno.worker.protocol import one_line
 from idunno.worker.slots import Slots
@@ -238,13 +238,14 @@ class Agent:
         self._leader_news, self._leader_since_s = asyncio.Event(), asyncio.get_running_loop().time()
         self._poll_news.set()
 
-    async def wake(self, model: str, version: int) -> None:
+    async def wake(self, model: str, version: int, timeout_s: float = ROOM_S) -> None:
         """Load the model if it is asleep, for requests that are no tasks. Raises NotReady."""
         host = self._hosts.get((model, version))
+        if host is None and not self._term:
+            raise NotReady("it has just started, and has not heard from a scheduler which models it holds")
         if host is None:
             raise NotReady(f"model {model} version {version} is not held here")
-        async with host.awake():
-            return
+        await host.wake(timeout_s)
 
     def heard(self, demands: list[Demand]) -> None:
         """This node's gateway has counted these requests."""

@@ -149,11 +149,34 @@ class Host:
             if self.state == "ready":  # others wait for its memory
                 await self._loads.change()
                 continue
-            await self._begin_to_wake()
+            with self._loads.waiting_for(self.key):
+                await self._begin_to_wake()
         try:
             yield
         finally:
             self._loads.end(self.key)
+
+    async def wake(self, timeout_s: float) -> None:
+        """Load the model if it is asleep, for a person's request. Raises NotReady, with what the
+        model waits for; the load goes on then."""
+        if not self.serves:
+            raise NotReady(self._waits_for())
+        self._loads.memory.awaited(self.key, self._loads.now_ms())
+        self._loads.changed()
+        try:
+            async with asyncio.timeout(timeout_s), self.awake():
+                return
+        except TimeoutError:
+            raise NotReady(self._waits_for()) from None
+
+    def _waits_for(self) -> str:
+        if self.state in ("waking", "crowded out") and not self._loads.memory.models[self.key].processes:
+            return f"it waits for memory, which is in use: {self._loads.memory.in_use() or 'by other programs'}"
+        if self.state == "fetching" or (self.state == "waking" and self._pin is None):
+            return "its files are being fetched"
+        if self.state == "restarting":
+            return "its process has died, and is started again"
+        return "it could not be set up" if self.state == "failed" else "it is being loaded"
 
     async def acquire(self) -> Runner:
         """A process with the model loaded, for one task that keeps the model `awake`. The caller

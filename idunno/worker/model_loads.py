@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, Protocol
 
 from idunno.base.errors import NotReady
@@ -77,6 +78,17 @@ class ModelLoads:
         """A task needs the model. Returns False if it has to be loaded first."""
         self._task_ms = self.now_ms()
         return self.memory.begin(key, self.now_ms())
+
+    @contextmanager
+    def waiting_for(self, key: Key) -> Iterator[None]:
+        """The model is not unloaded before the caller has had its chance to `begin`."""
+        model = self.memory.models[key]
+        model.waiting += 1
+        try:
+            yield
+        finally:
+            model.waiting -= 1
+            self.changed()
 
     def end(self, key: Key) -> None:
         self._task_ms = self.now_ms()

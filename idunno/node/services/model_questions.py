@@ -50,8 +50,14 @@ ASK_MODEL: Final = Method("model.ask", Predict, Predicted, Role.NODE, provisiona
 """The data of question and answer are the streams."""
 AGAIN_S: Final = 0.1
 """The pause before all are asked again, while a model is being loaded somewhere."""
+REASON_S: Final = AGAIN_S
+"""So long before a request's time is over, a node that still loads its model says what that waits
+for. No node begins to load it later."""
 SILENT_S: Final = 0.3
 """After this time without an answer a second node is asked, or later if the model needs longer."""
+LOADING_S: Final = 3.0
+"""The same for a node that is asked to load the model. Where memory is short, a second load pushes
+out what others wait for."""
 SILENT_FOR_S: Final = 5.0
 """So long a silent node is asked last. If it is dead, the roster says so by then."""
 SILENT_TIMES: Final = 4
@@ -80,7 +86,7 @@ class Here(Protocol):
 
 
 class ModelQuestions:
-    """`wake` loads a model that this node holds. It raises NotReady."""
+    """`wake` loads a model that this node holds, within so many seconds. It raises NotReady."""
 
     def __init__(
         self,
@@ -90,7 +96,7 @@ class ModelQuestions:
         peers: Peers,
         server: Registrar,
         *,
-        wake: Callable[[str, int], Awaitable[None]],
+        wake: Callable[[str, int, float], Awaitable[None]],
         rng: random.Random,
     ) -> None:
         self._wake = wake
@@ -177,7 +183,10 @@ class ModelQuestions:
         asked = call.request
         data = await _all(call.receive)
         if asked.wake and not self._here.has(asked.model, asked.version):
-            await self._wake(asked.model, asked.version)
+            try:
+                await self._wake(asked.model, asked.version, left_s(call) - REASON_S)
+            except NotReady as error:
+                raise NotReady(f"node {self._machine.roster.name(self._me)}: {error}") from error
         answer, data = await self._here.ask(asked.model, asked.version, asked.question, data, left_s(call))
         await _send(call.send, data)
         return answer
@@ -225,9 +234,13 @@ class ModelQuestions:
         """The first useful answer, or why there is none. At most two nodes are asked at once."""
         loop, last = asyncio.get_running_loop(), None
         left, asked = deque(nodes), dict[asyncio.Task[tuple[Predicted, bytes]], tuple[NodeId, float]]()
-        silent_s = max(SILENT_S, SILENT_TIMES * self._usual_s.get(question.model, 0.0))
+        silent_s = max(LOADING_S if question.wake else SILENT_S, SILENT_TIMES * self._usual_s.get(question.model, 0.0))
         try:
             while (left or asked) and (left_s := ends_s - loop.time()) > 0:
+                if question.wake and left_s <= REASON_S:
+                    left.clear()
+                    if not asked:
+                        break
                 if left and len(asked) < 2:
                     node = left.popleft()
                     asked[loop.create_task(self._ask(node, question, data, left_s))] = node, loop.time()

@@ -50,7 +50,7 @@ class Serving:
         read: Callable[[float], Awaitable[Machine]],
         doors: Doors,
         spawn: Spawn,
-        wake: Callable[[str, int], Awaitable[None]],
+        wake: Callable[[str, int, float], Awaitable[None]],
         rng: random.Random,
         certificate: tuple[str, str],
         store: FileClient | None = None,

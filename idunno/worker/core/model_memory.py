@@ -13,6 +13,8 @@
 #         that takes the place of a dead one needs no new reservation, so it never waits.
 # Rule 5: A model that the scheduler wants kept goes last, one process after another. It comes back
 #         only into memory that nobody else uses, so it and a task never push each other out.
+# Rule 6: Once a person's request has waited PATIENCE_MS for its model, the models in its way stay
+#         only as long as they took to load.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -27,6 +29,9 @@ STEP: Final = 1.1
 """Needs are rounded up to the next power of this, so that small changes do not count."""
 ONLINE_MS: Final = 1_000
 """A model that answered a request of a person so recently counts as one that has tasks."""
+PATIENCE_MS: Final = 1_000
+TURN_MS: Final = 200
+"""The shortest stay then: enough for the requests that have waited for that model."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
 
@@ -39,6 +44,7 @@ class Model(msgspec.Struct):
     is_news: bool = False  # it was loaded since others were told of it
     leaving: bool = False  # it is unloaded as soon as its present tasks are done
     tasks: int = 0  # that need it now
+    waiting: int = 0  # tasks and requests that wait for its load, and begin as soon as that has ended
     task_ms: int = -ONLINE_MS  # when a task last needed it
     kept: int = 0  # processes that the scheduler wants
     is_dismissed: bool = False  # it was kept, and is not any more
@@ -46,10 +52,16 @@ class Model(msgspec.Struct):
     loaded_ms: int = 0  # when it was loaded
     used_ms: int = 0  # when it was needed last
     online_ms: int = -ONLINE_MS  # when it last answered a request of a person
+    awaited_ms: int | None = None  # since when a person's request waits for it to be loaded
 
     @property
     def is_loaded(self) -> bool:
         return self.processes > 0 and not self.loading
+
+    @property
+    def is_coming(self) -> bool:
+        """Whether it has its memory, but those that it is loaded for have not begun yet."""
+        return self.loading or (self.processes > 0 and self.waiting > 0)
 
     @property
     def reserved(self) -> int:
@@ -106,6 +118,12 @@ class ModelMemory:
         model = self.models.get(key)
         if model is not None:
             model.online_ms, model.used_ms = asked_ms, max(model.used_ms, asked_ms)
+
+    def awaited(self, key: Key, now_ms: int) -> None:
+        """A person's request needs the model."""
+        model = self.models[key]
+        if not model.is_loaded and model.awaited_ms is None:
+            model.awaited_ms = now_ms
 
     def keep(self, key: Key, processes: int) -> None:
         model = self.models[key]
@@ -177,7 +195,7 @@ class ModelMemory:
             one.leaving = True
         if goes:
             return Step() if busy else Step(unload=tuple(goes))
-        return Step() if any(one.loading for other, one in self.models.items() if other != key) else None
+        return Step() if any(one.is_coming for other, one in self.models.items() if other != key) else None
 
     def relent(self) -> None:
         """Nobody waits any longer for the memory of others."""
@@ -203,6 +221,8 @@ class ModelMemory:
         model = self.models[key]
         model.loading, model.is_news, model.is_dismissed = False, True, False
         model.load_ms, model.loaded_ms, model.used_ms = max(1, load_ms), now_ms, now_ms
+        if model.awaited_ms is not None:  # or the next model would push it out before it has answered
+            model.online_ms, model.awaited_ms = now_ms, None
 
     def measured(self, key: Key, size: int) -> None:
         """A process of the model has so many bytes of its own."""
@@ -215,9 +235,10 @@ class ModelMemory:
         self._needs[key] = need
 
     def reload(self, key: Key) -> None:
-        """The only process of the model has ended, and another takes its place."""
+        """The only process of the model has ended or has not come up, and another takes its
+        place."""
         model = self.models[key]
-        model.loading = model.processes > 0
+        model.loading, model.awaited_ms = model.processes > 0, None
 
     def give_up(self, key: Key, processes: int) -> None:
         """So many processes of the model have ended, and nothing takes their place."""
@@ -274,8 +295,9 @@ class ModelMemory:
     def _to_unload(self, key: Key, now_ms: int) -> Iterator[tuple[Key, int]]:
         """The loaded models, the first to go first, each with the time from which it may."""
         found = []
+        awaited = [one.awaited_ms for one in self.models.values() if one.awaited_ms is not None]
         for other, one in self.models.items():
-            if other == key or not one.processes or one.loading:
+            if other == key or not one.processes or one.is_coming:
                 continue
             if not self._is_busy(other, now_ms):
                 found.append((0, one.used_ms, now_ms, other))
@@ -283,6 +305,8 @@ class ModelMemory:
                 until_ms = one.loaded_ms + stay_ms(one.load_ms)
                 if not one.tasks and not one.kept:  # nobody tells when its requests have ceased
                     until_ms = min(until_ms, one.online_ms + ONLINE_MS)
+                if awaited:
+                    until_ms = min(until_ms, max(min(awaited) + PATIENCE_MS, one.loaded_ms + max(TURN_MS, one.load_ms)))
                 found.append((2 if one.kept else 1, until_ms, until_ms, other))
         for _, _, since_ms, other in sorted(found):
             yield other, since_ms

@@ -289,3 +289,30 @@ async def test_a_sleeping_model_that_needs_more_than_the_user_allows_is_reported
         w.scheduler.lend(w.lease(0, model="a"))
         w.scheduler.lend(w.lease(1, model="b"))
         await until(lambda: any("of memory, and model_memory in" in report.error for report in w.scheduler.reports))
+
+
+async def test_requests_for_many_models_are_all_answered_and_told_what_they_wait_for(tmp_path: Path) -> None:
+    processes = Processes()
+    async with full_world(tmp_path, processes, "abc", room_for=1) as w:
+        processes.automatic = False
+        w.scheduler.lend(w.lease(0, model="c"))
+        await until(lambda: bool(processes.running))
+        with pytest.raises(NotReady, match=r"it waits for memory, which is in use: c \(1\d\d MB\)"):
+            await w.agent.wake("a", 1, 0.02)
+
+        async def ask(name):
+            await w.agent.wake(name, 1)
+            return states(w)[name]
+
+        asked = asyncio.gather(ask("a"), ask("b"))
+        processes.finish(processes.runners[-1], 2)
+        assert await asked == ["ready", "ready"]
+
+
+async def test_tasks_of_many_models_that_wait_at_once_load_each_once(tmp_path: Path) -> None:
+    processes = Processes()
+    async with full_world(tmp_path, processes, "abc", room_for=1, slots=3) as w:
+        before = len(processes.loads)
+        w.scheduler.lend(*(w.lease(task, model=name) for task, name in enumerate("cab")))
+        await until(lambda: len(w.scheduler.done) == 3)
+        assert processes.loads[before:] == ["a", "b"]

@@ -40,6 +40,20 @@ def test_the_longest_unused_model_goes_first_and_only_as_many_as_have_to() -> No
     assert made.make_room(key("e"), 30, PLENTY) == Step(loads=True)
 
 
+def test_a_request_that_has_waited_a_second_cuts_the_stay_of_busy_models_short() -> None:
+    made = memory(GB, a=GB, b=GB, c=GB)
+    load(made, "a", 0, load_ms=500)
+    assert made.begin(key("a"), 0)
+    assert made.make_room(key("b"), 100, PLENTY) == Step(again_ms=5_000)
+    made.awaited(key("b"), 100)
+    made.awaited(key("c"), 100)
+    assert made.make_room(key("b"), 100, PLENTY) == Step(again_ms=1_100)
+    made.end(key("a"), 1_100)
+    made.give_up(key("a"), 1)
+    load(made, "b", 1_600, load_ms=500)
+    assert made.make_room(key("c"), 1_600, PLENTY) == Step(again_ms=2_100)  # b answers its requests first
+
+
 def test_a_model_with_tasks_stays_ten_loading_times_and_then_takes_no_new_ones() -> None:
     made = memory(GB, a=GB, b=GB)
     load(made, "a", 1_000, load_ms=100)
