@@ -105,7 +105,7 @@ class Connection(asyncio.Protocol):
         if self._receiving is not None:
             left.append(self._receiving)
             self._receiving = None
-        self._more = []
+        self._more, self._whole = [], None
         del self._parser  # it holds this connection, which only the collector would free
         if self._unsent is not None:
             site.memory.free(self._unsent)
@@ -120,7 +120,6 @@ class Connection(asyncio.Protocol):
             return None
         if self._receiving is None and self._take_known(data):
             return None
-        self._whole = None
         size = len(data)
         self._is_large = size > config.HEAD_BYTES_MAX
         if self._receiving is not None:
@@ -140,9 +139,10 @@ class Connection(asyncio.Protocol):
         return self._after_reading(data)
 
     def _after_reading(self, data: bytes) -> None:
+        whole, self._whole = self._whole, None  # or an idle connection would keep its last body
         if self._receiving is None:
-            if self._whole is not None and not self._is_last and not self._fed:
-                self._remember(self._whole, data)
+            if whole is not None and not self._is_last and not self._fed:
+                self._remember(whole, data)
         elif self._fed > config.HEAD_BYTES_MAX + 10 * self._received:
             self._fail(_head_too_large())  # a line that has not ended yet is in the parser, which has no limits
 
