@@ -27,6 +27,7 @@ from idunno.gateway.core.prediction import Prediction
 from idunno.gateway.messages import GRPC, AskApplication, Invitation, Invite, Listen, Look, Routes, Seen
 from idunno.gateway.node_link import NodeLink
 from idunno.gateway.predictions import Dispatcher
+from idunno.gateway.reader_process import ReaderProcess
 from idunno.gateway.server import HttpServer
 from idunno.gateway.tls import follow, http_context
 from idunno.worker.packets import Packets
@@ -62,7 +63,8 @@ class Process:
     def __init__(self, loop: asyncio.AbstractEventLoop, link: NodeLink) -> None:
         self.ended = asyncio.Event()
         self.dispatcher = Dispatcher(loop, link)
-        self.models = Models(self.dispatcher, time.monotonic)
+        self.reader = ReaderProcess()
+        self.models = Models(self.dispatcher, time.monotonic, self.reader.read)
         self._link, self._keys = link, Keys()
         self._servers: list[HttpServer] = []
         self._tasks = Tasks(self._failed)
@@ -152,6 +154,7 @@ async def _run(control: int) -> None:
             await asyncio.wait_for(process.ended.wait(), COLLECT_S)
         gc.collect()
     process.dispatcher.close()
+    await process.reader.close()
 
 
 def main() -> None:

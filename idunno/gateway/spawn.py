@@ -1,4 +1,5 @@
-# idunno/gateway/spawn.py: starts the gateway's process. A simulated node has none.
+# idunno/gateway/spawn.py: starts the gateway's process, and the one that reads for it. A simulated
+# node has none.
 from __future__ import annotations
 
 import asyncio
@@ -49,12 +50,17 @@ class _Process:
 
 async def spawn_gateway(control: socket.socket) -> Child:
     """Raises OSError."""
+    return await spawn("idunno.gateway.process", control)
+
+
+async def spawn(module: str, control: socket.socket) -> Child:
+    """Raises OSError."""
     try:
         process = await asyncio.create_subprocess_exec(
             sys.executable,
             "-P",  # nothing is imported from the directory that the node happens to run in
             "-m",
-            "idunno.gateway.process",
+            module,
             str(os.getpid()),
             str(control.fileno()),
             pass_fds=(control.fileno(),),

@@ -5,8 +5,8 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -47,12 +47,23 @@ class Known:
         self.others = {other.version: Known(other, figures, Breaker()) for other in route.others}
 
 
+ReadLarge: TypeAlias = Callable[[Route, bytes, int | None], Awaitable[tuple[oip.Asked, Packed | Body]]]
+"""Reads a large request of the Open Inference Protocol (reader_process.py)."""
+
+
+async def _read_here(route: Route, body: bytes, json_size: int | None) -> tuple[oip.Asked, Packed | Body]:
+    return oip.Reader(route).read(body, json_size)
+
+
 class Models:
     """`clock`: the loop's time."""
 
-    def __init__(self, predictions: Predictions, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, predictions: Predictions, clock: Callable[[], float], read_large: ReadLarge = _read_here
+    ) -> None:
         self.predictions, self.clock = predictions, clock
         self.cache = Cache(predictions, clock)
+        self.read_large = read_large
         self.history = History(clock, time.time, random.getrandbits(32))
         self.applications = Applications(
             predictions, self.cache, clock, lambda after_s, call: asyncio.get_running_loop().call_later(after_s, call)

@@ -13,11 +13,12 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, TooLarge
+from idunno.base.tasks import Tasks
 from idunno.base.version import VERSION
 from idunno.gateway.api.models import HttpPrediction, Known, Models, check_serves, when_contract_is_here
 from idunno.gateway.api.router import Route
 from idunno.gateway.core import oip, prediction
-from idunno.gateway.core.prediction import Body, Outputs, Packed
+from idunno.gateway.core.prediction import Body, Outputs, Packed, parts_of
 from idunno.gateway.http import encodings
 from idunno.gateway.http.errors import NotImplementedYet
 from idunno.gateway.http.request import JSON, Request
@@ -25,7 +26,7 @@ from idunno.wire.calls import Role
 
 EXTENSIONS: Final = ["binary_tensor_data", "model_repository", "parameters", "statistics"]
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Numbers in JSON hold up all requests here while they are read: 5 ms a megabyte."""
+"""Numbers in JSON take up to twenty times their size while they are read."""
 _JSON_SIZE: Final = b"inference-header-content-length"
 TIMEOUT_US_MAX: Final = 3_600_000_000
 """An hour. What takes longer is work for a job."""
@@ -35,7 +36,7 @@ _UNREAD: Final = Body(b"")
 
 class Oip:
     def __init__(self, models: Models) -> None:
-        self._models = models
+        self._models, self._tasks = models, Tasks()
 
     def routes(self) -> Iterator[Route]:
         yield Route("GET", "/v2", self.server)
@@ -88,9 +89,13 @@ class Oip:
             return when_contract_is_here(request, lambda request: self.infer(request, model, version))
         tensors = _Tensors(self._models, request, known, _UNREAD, version=number, values=False)
         try:
-            tensors.content = tensors.packed_anew(known)
+            content = tensors.packed_anew(known)
         except IdunnoError as error:
             return tensors.failed(error)
+        if content is None:
+            request.left = self._tasks.begin(tensors.submit_when_read(), "large request").cancel
+            return None
+        tensors.content = content
         return tensors.submit()
 
     def _serving(self, model: str, version: str) -> prediction.Route:
@@ -140,21 +145,38 @@ class _Wanted(msgspec.Struct):
 
 
 class _Tensors(HttpPrediction):
-    __slots__ = ("_asked",)
+    __slots__ = ("_asked", "_json_size")
 
-    def packed_anew(self, known: Known) -> Packed | Body:
+    def packed_anew(self, known: Known) -> Packed | Body | None:
+        """None: the request is too large to be read while others wait."""
         body, headers = self.request.body, self.request.headers
-        json_size = _size(headers[_JSON_SIZE]) if _JSON_SIZE in headers else None
-        if (len(body) if json_size is None else json_size) > JSON_BYTES_MAX:
-            raise TooLarge(
-                f"more than {JSON_BYTES_MAX >> 20} MiB of JSON are not read at once: send tensors as binary data"
-            )
+        json_size = self._json_size = _size(headers[_JSON_SIZE]) if _JSON_SIZE in headers else None
+        if len(body) > oip.QUICK_BYTES:
+            if (len(body) if json_size is None else json_size) > JSON_BYTES_MAX:
+                raise TooLarge(
+                    f"more than {JSON_BYTES_MAX >> 20} MiB of JSON are not read at once: send tensors as binary data"
+                )
+            if not known.reader.is_quick(body, json_size):
+                return None if self.content is _UNREAD else super().packed_anew(known)
         self._asked, content = known.reader.read(body, json_size)
         if self._asked.parameters is not None:
-            timeout_us = self._asked.parameters.get("timeout")
-            if isinstance(timeout_us, int) and timeout_us > 0:
-                self.deadline = self._started + min(timeout_us, TIMEOUT_US_MAX) / 1e6
+            self._take_timeout(self._asked.parameters)
         return content
+
+    async def submit_when_read(self) -> None:
+        request = self.request
+        try:
+            self._asked, self.content = await self._models.read_large(self.known.route, request.body, self._json_size)
+        except IdunnoError as error:
+            return self.failed(error)
+        request.connection.hold(request, sum(map(len, parts_of(self.content))))
+        self._take_timeout(self._asked.parameters or {})
+        return request.handle(lambda _: self.submit())
+
+    def _take_timeout(self, parameters: dict[str, Any]) -> None:
+        timeout_us = parameters.get("timeout")
+        if isinstance(timeout_us, int) and timeout_us > 0:
+            self.deadline = self._started + min(timeout_us, TIMEOUT_US_MAX) / 1e6
 
     def answer(self, answer: Outputs) -> None:
         try:

@@ -41,6 +41,10 @@ OUTPUTS_MAX: Final = 1000
 """In an answer. The same one may be named again and again."""
 AXES_MAX: Final = 32
 """As many as numpy has had for long."""
+QUICK_BYTES: Final = 100 * 1024
+"""Of values that are read one by one: a megabyte takes 5 to 100 ms."""
+PARAMETERS: Final = ("timeout", "binary_data_output", "binary_data")
+"""Those of a request and its outputs that are heeded."""
 LENGTH: Final = struct.Struct("<I")
 _WORDS: Final = Literal["NaN", "Infinity", "-Infinity"]
 # Possessive, and without a need for the last quote: else a text that does not end is tried from
@@ -93,7 +97,7 @@ class Values(msgspec.Struct, gc=False):
     name: str
     type: str
     shape: list[int]
-    packed: bytes | None
+    packed: memoryview | None
     items: list[Any]
 
 
@@ -111,6 +115,9 @@ class Reader:
         self._outputs = frozenset(port.name for port in contract.outputs) if contract is not None else frozenset()
         self._flat: msgspec.json.Decoder[FlatRequest[Any]] | None = None
         ports = contract.inputs if contract is not None else ()
+        self._as_sent = set[tuple[str, str, tuple[int | None, ...]]]()  # inputs whose bytes go on as they are
+        if all(port.type in ITEM_CODES and port.batch_axis == 0 and row_size(port) for port in ports):
+            self._as_sent = {(port.name, datatype(port.type), port.row_shape) for port in ports}
         if len(ports) == 1 and ports[0].type in CODES and ports[0].batch_axis == 0 and row_size(ports[0]):
             (port,) = ports
             number = float if port.type.startswith("float") else int
@@ -118,6 +125,16 @@ class Reader:
             self._name, self._datatype, self._row = port.name, datatype(port.type), list(port.shape[1:])
             self._width, self._code = row_size(port) or 0, CODES[port.type]
             self._one = struct.Struct(f"<{self._width}{self._code}")
+
+    def is_quick(self, body: bytes, json_size: int | None) -> bool:
+        """Whether a body of more than QUICK_BYTES is read in no time. Raises DecodeError."""
+        if json_size is None or json_size > QUICK_BYTES or not self._as_sent:
+            return False
+        if not json_size:
+            return True
+        return self._as_sent == {
+            (one.name, one.datatype, tuple(one.shape[1:])) for one in read(body, json_size)[0].inputs
+        }
 
     def read(self, body: bytes, json_size: int | None) -> tuple[Asked, Packed | Body]:
         """The request, and what the model gets. Raises DecodeError, InvalidArgument, TooLarge."""
@@ -172,11 +189,12 @@ def no_output(name: str, known: Iterable[str]) -> InvalidArgument:
 # -- requests --------------------------------------------------------------------------------------
 
 
-def read(body: bytes, json_size: int | None) -> tuple[InferRequest, bytes]:
+def read(body: bytes, json_size: int | None) -> tuple[InferRequest, memoryview]:
     """The request, and the tensors after it. Raises DecodeError."""
     if json_size is not None and not 0 < json_size <= len(body):
         raise DecodeError(f"Inference-Header-Content-Length is {json_size}, the body has {len(body)} bytes")
-    json_part, rest = (body, b"") if json_size is None else (body[:json_size], body[json_size:])
+    json_part = body[:json_size]
+    rest = memoryview(body)[len(json_part) :]
     if b"NaN" in json_part or b"Infinity" in json_part:
         json_part = _STRING_OR_WORD.sub(_quoted, json_part)
     try:
@@ -190,7 +208,7 @@ def _quoted(found: re.Match[bytes]) -> bytes:
     return found[0] if found[0].startswith(b'"') else b'"%b"' % found[0]
 
 
-def raw_request(body: bytes, route: Route) -> tuple[InferRequest, bytes]:
+def raw_request(body: bytes, route: Route) -> tuple[InferRequest, memoryview]:
     """A body that is nothing but the tensor for the only input."""
     ports = route.contract.inputs if route.contract else ()
     if len(ports) != 1 or ports[0].type not in ITEM_BYTES or not row_size(ports[0]):
@@ -201,10 +219,10 @@ def raw_request(body: bytes, route: Route) -> tuple[InferRequest, bytes]:
         raise InvalidArgument(f"{len(body)} bytes are no whole number of rows: the model's input is {port}")
     shape = [rows if axis == port.batch_axis else n or 0 for axis, n in enumerate(port.shape)]
     tensor = InputTensor(port.name, shape, DATATYPES[port.type], {"binary_data_size": len(body)})
-    return InferRequest([tensor], parameters={"binary_data_output": True}), body
+    return InferRequest([tensor], parameters={"binary_data_output": True}), memoryview(body)
 
 
-def content(request: InferRequest, tensors: bytes, route: Route) -> Packed | Body:
+def content(request: InferRequest, tensors: memoryview, route: Route) -> Packed | Body:
     """What the model gets. Raises InvalidArgument."""
     files = route.contract is not None and route.contract.inputs[0].type == BYTES
     found = [_values(tensor, part, files) for tensor, part in _with_parts(request.inputs, tensors)]
@@ -250,7 +268,7 @@ def _value_in(text: str) -> Any:
         return text
 
 
-def _with_parts(inputs: Iterable[InputTensor], tensors: bytes) -> Iterable[tuple[InputTensor, bytes | None]]:
+def _with_parts(inputs: Iterable[InputTensor], tensors: memoryview) -> Iterable[tuple[InputTensor, memoryview | None]]:
     """Each input with its part of the tensors after the JSON, or None."""
     at = 0
     for tensor in inputs:
@@ -266,7 +284,7 @@ def _with_parts(inputs: Iterable[InputTensor], tensors: bytes) -> Iterable[tuple
         raise InvalidArgument(f"{len(tensors) - at} bytes follow the last tensor")
 
 
-def _values(tensor: InputTensor, part: bytes | None, files: bool) -> Values:
+def _values(tensor: InputTensor, part: memoryview | None, files: bool) -> Values:
     name, type_ = tensor.name, TYPES.get(tensor.datatype)
     if type_ is None:
         raise InvalidArgument(f"{name}: datatype {tensor.datatype[:20]!r} is not known: {', '.join(TYPES)}")
@@ -275,13 +293,15 @@ def _values(tensor: InputTensor, part: bytes | None, files: bool) -> Values:
     if any(n < 0 for n in tensor.shape):
         raise InvalidArgument(f"{name}: shape {tensor.shape} has a negative axis")
     size = math.prod(tensor.shape)
+    if not size and math.prod(filter(None, tensor.shape)) > ROWS_MAX:  # each would become an empty list
+        raise InvalidArgument(f"{name}: shape {tensor.shape} has no values")
     if part is None:
         items = _from_json(tensor, type_)
         if len(items) != size:
             raise InvalidArgument(f"{name}: shape {tensor.shape} has {size} values, data has {len(items)}")
         return Values(name, type_, tensor.shape, None, items)
     if type_ == TEXT:
-        items = _from_lengths(name, part, files)
+        items = _from_lengths(name, bytes(part), files)
         if len(items) != size:
             raise InvalidArgument(f"{name}: shape {tensor.shape} has {size} values, the tensor has {len(items)}")
         return Values(name, type_, tensor.shape, None, items)
@@ -372,9 +392,9 @@ def _count(found: Sequence[Values], ports: Sequence[Port]) -> int:
     return rows
 
 
-def _rows_first(one: Values, port: Port) -> bytes:
+def _rows_first(one: Values, port: Port) -> bytes | memoryview:
     """The values in the model's type, row by row."""
-    packed = one.packed
+    packed: bytes | memoryview | None = one.packed
     if packed is None:
         try:
             packed = struct.pack(f"<{len(one.items)}{ITEM_CODES[one.type]}", *one.items)

@@ -44,7 +44,7 @@ class Packed(msgspec.Struct, frozen=True, gc=False):
     """Rows by a contract: for each of its inputs the values of all rows, row-major and
     little-endian in the input's type."""
 
-    inputs: tuple[bytes, ...]
+    inputs: tuple[bytes | memoryview, ...]
     rows: int
     digest: str
     """`Route.digest` of the contract that they were packed by."""
@@ -160,9 +160,13 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
         return next((other for other in self.others if other.version == version), None)
 
 
+def parts_of(content: Packed | Body) -> tuple[bytes | memoryview, ...]:
+    return content.inputs if isinstance(content, Packed) else (content.content,)
+
+
 def digest(prediction: Prediction, version: int) -> bytes:
     """Equal for equal questions to one version of a model."""
-    content, parts = prediction.content, tuple[bytes, ...]()
+    content, parts = prediction.content, tuple[bytes | memoryview, ...]()
     if isinstance(content, Packed):
         kind, parts = content.digest, content.inputs
     elif isinstance(content, Body):

@@ -64,7 +64,7 @@ class Request:
         self.method = b""
         self.body = b""
         self.handler: Handler | None = None
-        self.left: Callable[[], None] | None = None  # called if the client leaves before its answer
+        self.left: Callable[[], object] | None = None  # called if the client leaves before its answer
         self.size = 0  # bytes counted for the body
         self.answered: bytes | None = None
 
