@@ -2,13 +2,17 @@
 #
 # Rule 1: The first process may use all cores, and it is measured how many it keeps busy. Until that
 #         is known it stays the only one.
-# Rule 2: Further processes get as many threads as it used, and there are as many as fill the cores.
-#         So a small model gets a process for each core, and one for which threads pay keeps its
-#         only one.
+# Rule 2: There are as many processes as fill the cores, and each further one gets threads for its
+#         part of them. So a small model gets a process for each core, and one for which threads
+#         pay keeps its only one.
 # Rule 3: Where node.toml says `slots` or `threads`, nothing is measured.
 from __future__ import annotations
 
-from typing import NamedTuple
+import math
+from typing import Final, NamedTuple
+
+SPARE: Final = 0.2
+"""Of the cores that a process uses. So much may stay idle, because another one costs memory."""
 
 
 class Cores(NamedTuple):
@@ -21,10 +25,10 @@ class Cores(NamedTuple):
         """The most that the model has."""
         if self.threads:
             return self.slots
-        return max(1, round(self.slots / max(1.0, used))) if used else 1
+        return max(1, math.ceil(self.slots / max(1.0, used) - SPARE)) if used else 1
 
     def threads_of_next(self, used: float, *, is_first: bool) -> int:
-        return self.threads or (self.slots if is_first else max(1, round(used)))
+        return self.threads or (self.slots if is_first else round(self.slots / self.processes(used)))
 
 
 def cores_of(usable: int, slots: int, threads: int) -> Cores:

@@ -48,6 +48,12 @@ async def test_tasks_get_as_many_processes_as_fill_the_cores(tmp_path: Path, use
             processes.finish(runner, 10)
 
 
+def test_a_net_that_leaves_a_third_of_the_cores_idle_gets_a_second_process() -> None:
+    cores = Cores(2)
+    assert [cores.processes(used) for used in (1.35, 1.6, 1.8)] == [2, 2, 1]
+    assert cores.threads_of_next(1.6, is_first=False) == 1
+
+
 def test_slots_or_threads_in_the_settings_are_not_measured() -> None:
     assert [cores_of(8, *one) for one in ((0, 0), (1, 0), (0, 2), (3, 5))] == [(8, 0), (1, 8), (4, 2), (3, 5)]
     assert (Cores(4, 2).processes(0.0), Cores(4).processes(0.0)) == (4, 1)
