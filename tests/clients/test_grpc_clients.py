@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -43,6 +44,18 @@ async def main():
             assert answer.get_output_by_name("label").as_numpy().shape == (2,)
 asyncio.run(main())
 """
+OVER_TLS = """
+import sys, numpy, pytest, tritonclient.grpc as triton
+address, authority, key = sys.argv[1:]
+name = [("grpc.ssl_target_name_override", "box")]
+client = triton.InferenceServerClient(address, ssl=True, root_certificates=authority, channel_args=name)
+rows = triton.InferInput("image", [3000, 1, 2, 2], "FP32")
+rows.set_data_from_numpy(numpy.ones(rows.shape(), "float32"))
+assert client.infer("digits", [rows], headers={"authorization": f"Bearer {key}"}).as_numpy("label").shape == (3000,)
+for headers in ({}, {"authorization": "Bearer wrong"}):
+    with pytest.raises(triton.InferenceServerException, match="UNAUTHENTICATED"):
+        client.infer("digits", [rows], headers=headers)
+"""
 REAL = os.environ.get("IDUNNO_GRPC", "")
 
 
@@ -51,11 +64,19 @@ def address() -> Iterator[str]:
     if REAL:
         yield REAL
         return
+    with served() as found:
+        yield found
+
+
+@contextmanager
+def served(*folder: Path) -> Iterator[str]:
     python = os.environ.get("IDUNNO_PYTHON", ROOT / ".venv/bin/python")
-    command = [python, "-m", "tests.unit.gateway.fake_models", "0", "grpc"]
+    command = [python, "-m", "tests.unit.gateway.fake_models", "0", "grpc", *folder]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as server:
-        yield f"127.0.0.1:{int(server.stdout.readline())}"
-        server.terminate()
+        try:
+            yield f"127.0.0.1:{int(server.stdout.readline())}"
+        finally:
+            server.terminate()
 
 
 @pytest.mark.parametrize("program", [TRITON, KSERVE], ids=["triton", "kserve"])
@@ -63,4 +84,12 @@ def test_a_client_asks_over_grpc(address: str, program: str) -> None:
     pytest.importorskip("grpc")
     command = [sys.executable, "-c", program, address, "8" if REAL else "2"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+
+
+def test_another_machine_asks_over_tls_with_a_key(tmp_path: Path) -> None:
+    pytest.importorskip("grpc")
+    with served(tmp_path) as address:
+        command = [sys.executable, "-c", OVER_TLS, address, tmp_path / "ca.pem", (tmp_path / "key").read_text()]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr

@@ -6,17 +6,23 @@ import json
 import sys
 import tempfile
 from collections.abc import Callable
+from pathlib import Path
+from ssl import SSLContext
 from typing import Any
 
 import msgspec
 import numpy as np
 
 from idunno.base.errors import IdunnoError, NotFound
+from idunno.gateway.core.access import Key, Keys
 from idunno.gateway.core.prediction import Body, Load, Outputs, Packed, Prediction, Route, Tensor
+from idunno.gateway.tls import http_context
 from idunno.models.contract import Contract, Port
 from idunno.scheduler.core.api import LOAD, ModelInfo
 from idunno.scheduler.core.application_api import SPREAD_NEWS
-from idunno.wire.calls import Actor, Empty, Method
+from idunno.wire import certificates
+from idunno.wire.calls import Actor, Empty, Method, Role
+from idunno.wire.http_keys import hash_key, make_key
 from idunno.worker.inputs.opening import open_source
 from idunno.worker.inputs.rows import Budget
 from idunno.worker.tensors.feeds import feeds
@@ -162,16 +168,26 @@ class FakeNode:
         return ModelInfo(request.model, route.version, state, [], 0, 1.0, "onnx")
 
 
-async def serve(port: int, dialect: str = "") -> None:
+def _opened(folder: Path, keys: Keys) -> SSLContext:
+    authority, (secret, request), key = certificates.make_ca(), certificates.make_key_and_csr("box"), make_key()[0]
+    shown = certificates.sign(*authority, request, common_name="box", role=Role.NODE)
+    for name, content in {"ca.pem": authority[0], "box.pem": shown, "box.key": secret, "key": key.encode()}.items():
+        (folder / name).write_bytes(content)
+    keys.change([Key("k1", hash_key(key.encode()), "shop", "user")])
+    return http_context(str(folder / "box.pem"), str(folder / "box.key"), "h2")
+
+
+async def serve(port: int, dialect: str = "", folder: str = "") -> None:
+    """With a `folder` as for other machines: the authority and a key are written there."""
     import socket
 
     from idunno.gateway.messages import Address
     from idunno.gateway.server import HttpServer
 
-    predictions = FakePredictions()
-    server = HttpServer(predictions, node=FakeNode(predictions), address=Address(dialect))
+    predictions, keys = FakePredictions(), Keys()
+    server = HttpServer(predictions, node=FakeNode(predictions), address=Address(dialect, bool(folder)), keys=keys)
     listener = socket.create_server(("127.0.0.1", port))
-    await server.listen(listener)
+    await server.listen(listener, _opened(Path(folder), keys) if folder else None)
     sys.stdout.write(f"{listener.getsockname()[1]}\n")
     sys.stdout.flush()
     await asyncio.Event().wait()
