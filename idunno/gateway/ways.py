@@ -195,6 +195,7 @@ class Door(Way):
         super().__init__(key, owner)
         self.number = number
         self._packets = packets
+        self._has_answered = False  # the last question
 
     def fileno(self) -> int:
         return self._packets.fileno()
@@ -212,6 +213,7 @@ class Door(Way):
                 answered = decode_answer(packet.head)
                 self.death = answered.died[:1000]
                 if answered.id == self._id and self.asked:  # else it is for a gateway that has ended
+                    self._has_answered = True
                     self._owner.has_computed(self, sum(answered.rows), answered.took_s)
                     self._answered(answered, packet.head, packet.data)
         except Ended:
@@ -225,8 +227,9 @@ class Door(Way):
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
 
     def _send(self, question: Question, data: Sequence[Bytes]) -> None:
+        has_answered, self._has_answered = self._has_answered, False
         try:
-            sent = self._packets.send(encode(question), data)
+            sent = self._packets.send(encode(question), data, all_are_read=has_answered)
         except Ended:
             return  # `readable` will tell
         except OSError as error:

@@ -27,6 +27,8 @@ from idunno.base.memory_files import memory_file
 
 INLINE_BYTES: Final = 100_000
 """Above this a file in memory is faster, and the system's buffers would not take much more."""
+KEPT_BYTES: Final = 4 * 1024 * 1024
+"""Of a file that is kept for the next packet. New pages cost twice as much as both copies."""
 DESCRIPTORS_MAX: Final = 8
 _LENGTHS: Final = struct.Struct("<II")
 """Of the head, and of the data in the file (0: they are in the packet)."""
@@ -64,27 +66,45 @@ class Packets:
         sock.setblocking(False)
         self._socket = sock
         self._room = memoryview(bytearray(INLINE_BYTES + _LENGTHS.size + 1))
+        self._kept: int | None = None
 
     def fileno(self) -> int:
         return self._socket.fileno()
 
     def close(self) -> None:
         self._socket.close()
+        self._forget_file()
 
-    def send(self, head: bytes, data: Sequence[Bytes] = (), descriptors: Sequence[int] = ()) -> bool:
-        """Returns False if there is no room for it now. Raises Ended, and OSError if there is no
-        memory or descriptor left."""
+    def send(
+        self, head: bytes, data: Sequence[Bytes] = (), descriptors: Sequence[int] = (), *, all_are_read: bool = False
+    ) -> bool:
+        """Returns False if there is no room for it now. `all_are_read`: the other side has answered
+        the last packet, so the same file will do. Raises Ended, and OSError if there is no memory
+        or descriptor left."""
         size = sum(map(len, data))
         if len(head) + size <= INLINE_BYTES:
             return self._send([_LENGTHS.pack(len(head), 0), head, *data], descriptors)
-        file = memory_file("idunno")
+        if len(head) <= INLINE_BYTES:
+            parts = [_LENGTHS.pack(len(head), size), head]
+        else:  # a contract with many columns
+            data, size = [head, *data], len(head) + size
+            parts = [_LENGTHS.pack(0, size), _LENGTHS.pack(len(head), 0)]
+        if not all_are_read:
+            self._forget_file()
+        file = self._kept = memory_file("idunno") if self._kept is None else self._kept
+        is_sent = False
         try:
-            if len(head) <= INLINE_BYTES:
-                write(file, 0, data)
-                return self._send([_LENGTHS.pack(len(head), size), head], [file, *descriptors])
-            write(file, 0, [head, *data])  # a contract with many columns
-            return self._send([_LENGTHS.pack(0, len(head) + size), _LENGTHS.pack(len(head), 0)], [file, *descriptors])
+            os.ftruncate(file, size)
+            write(file, 0, data)
+            is_sent = self._send(parts, [file, *descriptors])
         finally:
+            if not (is_sent and all_are_read and size <= KEPT_BYTES):
+                self._forget_file()
+        return is_sent
+
+    def _forget_file(self) -> None:
+        file, self._kept = self._kept, None
+        if file is not None:
             os.close(file)
 
     def _send(self, parts: Sequence[Bytes], descriptors: Sequence[int]) -> bool:
