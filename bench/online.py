@@ -6,6 +6,7 @@ digits      one picture of 64 values a request, beside mosec. PYTHON is that of 
             `mosec onnxruntime numpy msgspec`; without it only idunno is measured
 elsewhere   the same at a node without the model, beside the node that has it
 job         the same while a job keeps the model busy, beside without one
+large       the same while another client sends megabytes of JSON, beside without it
 heartbeats  how late the node's timers are under full load
 pictures    a convolutional net in two processes, beside onnxruntime alone
 """
@@ -22,6 +23,7 @@ import subprocess
 import time
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
@@ -99,6 +101,22 @@ def job(options: argparse.Namespace) -> None:
             )
 
 
+def large(options: argparse.Namespace) -> None:
+    values = np.random.default_rng(0).random(4096 * 64).tolist()
+    tensor = {"name": "image", "shape": [4096, 1, 8, 8], "datatype": "FP32", "data": values}
+    body = json.dumps({"inputs": [tensor], "outputs": [{"name": "label"}]}).encode()
+    with HttpCluster(1, options.port) as cluster, ThreadPoolExecutor(1) as thread:
+        cluster.command("deploy", "digits", str(DIGITS))
+        small = digits_at(cluster, "n1")
+        other = Target(small.url, cluster.pid("n1"), body)
+        without, sending = small.burst(1, 3), thread.submit(other.burst, 1, 3)
+        beside = small.burst(1, 3)
+        print(
+            f"p99 {without.p99_ms:.1f} ms alone, {beside.p99_ms:.1f} ms beside {sending.result().per_s:.0f} requests/s "
+            f"of {len(body) / 1e6:.0f} MB"
+        )
+
+
 def heartbeats(options: argparse.Namespace) -> None:
     with HttpCluster(3, options.port) as cluster:
         cluster.command("deploy", "digits", str(DIGITS))
@@ -151,7 +169,7 @@ def pictures(options: argparse.Namespace) -> None:
         print(f"{ours:.0f} pictures/s, onnxruntime alone {raw:.0f}: {statistics.median(a / b for a, b in rounds):.2f}")
 
 
-ROWS = {row.__name__: row for row in (digits, elsewhere, job, heartbeats, pictures)}
+ROWS = {row.__name__: row for row in (digits, elsewhere, job, large, heartbeats, pictures)}
 
 
 def main() -> None:

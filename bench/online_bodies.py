@@ -26,6 +26,7 @@ PARTS = 10
 CONNECTIONS = 32
 SLOW = 100
 """Senders in each part that stop in the middle, and are waited for."""
+WATCHED = {"gateway": "gateway.process", "reader": "gateway.reader_process", "model": "idunno.worker"}
 BOMB = gzip.compress(bytes(65 << 20))
 with io.BytesIO() as file:
     Image.frombytes("L", (8, 8), random.Random(0).randbytes(64)).save(file, "PNG")
@@ -65,6 +66,7 @@ LARGE: dict[str, Callable[[], bytes]] = {
     "huge chunks": lambda: chunked(b"100000\r\n%b\r\n" % bytes(1 << 20) * 65),
     "huge when unpacked": lambda: post(PLAIN, BOMB, "content-encoding: gzip"),
     "10 MB of no use": lambda: post(PLAIN, random.Random(0).randbytes(10**7)),
+    "10 MB of JSON": lambda: post(PATH, BODY.replace(b'"data": [', b'"data": [' + b"0.1234567," * 10**6)),
 }
 
 
@@ -105,7 +107,6 @@ def megabytes(processes: list[int]) -> int:
 async def measure(cluster: HttpCluster, requests: int) -> bool:
     sender, rng = Sender(cluster.address("n1")), random.Random(1)
     await sender.send("a good one", post(PATH, BODY))
-    watched = {"gateway": cluster.processes("n1", "idunno.gateway"), "model": cluster.processes("n1", "idunno.worker")}
     async with asyncio.TaskGroup() as slow:
         for _ in range(PARTS):
             for request in (cut(post(PATH, BODY), rng) for _ in range(SLOW)):
@@ -113,7 +114,8 @@ async def measure(cluster: HttpCluster, requests: int) -> bool:
             for sort, large in LARGE.items():
                 await sender.send(sort, large())
             await asyncio.gather(*(sender.many(-(-requests // PARTS // CONNECTIONS), rng) for _ in range(CONNECTIONS)))
-            print(sender.outcomes.total(), {name: f"{megabytes(found)} MB" for name, found in watched.items()})
+            sizes = {name: f"{megabytes(cluster.processes('n1', module))} MB" for name, module in WATCHED.items()}
+            print(sender.outcomes.total(), sizes, flush=True)
     await sender.send("a good one", post(PATH, BODY))
     for (sort, outcome), count in sorted(sender.outcomes.items()):
         print(f"| {sort} | {outcome} | {count:,} | {sender.examples.get(sort, '')[:110]} |")
