@@ -5,6 +5,7 @@
 tasks     tasks of one query
 first     the first job of a new model, with its answers read
 large     a million rows of a stored input
+calls     a model that takes 30 ms a call, and one of which only the first rows are slow
 deaths    how long a job is slow after a worker or the scheduler was killed
 arrays    a convolutional net on two workers, beside a pool of two processes
 photos    the same from JPEG files
@@ -34,7 +35,7 @@ from idunno.node.directory.identity import running_pid
 from idunno.node.offline.up_and_down import up
 
 DIGITS = str(Path(__file__).parent.parent / "examples" / "digits" / "digits.onnx")
-TASKS, FIRST_ROWS, LARGE_ROWS, PICTURES = 6_000, 20_000, 1_000_000, 2_000
+TASKS, FIRST_ROWS, LARGE_ROWS, CALL_ROWS, PICTURES = 6_000, 20_000, 1_000_000, 200_000, 2_000
 NORMAL = 0.8
 """Of the rate before a death."""
 QUIET_S = 2.5
@@ -96,6 +97,20 @@ def large(port: int) -> None:
             with timed(directory, LARGE_ROWS, "rows of a stored input"):
                 info = cluster.infer("large", "sdfs:large.npy").wait()
             assert (info.done, info.errors) == (LARGE_ROWS, 0)
+
+
+def calls(port: int) -> None:
+    with cluster_of(5, port) as (cluster, directory):
+        for name, seconds in (("fixed", "0.03"), ("falling", "0.03 * (batch[:, 0] < 50).sum()")):
+            path = directory.parent / f"{name}.py"
+            path.write_text(f"import time\ndef predict(batch):\n    time.sleep({seconds})\n    return batch[:, 0]\n")
+            cluster.deploy(name, path)
+            rows = np.arange(CALL_ROWS).reshape(-1, 1)
+            cluster.infer(name, rows[:1]).wait()
+            with timed(directory, CALL_ROWS, f"{name} cost"):
+                info = (job := cluster.infer(name, rows)).wait()
+            assert [row["output"] for row in job.results()] == list(range(CALL_ROWS))
+            print(f"    in {info.tasks.success} tasks")
 
 
 def progress(cluster: idunno.Cluster, job: idunno.Job, seconds: float) -> tuple[list[float], list[int]]:
@@ -201,4 +216,4 @@ def photos(port: int) -> None:
 
 
 if __name__ == "__main__":
-    run(__doc__, [tasks, first, large, deaths, arrays, photos])
+    run(__doc__, [tasks, first, large, calls, deaths, arrays, photos])

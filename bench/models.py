@@ -2,10 +2,11 @@
 
     python bench/models.py [ROW ...]
 
-shared  the spread of the rates of two models on four workers; a query of one costs five of the
-other apart   the same where a worker has memory for only one of them second  from `deploy` to the
-first answer of a model while another keeps four workers busy many    100 small models asked one
-after another, on three nodes with room for 20 in all
+shared    the spread of the rates of two models on four workers; one costs five times the other
+apart     the same where a worker has memory for only one of them
+second    from `deploy` to the first answer of a model while another keeps four workers busy
+many      100 small models asked one after another, on three nodes with room for 20 in all
+crowded   five models that are asked without a pause, on one node with room for one
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 import random
 import statistics
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from job_clusters import WIDTH, cluster_of, ones, run, save_layers
 
@@ -90,5 +92,24 @@ def many(port: int) -> None:
         )
 
 
+def crowded(port: int) -> None:
+    with cluster_of(1, port, "50 MB") as (cluster, directory):
+        for number in range(5):
+            path = directory.parent / f"m{number}.py"
+            path.write_text(
+                f"import time\ntime.sleep(0.3)\ndef predict(batch):\n    return [[{WIDTH}, {number}]] * len(batch)\n"
+            )
+            cluster.deploy(f"m{number}", path)
+        end_s = time.monotonic() + 25
+
+        def waits(number: int) -> list[float]:
+            with idunno.connect(str(directory), timeout_s=120.0) as own:
+                return [ask(own, number) for _ in iter(lambda: time.monotonic() < end_s, False)]
+
+        with ThreadPoolExecutor(5) as threads:
+            for number, took in enumerate(threads.map(waits, range(5))):
+                print(f"m{number}: {len(took)} answers, the longest wait {max(took):.1f} s")
+
+
 if __name__ == "__main__":
-    run(__doc__, [shared, apart, second, many])
+    run(__doc__, [shared, apart, second, many, crowded])
