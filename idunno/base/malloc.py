@@ -24,3 +24,12 @@ def give_back_large_blocks() -> None:
     except (OSError, AttributeError):  # not glibc
         return
     set_option(_M_MMAP_THRESHOLD, _LARGE_BYTES)
+
+
+def give_back_free_memory() -> None:
+    """What lies free between blocks that are in use, too. Only glibc needs that, and has it."""
+    import ctypes
+
+    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if malloc_trim is not None:
+        malloc_trim(0)

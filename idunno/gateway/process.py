@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from idunno.base.malloc import give_back_free_memory
 from idunno.base.open_files import raise_limit
 from idunno.base.tasks import Tasks
 from idunno.gateway import application_answers
@@ -153,6 +154,7 @@ async def _run(control: int) -> None:
         with suppress(TimeoutError):
             await asyncio.wait_for(process.ended.wait(), COLLECT_S)
         gc.collect()
+        give_back_free_memory()
     process.dispatcher.close()
     await process.reader.close()
 

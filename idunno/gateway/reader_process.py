@@ -26,7 +26,7 @@ from idunno.worker.packets import Bytes, Ended, Packet, Packets, pair
 from idunno.worker.parent import die_with
 
 IDLE_S: Final = 60.0
-"""It takes a third of a second to start, and 40 MB to stay."""
+"""It takes a third of a second to start, and 30 MB to stay."""
 BINARY: Final = "try again, or send tensors as binary data"
 
 

@@ -13,7 +13,6 @@
 #         reads the clock and the file system.
 from __future__ import annotations
 
-import ctypes
 import gc
 import os
 import random
@@ -29,6 +28,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import Cancelled, DiskFailed, IdunnoError, InvalidArgument, ModelFailed
+from idunno.base.malloc import give_back_free_memory
 from idunno.coordinator.machine.latency import TimingTotal
 from idunno.coordinator.machine.records import NOTE_CHARACTERS_MAX
 from idunno.models.contract import rules_of
@@ -145,9 +145,7 @@ class Child:
         if self._model is not None:
             self._model.free_memory()
         gc.collect(0)  # what refused requests have left
-        malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # only glibc has it
-        if malloc_trim is not None:
-            malloc_trim(0)
+        give_back_free_memory()
 
     def _source(self, path: str, kind: str, rules: str) -> Source:
         key = (path, kind, rules)
