@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import time
+import traceback
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
@@ -22,6 +23,7 @@ from idunno.base.errors import (
     DecodeError,
     DiskFailed,
     IdunnoError,
+    InternalError,
     InvalidArgument,
     ModelFailed,
     TooLarge,
@@ -299,14 +301,14 @@ def _read(question: AskBody, data: memoryview, model: Model) -> Batch:
                 notes[request] = one_line(note, characters_max=NOTE_CHARACTERS_MAX)
             found += [(group, [first + place for place in group.places]) for group in groups]
             rows.append(count)
-        except (IdunnoError, OSError, MemoryError) as error:
+        except Exception as error:  # noqa: BLE001 - a mistake in a reader must not end the others' requests
             rows.append(0)
             errors[request] = _reason(error)
         at += size
     return Batch(rows, _together(found), errors, notes)
 
 
-def _reason(error: IdunnoError | OSError | MemoryError) -> IdunnoError:
+def _reason(error: Exception) -> IdunnoError:
     """A new error, because the trace of the old one would keep the request's bytes in memory."""
     if isinstance(error, Unavailable):  # a reader is not installed: a client would ask again in vain
         return InvalidArgument(str(error))
@@ -314,7 +316,11 @@ def _reason(error: IdunnoError | OSError | MemoryError) -> IdunnoError:
         return from_code(error.code, str(error))
     if isinstance(error, OSError):
         return DiskFailed(f"the request cannot be read: {error.strerror}")
-    return TooLarge(f"there is no memory for these rows: {MORE}")
+    if isinstance(error, MemoryError):
+        return TooLarge(f"there is no memory for these rows: {MORE}")
+    last = traceback.extract_tb(error.__traceback__)[-1]
+    place = f"{os.path.basename(last.filename)} line {last.lineno}"
+    return InternalError(f"idunno failed to read the request ({type(error).__name__} in {place}): please report that")
 
 
 def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Group], str]:

@@ -47,7 +47,9 @@ class Objects:
         want = wanted(contract)
         if not records:
             return
-        if not set(self._inputs) <= names.keys():
+        if len(names) == 1 and [port.meaning for port in contract.inputs] == ["picture"]:
+            self._keys = self._known  # as {"b64": ...}: whatever its name, it holds the picture
+        elif not set(self._inputs) <= names.keys():
             if self._by_input and not want.names:
                 check_tokens(self._known, self._inputs)
                 raise InvalidArgument(
@@ -111,7 +113,7 @@ def rows(value: object, contract: Contract) -> list[object]:
     if any(isinstance(item, dict) for item in value):
         return value
     if len(contract.inputs) > 1:
-        return value if value and isinstance(value[0], list) else [value]
+        return value if not value or isinstance(value[0], list) else [value]
     return [value] if _is_row(value, contract.inputs[0]) else value
 
 
@@ -138,7 +140,7 @@ def _rows_of_object(value: dict[str, Any], contract: Contract) -> list[object]:
     ports = contract.inputs
     if all(port.name in value for port in ports) and not takes_whole(contract):
         parts = {port.name: value[port.name] for port in ports}
-        if any(isinstance(part, dict) for part in parts.values()):
+        if all(isinstance(part, dict) for part in value.values()):
             return _by_index(value, contract)
         if all(_is_row(parts[port.name], port) for port in ports):
             return [parts]
@@ -173,8 +175,10 @@ def _rows_of_object(value: dict[str, Any], contract: Contract) -> list[object]:
 
 
 def _transposed(columns: Mapping[str, Any]) -> list[object]:
-    """Columns as objects, one for each row."""
-    lengths = {name: len(part) if isinstance(part, list) else 0 for name, part in columns.items()}
+    """Columns as objects, one for each row. Values that are no lists are one row."""
+    if not any(isinstance(part, list) for part in columns.values()):
+        return [dict(columns)]
+    lengths = {name: len(part) if isinstance(part, list) else "is no list" for name, part in columns.items()}
     if len(set(lengths.values())) > 1:
         said = ", ".join(f"{name} {length}" for name, length in lengths.items())
         raise InvalidArgument(f"the columns of the input have different lengths: {said[:200]}")

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 from unicodedata import normalize
 
 import numpy as np
 
+from idunno.base.input_kinds import HEAD_BYTES, kind_of_bytes
 from idunno.models.contract import TEXT, Contract, Port, row_size, takes_whole
 from idunno.models.onnx_categories import GAPS
 from idunno.worker.inputs.cells import TRUTH
@@ -218,6 +220,10 @@ def _alike(array: Array, port: Port) -> object:
 
 def _array(value: object, port: Port, contract: Contract) -> Array:
     """One query's part of an input. Raises RowError."""
+    if port.meaning == "picture" and isinstance(value, str):
+        with suppress(RowError):  # any other text gets the error of a text
+            if kind_of_bytes((content := whole_queries.from_base64(value))[:HEAD_BYTES]) == "image":
+                value = Picture(content)
     if not isinstance(value, Picture):
         return values.row(value, port)
     if contract.picture is None:
@@ -237,7 +243,7 @@ def _split(value: object, ports: Sequence[Port]) -> list[object]:
         raise RowError(f"has fields {', '.join(map(str, value))}; the model's inputs are {', '.join(names)}")
     if len(names) == 1:
         return [value]
-    if isinstance(value, list | np.ndarray) and len(value) and np.ndim(value[0]) == 0:  # a table's row
+    if isinstance(value, list | np.ndarray) and len(value) and not isinstance(value[0], list | np.ndarray):  # a row
         return _split(_cells(value, ports), ports)
     what = "is a picture" if isinstance(value, Picture) else "has one value"
     raise RowError(f"{what}, the model's inputs are {', '.join(names)}: use an object with these names")

@@ -86,7 +86,15 @@ def _file(row: object) -> bytes:
             return base64.b64decode("".join(row["b64"].split()), validate=True)
         except (ValueError, AttributeError):
             raise RowError("is not a file in base64") from None
-    return row.encode(errors="replace") if isinstance(row, str) else msgspec.json.encode(row)
+    try:
+        return row.encode(errors="replace") if isinstance(row, str) else msgspec.json.encode(row)
+    except UnicodeEncodeError:
+        raise RowError("has a text with half a character") from None
+
+
+def from_base64(text: str) -> bytes:
+    """The file in a text, which may be a data URL. Raises RowError."""
+    return _file({"b64": text.rpartition("base64,")[2]})
 
 
 class _Pictures:
@@ -95,7 +103,7 @@ class _Pictures:
 
     def read(self, row: object) -> object:
         if isinstance(row, str):
-            row = {"b64": row.rpartition("base64,")[2]}
+            row = from_base64(row)
         if not isinstance(row, Picture | bytes | dict):
             raise RowError("holds numbers, the model takes pictures: give the pictures' files")
         content = _file(row)

@@ -53,3 +53,12 @@ def test_a_file_whose_reader_is_not_installed_is_refused_for_good(monkeypatch: p
     error = online._read(question, memoryview(content), SimpleNamespace(contract=FOUR)).errors[0]
     assert "install idunno[tables]" in str(error)
     assert not error.retryable
+
+
+def test_a_mistake_in_a_reader_refuses_one_request_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    real = online.feeds
+    monkeypatch.setattr(online, "feeds", lambda chunk, model: real(chunk, model) if chunk.rows[0][0] else 1 / 0)
+    model = SimpleNamespace(contract=FOUR, note=lambda chunk: "")
+    batch = online._read(AskBody(1, "", [9, 9], False, 1.0), memoryview(b"[0,2,3,4][1,2,3,4]"), model)
+    assert batch.rows == [0, 1]
+    assert "ZeroDivisionError in test_online.py" in str(batch.errors[0])
