@@ -2,21 +2,29 @@
 #
 # Rule 1: its first bytes say what it is. Names and types are hints for the rest: curl calls all a
 #         form (application/x-www-form-urlencoded) that it is not told otherwise.
+# Rule 2: for a model of texts a field of a form is one text, whatever it looks like.
 from __future__ import annotations
 
 import json
+import re
+from contextlib import suppress
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.input_kinds import HEAD_BYTES, SUFFIXES, is_text
 from idunno.gateway.core.forms import Field, fields, plain_fields
 from idunno.gateway.core.prediction import Body
 from idunno.gateway.http.request import Request
+from idunno.models.contract import TEXT, Contract, row_size
 
 FORM: Final = b"application/x-www-form-urlencoded"
 WHAT_TO_SEND: Final = "send a row or a list of rows as JSON, a CSV, or a picture"
+_file_name: Final = re.compile(
+    rb"[^\n,;]{1,300}(?:%b)" % "|".join(map(re.escape, SUFFIXES)).encode(), re.IGNORECASE
+).fullmatch
 
 
-def body_of(request: Request) -> Body:
+def body_of(request: Request, contract: Contract | None) -> Body:
     """Raises InvalidArgument if there is none, and DecodeError for a damaged form."""
     content, kind = request.body, request.headers.get(b"content-type", b"")
     found = []
@@ -32,10 +40,17 @@ def body_of(request: Request) -> Body:
             raise InvalidArgument(f"the form has {len(files)} files: send one with each request")
         if not files and len(found) > 1:
             return _record(found)
+        if not files and _takes_a_text(contract):
+            with suppress(UnicodeDecodeError):  # the reader of files says what to do
+                return Body(json.dumps(found[0].content.decode()).encode(), "json")
         content, kind = (files or found)[0].content, (files or found)[0].type
     if not content.strip():
         raise InvalidArgument(f"the request has no body: {WHAT_TO_SEND}")
     return Body(content, _hint(content, kind.lower()))
+
+
+def _takes_a_text(contract: Contract | None) -> bool:
+    return contract is not None and [(port.type, row_size(port)) for port in contract.inputs] == [(TEXT, 1)]
 
 
 def _record(found: list[Field]) -> Body:
@@ -54,9 +69,15 @@ def _hint(content: bytes, kind: bytes) -> str:
     return "image" if kind.startswith(b"image/") else ""
 
 
-def lost_lines(request: Request) -> str:
-    """What the user must know if a table was sent by `curl -d`, which joins its lines."""
+def likely_mistake(request: Request, content: bytes) -> str:
+    """What the user may have done wrong in sending a request whose `content` was refused."""
+    if _file_name(content):
+        return " (this is the name of a file: curl sends the file if @ stands before it)"
+    if content[:2] in (b'"[', b'"{'):
+        return " (this is a JSON text that holds JSON: it was encoded twice)"
     body, kind = request.body, request.headers.get(b"content-type", b"")
     if kind != FORM or body[:1] in (b"[", b"{") or b"\n" in body or b"\0" in body:
         return ""
+    if not is_text(body[:HEAD_BYTES]):
+        return " (curl -d leaves out bytes of a file: use --data-binary)"
     return " (curl -d joins the lines of a file: use --data-binary)" if b"," in body or b";" in body else ""

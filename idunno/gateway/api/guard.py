@@ -34,7 +34,8 @@ class Guard:
         name = found[1].strip("[]").rstrip(".") if found else ""
         if name not in self._names and not _is_address(name):
             raise PermissionDenied(
-                f"{host[:80]!r} is no name of this server: ask for localhost or its address, or name it in node.toml"
+                f"{host[:80]!r} is no name of this server: ask for localhost or its address, or add it to "
+                "`http_names` in node.toml"
             )
 
     def check_origin(self, request: Request) -> None:

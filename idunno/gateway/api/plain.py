@@ -9,7 +9,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.version import VERSION
-from idunno.gateway.api.bodies import body_of, lost_lines
+from idunno.gateway.api.bodies import body_of, likely_mistake
 from idunno.gateway.api.models import KEY, PREFER, HttpPrediction, Known, Models, when_contract_is_here
 from idunno.gateway.api.router import Route
 from idunno.gateway.core import metrics, prediction
@@ -79,7 +79,7 @@ class Plain:
         packed = None
         if known.packer is not None and len(body) <= PACKED_BYTES_MAX and KEY not in headers and PREFER not in headers:
             packed = known.packer.pack(body)
-        _Values(self._models, request, known, packed or body_of(request)).submit()
+        _Values(self._models, request, known, packed or body_of(request, known.route.contract)).submit()
 
     def metrics(self, request: Request) -> None:
         predictions = self._models.predictions
@@ -114,10 +114,11 @@ class _Values(HttpPrediction):
         )
 
     def packed_anew(self, known: Known) -> Packed | Body:
-        return body_of(self.request)
+        return body_of(self.request, known.route.contract)
 
     def failed(self, error: IdunnoError) -> None:
-        if isinstance(error, InvalidArgument) and (hint := lost_lines(self.request)):
+        content = self.content.content if isinstance(self.content, Body) else b""
+        if isinstance(error, InvalidArgument) and (hint := likely_mistake(self.request, content)):
             error = InvalidArgument(f"{error}{hint}")
         super().failed(error)
 

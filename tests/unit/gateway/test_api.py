@@ -127,9 +127,15 @@ def test_a_form_is_its_value_or_a_row_with_names() -> None:
     contents = [asked.content for asked in world.predictions.asked]
     assert all(isinstance(content, Body) for content in contents)
     texts = [content.content.decode() for content in contents if isinstance(content, Body)]
-    assert texts[0] == "grün & gut"
+    assert json.loads(texts[0]) == "grün & gut"
     assert json.loads(texts[1]) == {"age": "3", "sex": "männlich"}
     assert texts[2:] == ["aGVsbG8=", "[1, 2]", "1,2=3\n"]
+
+
+@pytest.mark.parametrize("text", ["Good, at first.\r\nThen dull.", '["a", "b"]', "{sic}"])
+def test_a_field_is_one_text_whatever_it_looks_like(world: World, text: str) -> None:
+    body, kind = form(("", text.encode()))
+    assert world.ask("POST", "/models/words", body, content_type=kind)[1]["outputs"] == [[text.upper()]]
 
 
 @pytest.mark.parametrize(
@@ -144,6 +150,9 @@ def test_a_form_is_its_value_or_a_row_with_names() -> None:
         (form(("a", b"1"))[0][:-5], form()[1], 400, "cut off"),
         (form(("a", b"1"))[0], "multipart/form-data", 400, "Content-Type"),
         (b"1,2,3,45,6,7,8", "application/x-www-form-urlencoded", 400, "--data-binary"),
+        (b"\x89PNG\x1a", "application/x-www-form-urlencoded", 400, "--data-binary"),
+        (*form(("", b"my photos/cat.JPG")), 400, "if @ stands before it"),
+        (b'"[[1, 2, 3, 4]]"', "application/json", 400, "encoded twice"),
     ],
 )
 def test_wrong_bodies_are_refused_with_the_reason(world: World, body: bytes, kind: str, status: int, text: str) -> None:

@@ -13,7 +13,17 @@ def test_only_pairs_are_a_form_without_files() -> None:
         ("b c", b"x y"),
         ("d", b""),
     ]
-    for other in (b"", b"1,2\n3,4", b"[1,2]", b"a=1&b", b"a=1&&b=2", b"a=b=c", b"aGk=", b"a=1 "):
+    for other in (
+        b"",
+        b"1,2\n3,4",
+        b"[1,2]",
+        b"a=1&b",
+        b"a=1&&b=2",
+        b"a=b=c",
+        b"aGk=",
+        b"a=1 ",
+        b"shop.example/?a=1&b=2",
+    ):
         assert plain_fields(other) == []
 
 
