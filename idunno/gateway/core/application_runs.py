@@ -10,6 +10,7 @@
 #         those of applications.
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol
 
@@ -134,7 +135,7 @@ class Run:
             return
         try:
             if plan.application.input_type and isinstance(self._input, Body):
-                stage_rows.check_input_type(self._input, plan.application.input_type)
+                self._input = stage_rows.typed(self._input, plan.application.input_type)
         except InvalidArgument as error:
             self._end(InvalidArgument(f"application {plan.application.name}: {error}"))
             return
@@ -233,7 +234,9 @@ class Run:
             return [_Question(self, one, self._input, self._outer, at) for one, at in places.items()]
         rows = stage_rows.rows_of(self._input) if isinstance(self._input, Body) else None
         if not places or rows is None or len(rows) != len(values):
-            raise InvalidArgument("the rows go to different models: send them as a JSON list, or each alone")
+            raise InvalidArgument(
+                "the rows go to different models: send them as a JSON list or JSON lines, or each alone"
+            )
         return [
             _Question(self, one, stage_rows.as_input([rows[place] for place in at]), self._outer, at)
             for one, at in places.items()
@@ -273,7 +276,10 @@ class Run:
                 return error
             return from_code(error.code, f"version {question.version}, which is on trial: {error}")
         model = f" ({question.planned.variant})" if question is not None else ""
-        text = f"stage {self._stage}{model} of application {application.name}: {error}"
+        cause = str(error)
+        if question is not None and 0 < len(question.places) < self._rows:
+            cause = _renumbered(cause, question.places)
+        text = f"stage {self._stage}{model} of application {application.name}: {cause}"
         stages = self.plan.stages[1 : self._stage]
         if isinstance(error, (InvalidArgument, DecodeError)) and any(stage.mode != "choose" for stage in stages):
             return ModelFailed(text)  # what it refuses is not what the client has sent
@@ -306,6 +312,14 @@ class Run:
             self._outer.failed(outcome)
         for shadow in self._shadows:
             shadow.submit()
+
+
+def _renumbered(cause: str, places: Sequence[int]) -> str:
+    """A model that got only the rows at `places` has counted them from 0."""
+    found = re.match(r"row (\d{1,9}): ", cause)
+    if found is None or int(found[1]) >= len(places):
+        return cause
+    return f"row {places[int(found[1])]}: {cause[found.end() :]}"
 
 
 class _Question(Prediction):

@@ -12,7 +12,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.gateway.core.packing import CODES
-from idunno.gateway.core.prediction import Body, Outputs, Tensor
+from idunno.gateway.core.prediction import ROWS_MAX, Body, Outputs, Tensor
 
 READ_BYTES_MAX: Final = 100 * 1024
 """More is not taken apart for a figure or a default, because all other requests would wait."""
@@ -22,27 +22,42 @@ _WHOLE: Final = b"0123456789+-[], \t\r\n"
 _CHARACTERS: Final = {"integers": _WHOLE, "floats": _WHOLE + b".eE", "doubles": _WHOLE + b".eE"}
 _BOM: Final = b"\xef\xbb\xbf"
 _is_text: Final = re.compile(rb'[\s\[]*"').match
+_array: Final = re.compile(
+    rb"(?s)\x93NUMPY.{4,6}\{'descr': '.(.)\d+', 'fortran_order': \w+, 'shape': \((\d{1,9}, \d)?"
+).match
+"""The head of an .npy file: the kind of its items, and the first axis if there are several."""
+_ITEMS: Final = {"integers": b"iu", "floats": b"iuf", "doubles": b"iuf", "strings": b"U"}
 _rows: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
+_lines: Final = msgspec.json.Decoder(msgspec.Raw).decode_lines
 _parts: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _UNREADABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
-def check_input_type(body: Body, input_type: str) -> None:
-    """Raises InvalidArgument."""
+def typed(body: Body, input_type: str) -> Body:
+    """The body, to be read as what it was found to be. Raises InvalidArgument."""
     content = body.content.removeprefix(_BOM)
+    if (array := _array(content)) is not None and array[1] in _ITEMS.get(input_type, b""):
+        return body
     if input_type == "strings" and not _is_text(content):
         raise InvalidArgument("it takes strings: send a text in JSON, or a list of them")
     if input_type in _CHARACTERS and content.translate(None, _CHARACTERS[input_type]):
         raise InvalidArgument(f"it takes {input_type}: send a list of them as JSON, or a list of such lists")
+    if input_type == "strings" and body.kind != "jsonl" and b"\n" not in content.strip():
+        return Body(body.content, "json")  # as a plain text it would keep its quotes
+    return body
 
 
 def as_input(answers: Sequence[bytes]) -> Body:
+    if len(answers) > 1 and answers[0][:1] in b"-0123456789":  # a list of numbers would be one row
+        return Body(b"\n".join(answers), "jsonl")
     return Body(b"[%b]" % b",".join(answers), "json")
 
 
 def rows_of(body: Body) -> list[bytes] | None:
-    """The items of a JSON list; None for everything else."""
+    """The items of a JSON list, or lines of JSON; None for everything else."""
     try:
+        if body.kind == "jsonl":
+            return list(map(bytes, _lines(body.content)))
         return list(map(bytes, _rows(body.content)))
     except _UNREADABLE:
         return None
@@ -50,8 +65,10 @@ def rows_of(body: Body) -> list[bytes] | None:
 
 def likely_rows(body: Body) -> int:
     """How many rows there are, where no model has said it."""
+    if (array := _array(body.content)) is not None:
+        return min(int(array[2].partition(b",")[0]), ROWS_MAX) if array[2] else 1
     rows = rows_of(body) if len(body.content) <= READ_BYTES_MAX else None
-    return len(rows) if rows and rows[0][:1] in b'[{"' else 1
+    return len(rows) if rows and (body.kind == "jsonl" or rows[0][:1] in b'[{"') else 1
 
 
 def part_of(answers: Sequence[bytes], name: str) -> list[bytes]:

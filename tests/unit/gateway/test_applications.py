@@ -2,10 +2,12 @@
 # stands.
 from __future__ import annotations
 
+import io
 import json
 from collections import Counter
 
 import msgspec
+import numpy
 import pytest
 
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
@@ -13,7 +15,7 @@ from idunno.gateway.core import application_runs
 from idunno.gateway.core.application_runs import Applications
 from idunno.gateway.core.cache import Cache
 from idunno.gateway.core.prediction import Body, Outputs, Prediction, Route, Tensor
-from idunno.gateway.core.stage_rows import difference, differences
+from idunno.gateway.core.stage_rows import difference, differences, likely_rows, typed
 from idunno.scheduler.core.application_api import Application, Stage, Variant
 
 MODELS = {
@@ -21,6 +23,7 @@ MODELS = {
     "total": lambda row, version: sum(row) * version,
     "sign": lambda row, version: {"label": "plus" if sum(row) > 0 else "minus", "sure": 0.9},
     "first": lambda row, version: row[0],
+    "length": lambda row, version: len(row),
 }
 
 
@@ -59,15 +62,19 @@ class Gateway:
         if prediction.model not in self.routes:
             prediction.failed(NotFound(f"there is no model {prediction.model}"))
             return
+        body, values = prediction.content, []
+        rows = list(map(json.loads, body.content.splitlines())) if body.kind == "jsonl" else json.loads(body.content)
         try:
-            values = [MODELS[prediction.model](row, version) for row in json.loads(prediction.content.content)]
+            for row in rows:
+                values.append(MODELS[prediction.model](row, version))
         except TypeError:
-            prediction.failed(InvalidArgument("a row is no list"))
+            prediction.failed(InvalidArgument(f"row {len(values)}: " * (len(rows) > 1) + "a row is no list"))
         else:
             prediction.done(Outputs(version, tuple(map(msgspec.json.encode, values))))
 
     def begin(self, rows):
-        client = Client("app", Body(json.dumps(rows).encode()), client=1, deadline=30.0)
+        body = rows if isinstance(rows, Body) else Body(json.dumps(rows).encode())
+        client = Client("app", body, client=1, deadline=30.0)
         client.run = self.applications.submit(client, self.plan)
         return client
 
@@ -104,6 +111,33 @@ def test_an_answer_chooses_the_model_for_its_row() -> None:
     assert gateway.ask([[1, 2], [-3, -4], [5, 6]]) == [3, -3, 11]
     with pytest.raises(ModelFailed, match="stage 2 of application app: the answer minus chooses no model"):
         Gateway(chooser, Stage([Variant("total", when="plus")], "choose")).ask([[-1]])
+
+
+def test_lines_of_json_part_ways_too_and_an_error_names_the_row_of_the_request() -> None:
+    gateway = Gateway("length", Stage([Variant("first", when="1"), Variant("total")], "choose"))
+    assert gateway.ask(Body(b"[7]\n[1, 2]\n", "jsonl")) == [7, 3]
+    with pytest.raises(InvalidArgument, match=r"stage 2 \(total\) of application app: row 2: a row is no list"):
+        gateway.ask([[7], [1, 2], "ab"])
+
+
+def test_single_numbers_go_on_as_one_row_each() -> None:
+    gateway = Gateway("total", "double")
+    gateway.begin([[1, 2], [3, 4]])
+    gateway.work()
+    assert gateway.waiting[0].content == Body(b"3\n7", "jsonl")
+
+
+def test_arrays_and_lines_have_their_type_and_get_a_default_for_each_row() -> None:
+    def array(*shape):
+        numpy.save(file := io.BytesIO(), numpy.zeros(shape))
+        return Body(file.getvalue(), "npy")
+
+    bodies = array(3, 2), array(3), Body(b"1\n2\n", "jsonl"), Body(b"[1, 2]")
+    assert list(map(likely_rows, bodies)) == [3, 1, 2, 1]
+    assert typed(array(3, 2), "floats") == array(3, 2)
+    with pytest.raises(InvalidArgument, match="it takes integers"):
+        typed(array(3, 2), "integers")
+    assert typed(Body(b'"meow"'), "strings").kind == "json"
 
 
 def test_a_number_chooses_however_it_is_written_and_an_object_never_goes_to_else() -> None:
