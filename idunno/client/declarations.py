@@ -23,6 +23,7 @@ from idunno.base.structs import AsDataclass
 from idunno.client import cluster_file
 from idunno.client.applications import Applications
 from idunno.client.cluster_file import ClusterFile, ModelEntry
+from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, entry_of, find_model, kind
 from idunno.scheduler.core.application_api import (
     APPLICATIONS,
@@ -165,7 +166,7 @@ class Declarations(Applications):
         """`state`: of the model; "" if it is not deployed."""
         if not state and not entry.path:
             raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
-        path = folder / os.path.expanduser(entry.path)  # noqa: ASYNC240
+        path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
         found = await asyncio.to_thread(find_model, path, entry.api) if entry.path else None
         settings: dict[str, Any] = {
             "workers": entry.workers,

@@ -57,6 +57,8 @@ def test_a_file_makes_a_pipeline_and_a_canary_is_compared_promoted_and_kept(tmp_
 
         assert changes(file) == ["add double", "add total", "add both"]
         assert changes(file) == []
+        (example := tmp_path / "example.toml").write_text('[models.iris]\npath = "example:iris"')
+        assert changes(example, "--dry-run") == ["add iris"]
         assert run("predict", "both", "[[1, 2], [3, 4]]")["outputs"] == [6, 14]
         assert [one["variants"] for one in ask("both", [1, 2])] == [["double@1", "total@1"]] * 2
         assert "stage 1 (double) of application both" in ask("both", ["one", "two"])[0]["error"]
