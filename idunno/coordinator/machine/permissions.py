@@ -86,9 +86,7 @@ def _put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: Machine) -> No
     if made is not None and made[0] == command.name:
         return  # a retry gets its answer, and changes nothing
     _system_name(command.name, actor, machine)
-    current = machine.namespace.find(command.name)
-    if current is not None:
-        _owner(command.name, current.owner, actor, "choose another name")
+    _file(command.name, actor, machine, "choose another name")
 
 
 def _end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: Machine) -> None:
@@ -96,16 +94,22 @@ def _end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: Machine) 
     if open_put is None:
         return
     _owner(f"put {command.put}", open_put.owner, actor, "leave it alone")
-    current = machine.namespace.find(open_put.name)
-    if isinstance(command, c.CommitPut) and current is not None:
-        _owner(open_put.name, current.owner, actor, "choose another name")
+    if isinstance(command, c.CommitPut):
+        _file(open_put.name, actor, machine, "choose another name")
 
 
 def _delete(command: c.DeleteFile, actor: Actor, machine: Machine) -> None:
     _system_name(command.name, actor, machine)
-    current = machine.namespace.find(command.name)
-    if current is not None:
-        _owner(command.name, current.owner, actor, "it stays")
+    _file(command.name, actor, machine, "it stays")
+
+
+def _file(name: str, actor: Actor, machine: Machine, instead: str) -> None:
+    """A description belongs to the owner of its model, whoever has written it last."""
+    model = machine.registry.find(model_of(name) or "")
+    if model is not None and machine.description(model.model) == name:
+        _owner(f"model {model.model}", model.owner, actor, instead)
+    elif (current := machine.namespace.find(name)) is not None:
+        _owner(name, current.owner, actor, instead)
 
 
 def _restore(command: c.RestoreTrash, actor: Actor, machine: Machine) -> None:
@@ -179,6 +183,12 @@ def _new_name(name: str, actor: Actor, machine: Machine) -> None:
         for kind, found in (("application", machine.applications.find(one)), ("model", machine.registry.find(one))):
             if found is not None:
                 _owner(f"{kind} {one}", found.owner, actor, "choose another name")
+    endpoint = machine.applications.find(ENDPOINT + name)
+    if endpoint is not None and endpoint.owner != actor.name:  # an admin would not notice who answers
+        raise Conflict(
+            f"an endpoint of {endpoint.owner} gets Hydro-serving's requests for {name}: choose another name, or "
+            f"`idunno app rm {endpoint.name}`"
+        )
 
 
 def _submit(command: c.SubmitJob, actor: Actor, machine: Machine) -> None:

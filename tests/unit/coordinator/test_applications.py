@@ -72,6 +72,8 @@ def test_nobody_takes_the_requests_for_a_name_of_another() -> None:
     world.do(application(VariantRecord("digits"), name="endpoint.shop"))
     with pytest.raises(PermissionDenied, match=r"application endpoint\.shop belongs to"):
         world.deploy("shop", BOB)
+    with pytest.raises(Conflict, match=r"idunno app rm endpoint\.shop"):
+        world.deploy("shop", ADMIN)
 
 
 @pytest.mark.parametrize(

@@ -3,17 +3,17 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.base.errors import Conflict, Exhausted, NotFound
+from idunno.base.errors import Conflict, Exhausted, NotFound, PermissionDenied
 from idunno.coordinator.machine import commands as c
 from idunno.coordinator.machine import ledger
 from idunno.coordinator.machine.block_checks import small_block
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.names import description_name, input_name, output_name
-from tests.unit.coordinator.world import SYSTEM, World, done
+from tests.unit.coordinator.world import ADMIN, BOB, SYSTEM, World, done
 
 
-def put(world: World, name: str) -> None:
-    world.do(c.PutSmall(f"put-{world.machine.index}", name, small_block(b"[1]").block, b"[1]"))
+def put(world: World, name: str, *actor) -> None:
+    world.do(c.PutSmall(f"put-{world.machine.index}", name, small_block(b"[1]").block, b"[1]"), *actor)
 
 
 def request(world: World, job: str, name: str = "digits") -> c.SubmitRequest:
@@ -70,3 +70,11 @@ def test_a_description_lasts_as_long_as_its_model(world: World) -> None:
     world.do(c.CancelJob("job1"))
     world.do(c.Undeploy("digits"))
     assert world.machine.namespace.find(name) is None
+
+
+def test_a_description_by_an_admin_is_still_the_owners(world: World) -> None:
+    put(world, name := description_name("digits"), ADMIN)
+    with pytest.raises(PermissionDenied, match="model digits belongs to"):
+        put(world, name, BOB)
+    put(world, name)
+    assert world.machine.namespace.find(name).version == 2
