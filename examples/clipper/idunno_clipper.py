@@ -36,6 +36,7 @@ import sys
 import numpy as np
 
 NUMBERS = dict(integers=np.int32, floats=np.float32, doubles=np.float64).get({input_type!r})
+BATCH_SIZE = {batch_size!r}
 
 
 def load(folder):
@@ -45,7 +46,9 @@ def load(folder):
 
 
 def predict(model, batch: {batch}):
-    return model([np.array(row, NUMBERS) for row in batch] if NUMBERS else batch)
+    rows = [np.array(row, NUMBERS) for row in batch] if NUMBERS else batch
+    most = BATCH_SIZE if BATCH_SIZE > 0 else len(rows)
+    return [answer for at in range(0, len(rows), most) for answer in model(rows[at : at + most])]
 """
 
 
@@ -142,7 +145,7 @@ class ClipperConnection(clipper_admin.ClipperConnection):
         batch_size=-1,
         pkgs_to_install=None,
     ):
-        with _built(Path(model_data_path), input_type, pkgs_to_install) as folder:
+        with _built(Path(model_data_path), input_type, pkgs_to_install, batch_size) as folder:
             self.deploy_model(name, version, input_type, str(folder), labels, num_replicas, batch_size)
 
 
@@ -164,7 +167,7 @@ def _as_name(text):
 
 
 @contextlib.contextmanager
-def _built(data, input_type, packages):
+def _built(data, input_type, packages, batch_size):
     """A copy of the folder, as a model that idunno takes."""
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary) / "model"
@@ -178,6 +181,8 @@ def _built(data, input_type, packages):
             shutil.copytree(os.path.dirname(cloudpickle.__file__), str(folder / "cloudpickle"))
             kind = {"i": "integers", "f": "floats", "d": "doubles", "s": "strings", "b": "bytes"}[input_type[0]]
             batch = {"strings": "list[str]", "bytes": "list[bytes]"}.get(kind, "list")
-            text = CLOSURE.format(input_type=kind, python=tuple(sys.version_info[:2]), batch=batch)
+            text = CLOSURE.format(
+                input_type=kind, python=tuple(sys.version_info[:2]), batch=batch, batch_size=batch_size
+            )
             (folder / "model.py").write_text(text)
         yield folder

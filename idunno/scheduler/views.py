@@ -62,6 +62,9 @@ def model_info(machine: Machine, record: ModelRecord) -> ModelInfo:
         reason="; ".join(reason for reason in reasons if reason),
         failures=list(record.failures),
         outage_s=record.outage_ms / 1000 if record.state != "undeployed" else 0.0,
+        owner=record.owner,
+        created=iso_time(min(one.created_ms for one in (record, *machine.registry.versions(record.model)))),
+        updated=iso_time(record.created_ms),
     )
 
 

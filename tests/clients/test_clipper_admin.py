@@ -129,6 +129,16 @@ def test_each_input_type_reaches_the_closure_as_in_clipper(clipper, input_type, 
     assert ask(clipper, "kinds", input=given)["output"] == output
 
 
+def test_a_closure_gets_no_more_than_its_batch_size(clipper) -> None:
+    def checked(inputs):
+        assert len(inputs) <= 3
+        return [str(row[0]) for row in inputs]
+
+    create_endpoint(clipper, "small", "integers", checked, slo_micros=SLO, base_image="any", batch_size=3)
+    found = ask(clipper, "small", input_batch=[[number] for number in range(8)])["batch_predictions"]
+    assert [one["output"] for one in found] == list(range(8))
+
+
 def test_the_unchanged_connection_deploys_a_file(manager, clipper) -> None:
     plain = clipper_admin.ClipperConnection(manager)
     plain.connect()

@@ -95,6 +95,8 @@ def test_clippers_manual_and_its_defaults(node) -> None:
     )
     assert {"app:bentoml-test:num_predictions": {"count": "3"}} in query("/metrics", method="GET")[1]["counters"]
 
+    admin("add_app", name="long", input_type="s", default_output="x" * 300, latency_slo_micros=1)
+    assert admin("get_state", app_name="long") == (200, "x" * 300)
     admin("add_app", name="quick", input_type="floats", default_output="-1.0", latency_slo_micros=20_000)
     _, unlinked = query("/quick/predict", {"input": [1.0]})
     assert (unlinked["output"], unlinked["default_explanation"]) == (-1.0, "No connected models found for query")
@@ -140,6 +142,9 @@ def test_users_do_not_get_in_the_way_of_each_others_clipper_versions(node, clust
     assert own("/admin/get_model", version | {"model_version": "two"}) == (200, {})
     bobs("/admin/add_app", {"name": "bobs", "input_type": "s", "default_output": "0", "latency_slo_micros": 1})
     assert bobs("/admin/add_model_links", {"app_name": "bobs", "model_names": ["pm_spark"]})[0] == 200
+    cluster.look("app", "set", "by-hand", "sizes", "--label", "clipper-container=x", "--label", "hydro=service")
+    assert own("/admin/get_all_models", {"verbose": True})[0] == 200
+    assert "by-hand" not in str(node[2]("/api/v1/modelService", method="GET"))
     assert own("/admin/delete_versioned_model", version)[0] == 200
 
 
@@ -179,6 +184,7 @@ def test_hydros_services_weights_and_endpoints_go_by_ids(node) -> None:
         assert status == 200, answer
         return answer
 
+    assert all("2000" < one["created"] <= one["updated"] for one in ask("model", method="GET"))
     runtime = ask("model/buildByName", {"modelName": "pm_spark"})
     assert ask(f"modelRuntime/{runtime['modelId']}/last?maximum=1", method="GET") == [runtime]
     spark = ask("modelService", {"serviceName": "pm_spark", "modelRuntimeId": runtime["id"]})["serviceId"]

@@ -12,13 +12,13 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
-from idunno.gateway.api.clipper_admin import LINK, MODEL, VERSION, Admin, Refused, parsed, version_name
+from idunno.gateway.api.clipper_admin import LINK, MODEL, Admin, Refused, is_version, parsed, version_name
 from idunno.gateway.api.models import HttpPrediction, Known, Models
 from idunno.gateway.api.people import People
 from idunno.gateway.api.router import Route
 from idunno.gateway.core.application_plans import Plan
 from idunno.gateway.core.application_runs import Answer
-from idunno.gateway.core.figures import BOUNDS_S, Figures
+from idunno.gateway.core.meters import Meter
 from idunno.gateway.core.prediction import Body, Outputs
 from idunno.gateway.http.request import JSON, Request
 from idunno.wire.calls import Role
@@ -75,6 +75,7 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 class Queries:
     def __init__(self, models: Models) -> None:
         self._models, self._ids, self._began = models, itertools.count(), models.clock()
+        self._total, self._meters = Meter(self._began), dict[str, Meter]()
 
     def predict(self, request: Request, name: str) -> None:
         known, plan = self._application(name)
@@ -88,6 +89,7 @@ class Queries:
         if query.version is not None and LINK in plan.application.labels and prediction.is_durable():
             prediction.model = version_name(plan.application.labels[LINK], query.version)  # a job keeps only a name
         prediction.ids = [next(self._ids) for _ in inputs]
+        prediction.meters = self._total, self._meter(name)
         prediction.submit()
 
     def update(self, request: Request, name: str) -> None:
@@ -97,36 +99,36 @@ class Queries:
         request.answer(b"Feedback received? 1")
 
     def metrics(self, request: Request) -> None:
-        """Of this node. Every value is a text."""
-        plans, seconds = self._models.applications.plans, max(self._models.clock() - self._began, 1e-3)
-        counts, ratios, histograms = {"internal:aggregate_num_predictions": 0}, {}, {}
-        for name, plan in sorted(plans.items()):
-            if VERSION in plan.application.labels:
-                continue
-            figures = self._models.asked(name).figures
-            counts[f"app:{name}:num_predictions"] = figures.rows
-            counts["internal:aggregate_num_predictions"] += figures.rows
-            share = plan.figures.defaults / plan.figures.answered if plan.figures.answered else "nan"
-            ratios[f"app:{name}:default_prediction_ratio"] = {"ratio": share}
-            histograms[f"app:{name}:prediction_latency"] = _histogram(figures)
-        meters = {
-            name.replace("aggregate_num_predictions", "aggregate_model_throughput").replace(
-                "num_predictions", "prediction_throughput"
-            ): {"unit": "events per second", "rate": count / seconds}
-            for name, count in counts.items()
-        }
-        counters = {name: {"count": count} for name, count in counts.items()}
+        """Of the queries that came to this address. Every value is a text."""
+        now, unit = self._models.clock(), {"unit": "events per second"}
+        plans, unasked = self._models.applications.plans, Meter(self._began)
+        names = sorted(name for name, plan in plans.items() if not is_version(plan.application))
+        meters = {f"app:{name}": self._meters.get(name, unasked) for name in names}
         groups: dict[str, Any] = {
-            "counters": counters,
-            "ratio_counters": ratios,
-            "meters": meters,
-            "histograms": histograms,
+            "counters": {"internal:aggregate_num_predictions": {"count": self._total.count}}
+            | {f"{name}:num_predictions": {"count": one.count} for name, one in meters.items()},
+            "ratio_counters": {
+                f"{name}:default_prediction_ratio": {"ratio": one.defaults / one.count if one.count else "nan"}
+                for name, one in meters.items()
+            },
+            "meters": {"internal:aggregate_model_throughput": unit | self._total.rates(now)}
+            | {f"{name}:prediction_throughput": unit | one.rates(now) for name, one in meters.items()},
+            "histograms": {
+                f"{name}:prediction_latency": {"unit": "microseconds"} | one.times() for name, one in meters.items()
+            },
         }
         listed = {
             group: [{name: {key: str(value) for key, value in values.items()}} for name, values in found.items()]
             for group, found in groups.items()
         }
         request.answer(msgspec.json.encode(listed))
+
+    def _meter(self, name: str) -> Meter:
+        if name not in self._meters:
+            for gone in self._meters.keys() - self._models.applications.plans.keys():
+                del self._meters[gone]
+            self._meters[name] = Meter(self._began)
+        return self._meters[name]
 
     def _application(self, name: str) -> tuple[Known, Plan]:
         plan = self._models.applications.plans.get(name)
@@ -139,7 +141,7 @@ class Queries:
         """The application, with that version in place of the current one."""
         model = plan.application.labels.get(LINK, "")
         found = self._models.applications.plans.get(version_name(model, version))
-        if model and (found is None or found.application.labels.get(MODEL) != model):
+        if model and (found is None or not is_version(found.application) or found.application.labels[MODEL] != model):
             raise InvalidArgument(f"Requested version: {version[:80]} does not exist for model: {model}")
         if found is None:
             return plan
@@ -149,8 +151,9 @@ class Queries:
 
 
 class _Prediction(HttpPrediction):
-    __slots__ = ("ids",)
+    __slots__ = ("ids", "meters")
     ids: list[int]
+    meters: tuple[Meter, ...]
 
     def answer(self, answer: Outputs) -> None:
         assert isinstance(answer, Answer)
@@ -163,6 +166,9 @@ class _Prediction(HttpPrediction):
         else:
             self.request.refuse(InvalidArgument(f"the model has read {len(self.ids)} inputs as {len(answer.values)}"))
             return
+        now = self._models.clock()
+        for meter in self.meters:
+            meter.add(len(found), now - self._started, now, is_default=bool(answer.default))
         found = [{"query_id": number, **one} for number, one in zip(self.ids, found, strict=True)]
         self.request.answer(msgspec.json.encode(found[0] if len(found) == 1 else {"batch_predictions": found}))
 
@@ -189,19 +195,3 @@ def _body(inputs: Iterable[msgspec.Raw], input_type: str) -> Body:
     if input_type == "bytes":
         values = [{"b64": base64.b64encode(value).decode()} for value in values]
     return Body(msgspec.json.encode(values), "json")
-
-
-def _histogram(figures: Figures) -> dict[str, object]:
-    """Times are counted in classes, so all but the mean are the upper bounds of these."""
-    bounds_us = [round(bound * 1e6) for bound in (*BOUNDS_S, BOUNDS_S[-1])]
-    below = list(itertools.accumulate(figures.classes))
-
-    def at(share: float) -> int:
-        wanted = max(1.0, share * figures.answered)
-        return next((bound for bound, count in zip(bounds_us, below, strict=True) if count >= wanted), 0)
-
-    shares = {"min": 0.0, "max": 1.0, "p50": 0.5, "p95": 0.95, "p99": 0.99}
-    mean = round(1e6 * figures.answered_s / max(1, figures.answered))
-    return {"unit": "microseconds", "size": figures.answered, "mean": mean} | {
-        name: at(share) for name, share in shares.items()
-    }

@@ -9,10 +9,13 @@
 # Rule 3: the versions of a model are one user's. Applications of others that are linked to it
 #         always have their stage, because that user cannot change them.
 # Rule 4: clients compare the texts of Clipper's errors, so those are kept to the letter.
+# Rule 5: anybody may give labels by hand. They count only in the form that is written here, and
+#         those of others never stand in the way of a model's owner.
 from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -58,6 +61,8 @@ INPUT_TYPES: Final = {
 CACHE_S: Final = 86_400
 """Clipper keeps every answer until there is no room."""
 JSON_BYTES_MAX: Final = 1024 * 1024
+LABEL_MAX: Final = 256
+"""Characters, as the cluster takes them."""
 
 
 class Refused(InvalidArgument):
@@ -69,6 +74,17 @@ def version_name(model: str, version: str) -> str:
     with suppress(InvalidArgument):
         return check_label("version", f"{model}.{version}")
     return "clipper." + hashlib.blake2b(f"{model}:{version}".encode(), digest_size=16).hexdigest()
+
+
+def is_version(application: Application) -> bool:
+    """Whether it stands for a version. Only a model's owner can have given it its stage."""
+    labels = application.labels
+    if MODEL not in labels or VERSION not in labels or application.name != version_name(labels[MODEL], labels[VERSION]):
+        return False
+    if NUMBER not in labels:
+        return not application.stages
+    number = labels[NUMBER]
+    return bool(re.fullmatch("[1-9][0-9]{0,17}", number)) and _has_only(application, labels[MODEL], int(number))
 
 
 def parsed(text: str) -> Any:
@@ -117,6 +133,7 @@ class _Call:
     def __init__(self, cluster: Cluster, given: dict[str, Any], files: dict[str, bytes]) -> None:
         self._cluster, self._given, self._files = cluster, given, files
         self._all: dict[str, Application] = {}
+        self._owners: dict[str, str] = {}  # of the models that are deployed
 
     @classmethod
     async def of(cls, request: Request, cluster: Cluster) -> _Call:
@@ -134,6 +151,7 @@ class _Call:
             raise Refused("Error parsing JSON: Can only get key-value pair from an object.")
         call = cls(cluster, given, files)
         call._all = {one.name: one for one in await cluster.applications() if not one.trial}
+        call._owners = {one.model: one.owner for one in await cluster.models()}
         return call
 
     # -- applications ------------------------------------------------------------------------------
@@ -142,7 +160,8 @@ class _Call:
         name, text = self._get("name", str), self._get("default_output", str)
         default = text if (value := parsed(text)) is None else value
         latency_ms = self._get("latency_slo_micros", int) / 1000
-        application = Application(name, [], {DEFAULT: text}, self._input_type(), latency_ms, default, CACHE_S)
+        labels = {DEFAULT: text if len(text) <= LABEL_MAX else ""}
+        application = Application(name, [], labels, self._input_type(), latency_ms, default, CACHE_S)
         if name in self._all:
             raise Refused(f"application '{name}' already exists")
         await self._cluster.put_application(application, only_new=True)
@@ -158,7 +177,7 @@ class _Call:
         name, models = application.name, self._get("model_names", list[str])
         for model in models:
             current = self._current(model)
-            if not self._versions(model) and all(info.model != model for info in await self._cluster.models()):
+            if not self._versions(model) and model not in self._owners:
                 raise Refused(f"No model with name '{model}' exists.")
             if current is not None and current.input_type != application.input_type:
                 raise Refused(
@@ -201,7 +220,7 @@ class _Call:
         return _shown(found) if found is not None and DEFAULT in found.labels else {}
 
     async def get_state(self) -> str:
-        return self._application("app_name", "No application with name '{}' exists.").labels[DEFAULT]
+        return _default_text(self._application("app_name", "No application with name '{}' exists."))
 
     # -- versions ----------------------------------------------------------------------------------
 
@@ -235,7 +254,7 @@ class _Call:
         self._check_input_type(model)
         if (current := self._current(model)) is not None:
             await self._put(current, {}, current.stages)  # changes nothing, but only its owner may
-        given = {MODEL: model, VERSION: version, CONTAINER: self._get("container_name", str)[-256:]}
+        given = {MODEL: model, VERSION: version, CONTAINER: self._get("container_name", str)[-LABEL_MAX:]}
         if found is None:
             found = self._new_version(model, version)
             if number := await self._unnamed_version(model):
@@ -259,13 +278,13 @@ class _Call:
         await self._cluster.remove_application(self._all.pop(found.name).name)
         if CURRENT in found.labels:
             await self._link(model, has_container=False)
-        if UPLOADED in found.labels and all(one.labels.get(MODEL) != model for one in self._all.values()):
+        if UPLOADED in found.labels and all(one.labels[MODEL] != model for one in self._all_versions()):
             with suppress(NotFound, Conflict):  # it is gone already, or others need it
                 await self._cluster.undeploy(model)
         return f"Successfully deleted model with name '{model}' and version '{version}'"
 
     async def get_all_models(self) -> Any:
-        found = [one for one in self._all.values() if CONTAINER in one.labels]
+        found = [one for one in self._all_versions() if CONTAINER in one.labels]
         return [_shown_version(one) if self._get("verbose", bool) else _version_id(one) for one in found]
 
     async def get_model(self) -> Any:
@@ -294,7 +313,7 @@ class _Call:
         return settings.workers or settings.workers_ready
 
     async def get_all_containers(self) -> Any:
-        found = [one for version in self._all.values() for one in await self._containers(version)]
+        found = [one for version in self._all_versions() for one in await self._containers(version)]
         return [one if self._get("verbose", bool) else f"{one['model_id']}:{one['model_replica_id']}" for one in found]
 
     async def get_container(self) -> Any:
@@ -327,7 +346,7 @@ class _Call:
     def _version(self) -> tuple[str, str, Application | None]:
         model, version = self._get("model_name", str), self._get("model_version", str)
         found = self._all.get(version_name(model, version))
-        if found is not None and (found.labels.get(MODEL), found.labels.get(VERSION)) != (model, version):
+        if found is not None and not (is_version(found) and found.labels[MODEL] == model):
             raise Refused(f"the name {found.name} belongs to another application: choose another version")
         return model, version, found
 
@@ -340,18 +359,27 @@ class _Call:
     def _new_version(self, model: str, version: str) -> Application:
         return Application(version_name(model, version), input_type=self._input_type())
 
+    def _all_versions(self) -> list[Application]:
+        found = filter(is_version, self._all.values())
+        return [one for one in found if one.stages or self._is_of_owner(one, one.labels[MODEL])]
+
+    def _is_of_owner(self, application: Application, model: str) -> bool:
+        """Also true of one that this request has made, and while the model is not deployed."""
+        return not application.owner or application.owner == self._owners.get(model, application.owner)
+
     def _versions(self, model: str) -> list[Application]:
-        return [one for one in self._all.values() if one.labels.get(MODEL) == model and CONTAINER in one.labels]
+        return [one for one in self._all_versions() if one.labels[MODEL] == model and CONTAINER in one.labels]
 
     def _current(self, model: str) -> Application | None:
         return next((one for one in self._versions(model) if CURRENT in one.labels), None)
 
     def _linked(self, model: str) -> list[Application]:
-        return [one for one in self._all.values() if one.labels.get(LINK) == model]
+        found = (one for one in self._all.values() if DEFAULT in one.labels and one.labels.get(LINK) == model)
+        return [one for one in found if _has_only(one, model)]
 
     def _check_input_type(self, model: str) -> None:
         for application in self._linked(model):
-            if application.input_type != self._input_type():
+            if application.input_type != self._input_type() and self._is_of_owner(application, model):
                 raise Refused(
                     f"Model with name '{model}' is already linked to app '{application.name}' using input type "
                     f"'{application.input_type}'. The input type you provided for a new version of the model, "
@@ -404,6 +432,19 @@ def _stages(model: str, version: int = 0) -> list[Stage]:
     return [Stage([Variant(model, version)])]
 
 
+def _has_only(application: Application, model: str, version: int = 0) -> bool:
+    """Whether it asks this model, or none."""
+    return application.stages in ([], _stages(model, version))
+
+
+def _default_text(application: Application) -> str:
+    """As the client wrote it, unless that is too long for a label."""
+    default = application.default
+    return application.labels[DEFAULT] or (
+        default if isinstance(default, str) else msgspec.json.encode(default).decode()
+    )
+
+
 def _version_id(version: Application) -> str:
     return f"{version.labels[MODEL]}:{version.labels[VERSION]}"
 
@@ -411,7 +452,7 @@ def _version_id(version: Application) -> str:
 def _shown(application: Application) -> dict[str, Any]:
     return {
         "input_type": application.input_type,
-        "default_output": application.labels[DEFAULT],
+        "default_output": _default_text(application),
         "latency_slo_micros": round(application.latency_ms * 1000),
         "name": application.name,
         "linked_models": [application.labels[LINK]] if LINK in application.labels else [],

@@ -293,7 +293,7 @@ class _Manager:
         stages, parts = [], []
         for link in self._get("chain", list[str], []):
             service, _, path = link.partition("/")
-            stages.append(self._stage_of(path if path in self._models else service)[1])
+            stages.append(Stage([Variant(path)]) if path in self._models else self._stage_of(service)[1])
             parts.append(link)
         for one in [] if stages else self._get("stages", list[dict[str, Any]]):
             name, stage = self._stage_of(str(one.get("serviceId")))
@@ -326,7 +326,7 @@ class _Manager:
             raise InvalidArgument(f"{key}: {error}") from None
 
     def _of_kind(self, kind: str) -> dict[str, Application]:
-        return {name: one for name, one in self._applications.items() if one.labels.get(KIND) == kind}
+        return {name: one for name, one in self._applications.items() if _kind(one) == kind}
 
     def _stage_of(self, key: str) -> tuple[str, Stage]:
         """Of the service, weighted service or model with this name or id."""
@@ -353,7 +353,7 @@ class _Manager:
     def _service(self, name: str) -> dict[str, Any]:
         found = self._of_kind("service").get(name)
         variant = found.variants()[0] if found is not None else Variant(name)
-        info = self._models[variant.model]
+        info = self._models[_named(variant.model, self._models, "model")]
         return {
             "serviceId": id_of(name),
             "serviceName": name.removeprefix("service.") if found is not None else name,
@@ -417,6 +417,17 @@ def _named(key: str, names: Iterable[str], what: str) -> str:
     raise NotFound(f"there is no {what} {key[:80]}")
 
 
+def _kind(application: Application) -> str:
+    """Anybody may give the label by hand. It counts only on what has the form of that kind."""
+    kind, variants = application.labels.get(KIND, ""), application.variants()
+    is_wrong = {
+        "service": len(variants) != 1 or not variants[0].version,
+        "weighted": len(application.stages) != 1,
+        "endpoint": not application.name.startswith(ENDPOINT),
+    }
+    return "" if is_wrong.get(kind) else kind
+
+
 def _parts(application: Application) -> list[str]:
     """As the client named them; `idunno app set` may have changed the stages since."""
     count = len(application.variants() if application.labels[KIND] == "weighted" else application.stages)
@@ -450,8 +461,14 @@ def _runtime_type(kind: str) -> dict[str, Any]:
 
 
 def _model(info: ModelInfo) -> dict[str, Any]:
-    kind = _runtime_type(info.runtime)
-    return {"id": id_of(info.model), "name": info.model, "source": f"idunno:{info.model}", "runtimeType": kind}
+    return {
+        "id": id_of(info.model),
+        "name": info.model,
+        "source": f"idunno:{info.model}",
+        "runtimeType": _runtime_type(info.runtime),
+        "created": info.created,
+        "updated": info.updated,
+    }
 
 
 def _runtime(info: ModelInfo, version: int) -> dict[str, Any]:

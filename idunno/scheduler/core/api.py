@@ -53,6 +53,9 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     reason: str = ""
     failures: list[str] = []
     outage_s: float = 0.0  # for how long nobody could answer while this version was set up
+    owner: str = ""
+    created: str = ""  # when the oldest version that is kept was deployed
+    updated: str = ""  # when this one was
 
 
 def outage_in_words(seconds: float) -> str:
