@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from idunno.base.malloc import give_back_free_memory
+from idunno.base.malloc import give_back_free_memory, give_back_large_blocks
 from idunno.base.open_files import raise_limit
 from idunno.base.tasks import Tasks
 from idunno.gateway import application_answers
@@ -41,6 +41,8 @@ GARBAGE: Final = 10_000
 COLLECT_S: Final = 10.0
 """How often it looks at all, because it counts objects, and an error may hold a body of
 megabytes."""
+KEPT_BYTES: Final = 4 * 1024 * 1024
+"""Of free memory, so that a stream of pictures needs no fresh pages."""
 
 
 class ToNode(logging.Handler):
@@ -163,6 +165,7 @@ def main() -> None:
     parent, control = map(int, sys.argv[1:3])
     die_with(parent)
     raise_limit()
+    give_back_large_blocks(KEPT_BYTES)
     gc.freeze()  # to search all modules would hold up requests for some 20 ms
     gc.set_threshold(GARBAGE)
     try:
