@@ -5,6 +5,7 @@ import os
 import sys
 import time
 from contextlib import aclosing
+from heapq import merge
 from io import BytesIO
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
@@ -16,7 +17,7 @@ from idunno.base.os_errors import naming
 from idunno.cli import render
 from idunno.cli.options import BATCH, JOB, LOCAL, MODEL, command, settings
 from idunno.cli.running import note, result, seconds_since, usage, work
-from idunno.cli.trainings import cancel_training
+from idunno.cli.trainings import cancel_training, refuse_training, trainings_as_jobs
 from idunno.cli.wait_reason import WaitReason
 
 if TYPE_CHECKING:
@@ -214,8 +215,13 @@ def _check(job: FinishedJob, *, whole: bool) -> None:
 @command("jobs", example="idunno jobs --all")
 @click.option("--all", "everybody", is_flag=True, help="Show everybody's jobs.")
 def jobs(everybody: bool) -> None:
-    """List your jobs, how far each one is, and what it waits for."""
-    rows = work(lambda cluster: cluster.jobs(all=everybody))
+    """List your jobs and trainings, how far each one is, and what it waits for."""
+
+    async def body(cluster: Cluster) -> list[JobInfo]:
+        found = await cluster.jobs(all=everybody)
+        return list(merge(found, await trainings_as_jobs(cluster, everybody=everybody), key=lambda row: row.submitted))
+
+    rows = work(body)
     result(
         rows,
         lambda: render.table(
@@ -257,6 +263,7 @@ def cancel(job: str) -> None:
 @click.argument("job", type=JOB)
 def forget(job: str) -> None:
     """Remove the finished JOB and its outputs."""
+    refuse_training(job)
     whole = work(lambda cluster: cluster.forget(job))
     result({"job": whole}, lambda: click.echo(f"job {whole} forgotten"))
 
@@ -268,6 +275,7 @@ def forget(job: str) -> None:
 def results(job: str, output: str | None, listed: bool) -> None:
     """Print the results of JOB, one JSON line per query, in input order. It waits for those that
     are still missing."""
+    refuse_training(job)
     if listed:
         names = [part.name for part in work(lambda cluster: cluster.outputs(job)) if part.name]
         result(names, lambda: click.echo("\n".join(names), nl=bool(names)))

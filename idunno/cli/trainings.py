@@ -1,16 +1,19 @@
 # idunno/cli/trainings.py: the commands that train a model on a worker.
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import click
 
+from idunno.base.errors import Incompatible
 from idunno.cli import render
 from idunno.cli.options import LOCAL, MODEL, TEXT, Duration, command, settings
 from idunno.cli.running import note, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
+    from idunno.scheduler.core.api import JobInfo
     from idunno.scheduler.core.training_api import TrainingInfo
 
 
@@ -69,6 +72,32 @@ def trainings(training: str | None) -> None:
     columns = ["training", "model", "state", "node", "version", "submitted", "reason"]
     rows = [[getattr(one, column) or None for column in columns] for one in found]
     result(found, lambda: render.table(columns, rows, spare=["reason", "submitted", "node"], reason="reason"))
+
+
+async def trainings_as_jobs(cluster: Cluster, *, everybody: bool) -> list[JobInfo]:
+    """They have no queries, and only the states that jobs have."""
+    from idunno.scheduler.core.api import JobInfo, TaskCounts
+
+    try:
+        found = await cluster.trainings(own=not everybody)
+    except Incompatible:  # a node of an older release, which has none
+        return []
+    rows = []
+    for one in found:
+        began = datetime.fromisoformat(one.submitted)
+        seconds = (
+            (datetime.fromisoformat(one.finished) if one.finished else datetime.now(UTC)) - began
+        ).total_seconds()
+        state = one.state if one.finished else "running"
+        reason = one.reason or ("" if one.finished else f"it is {one.state} on {one.node}")
+        counts, times = (0, 0, 0, TaskCounts()), (one.submitted, one.finished, round(max(0.0, seconds), 3))
+        rows.append(JobInfo(one.training, one.owner, one.model, state, *counts, *times, reason))
+    return rows
+
+
+def refuse_training(job: str) -> None:
+    if job.startswith("train-"):
+        raise usage(f"a training has no results, and is forgotten by itself: see `idunno trainings {job}`")
 
 
 def cancel_training(training: str) -> None:

@@ -27,11 +27,11 @@ from idunno.scheduler.core.training_api import (
     TRAININGS,
     CancelTraining,
     GetTraining,
+    ListTrainings,
     Printed,
     Train,
     TrainingInfo,
 )
-from idunno.wire.calls import Empty
 
 LINE_BYTES_MAX: Final = 10_000
 PATIENCE_S: Final = 300.0
@@ -108,12 +108,12 @@ class Trainings(ModelFiles):
         """
         return (await self._ask(GET_TRAINING, GetTraining(training))).info
 
-    async def trainings(self) -> list[TrainingInfo]:
-        """List your trainings, the oldest first. Admins and readers see all.
+    async def trainings(self, *, own: bool = False) -> list[TrainingInfo]:
+        """List your trainings, the oldest first. Admins and readers see all, unless `own`.
 
         >>> [row.model for row in await cluster.trainings() if row.state == "running"]
         """
-        return (await self._ask(TRAININGS, Empty())).trainings
+        return (await self._ask(TRAININGS, ListTrainings(own))).trainings
 
     async def cancel_training(self, training: str) -> TrainingInfo:
         """Stop a training. Raises NotFound, Conflict (its model is being deployed).

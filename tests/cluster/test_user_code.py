@@ -150,6 +150,9 @@ def test_a_training_outlives_its_worker_and_the_next_one_waits_for_it(cluster, a
     with pytest.raises(idunno.PermissionDenied):
         ann.cancel_training(first["training"])
     assert now(second)["state"] == "waiting"
+    listed = {row["job"]: row for row in cluster.json("jobs")}
+    assert "waits for a machine" in listed[second["training"]]["reason"]
+    assert all(row["client"] != "ann" for row in listed.values())
     cluster.kill(worker)
     cluster.start_node(worker)
     until(lambda: now(first)["attempt"] == 2, "the second attempt")

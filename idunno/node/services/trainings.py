@@ -24,22 +24,27 @@ from idunno.scheduler.core.training_api import (
     TRAININGS,
     CancelTraining,
     GetTraining,
+    ListTrainings,
     Printed,
     Train,
     TrainingAnswer,
     TrainingInfo,
     Trainings,
 )
-from idunno.wire.calls import Actor, Call, Empty, Method, Peers, Registrar, Role, left_s
+from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role, left_s
 from idunno.worker.training.printout import Printout, rest_of
 from idunno.worker.training.records import OPEN_MAX, Records, Training
-from idunno.worker.training.turns import worker_of
+from idunno.worker.training.turns import GRACE_MS, worker_of
 
 PRINTED: Final = Method("training.printed", GetTraining, Printed, Role.NODE, provisional=True)
 WAIT_S: Final = 2.0
 """For more of what a training prints."""
 AGAIN_S: Final = 0.3
 """The same for one that has no worker at the moment."""
+REASON_S: Final = 0.5
+"""For a worker to say why its training is slow."""
+NO_TEXT: Final = 1 << 62
+"""An offset beyond all that a script prints."""
 WAITS_FOR: Final = (
     "it waits for a machine that runs no other training, with a worker that is not paused, and has a sandbox "
     "unless the owner is an admin"
@@ -96,19 +101,27 @@ class TrainingCalls:
         request = call.request
         training = await self._read(request.training, call.actor)
         if request.offset < 0:
-            return TrainingAnswer(self._info(training))
+            return TrainingAnswer(await self._present_info(training))
         if training.has_ended:
             printed = await self._records.printed(training.training)
             return TrainingAnswer(self._info(training), rest_of(printed, request.attempt, request.offset))
+        heard = await self._ask_worker(training, request, 2 * WAIT_S)
+        if heard is None:  # the record will tell what has become of it
+            await asyncio.sleep(min(AGAIN_S, request.wait_s))
+            heard = Printed(request.attempt, request.offset)
+        return TrainingAnswer(self._info(training, heard.reason), heard)
+
+    async def _present_info(self, training: Training) -> TrainingInfo:
+        heard = await self._ask_worker(training, GetTraining(training.training, training.attempt, NO_TEXT), REASON_S)
+        return self._info(training, heard.reason if heard is not None else "")
+
+    async def _ask_worker(self, training: Training, request: GetTraining, timeout_s: float) -> Printed | None:
+        """None: it has no worker that answers."""
         worker = worker_of(training, self._cluster.machine.roster, self._cluster.now_ms())
         try:
-            if worker is None:
-                raise NotFound("it has no worker")
-            printed = await self._peers.to(worker.node).call(PRINTED, request, timeout_s=2 * WAIT_S)
-        except IdunnoError:  # the record will tell what has become of it
-            await asyncio.sleep(min(AGAIN_S, request.wait_s))
-            printed = Printed(request.attempt, request.offset)
-        return TrainingAnswer(self._info(training), printed)
+            return await self._peers.to(worker.node).call(PRINTED, request, timeout_s=timeout_s) if worker else None
+        except IdunnoError:
+            return None
 
     async def _printed_here(self, call: Call[GetTraining]) -> Printed:
         request = call.request
@@ -117,9 +130,11 @@ class TrainingCalls:
             raise NotFound(f"training {request.training} does not run here")
         return await printout.after(request.attempt, request.offset, min(WAIT_S, request.wait_s))
 
-    async def _list(self, call: Call[Empty]) -> Trainings:
+    async def _list(self, call: Call[ListTrainings]) -> Trainings:
         await self._cluster.read(left_s(call))
-        return Trainings([self._info(one) for one in await self._records.all() if _may_see(call.actor, one)])
+        seen = [one for one in await self._records.all() if _may_see(call.actor, one)]
+        wanted = [one for one in seen if one.owner == call.actor.name or not call.request.own]
+        return Trainings(list(await asyncio.gather(*map(self._present_info, wanted))))
 
     async def _cancel(self, call: Call[CancelTraining]) -> TrainingInfo:
         training = await self._read(call.request.training, call.actor)
@@ -139,9 +154,13 @@ class TrainingCalls:
             raise PermissionDenied(f"training {training} belongs to {found.owner}; see your own: `idunno trainings`")
         return found
 
-    def _info(self, one: Training) -> TrainingInfo:
+    def _info(self, one: Training, reason: str = "") -> TrainingInfo:
+        """`reason`: what its worker says."""
         roster = self._cluster.machine.roster
-        waits = not one.has_ended and worker_of(one, roster, self._cluster.now_ms()) is None
+        worker = worker_of(one, roster, self._cluster.now_ms())
+        waits = not one.has_ended and worker is None
+        if worker is not None and worker.presence == "failed":
+            reason = f"{worker.name} has failed: unless it is back within {GRACE_MS // 1000} s, the script begins again"
         return TrainingInfo(
             training=one.training,
             model=one.model,
@@ -152,7 +171,7 @@ class TrainingCalls:
             node=roster.name(one.node) if one.node is not None else "",
             attempt=one.attempt,
             version=one.model_version,
-            reason="; ".join(filter(None, (one.reason, WAITS_FOR if waits else ""))),
+            reason="; ".join(filter(None, (one.reason, WAITS_FOR if waits else reason))),
         )
 
 

@@ -8,7 +8,7 @@ import msgspec
 
 from idunno.base.structs import AsDataclass
 from idunno.scheduler.core.api import FileVersion
-from idunno.wire.calls import Empty, Method, Role
+from idunno.wire.calls import Method, Role
 
 PREFIX: Final = "train-"
 """The id of a training is this and 32 hex digits."""
@@ -43,6 +43,7 @@ class Printed(msgspec.Struct, frozen=True):
     attempt: int = 0
     offset: int = 0
     text: bytes = b""
+    reason: str = ""  # why it is slow at the moment
 
 
 class GetTraining(msgspec.Struct, frozen=True):
@@ -63,11 +64,15 @@ class CancelTraining(msgspec.Struct, frozen=True):
     training: str
 
 
+class ListTrainings(msgspec.Struct, frozen=True):
+    own: bool = False  # also an admin or reader wants only the own ones
+
+
 class Trainings(msgspec.Struct, frozen=True):
     trainings: list[TrainingInfo]
 
 
 TRAIN: Final = Method("training.submit", Train, TrainingInfo, Role.USER, known_by="training")
 GET_TRAINING: Final = Method("training.get", GetTraining, TrainingAnswer, Role.READER)
-TRAININGS: Final = Method("training.ls", Empty, Trainings, Role.READER)
+TRAININGS: Final = Method("training.ls", ListTrainings, Trainings, Role.READER)
 CANCEL_TRAINING: Final = Method("training.cancel", CancelTraining, TrainingInfo, Role.USER, known_by="training")

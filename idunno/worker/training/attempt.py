@@ -26,6 +26,7 @@ from idunno.worker.helper_process import finished
 from idunno.worker.model_process import ending
 from idunno.worker.sandboxes import Sandbox, Sandboxes
 from idunno.worker.stored_files import Files, on_disk
+from idunno.worker.training import starvation
 from idunno.worker.training.printout import Printout
 from idunno.worker.training.records import Training
 
@@ -53,6 +54,7 @@ class Attempts:
                 telling.cancel()
             sandbox = await self._start(training.script, environment)
             stack.push_async_callback(sandbox.close)
+            stack.callback(asyncio.create_task(starvation.watch(sandbox.transport.get_pid(), printout)).cancel)
             for file in files:
                 if not is_wheel(file.path):
                     await stored_files.fetch(self._files, file, f"{sandbox.given}/{file.path}")

@@ -5,6 +5,8 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
+import msgspec
+
 from idunno.scheduler.core.training_api import Printed
 from idunno.worker.last_lines import SHOWN
 from idunno.worker.protocol import one_line
@@ -17,6 +19,8 @@ class Printout:
     def __init__(self, attempt: int) -> None:
         self._attempt, self._offset, self._text = attempt, 0, bytearray()
         self._more = asyncio.Event()
+        self.reason = ""
+        """Why the script is slow at the moment."""
 
     def add(self, text: bytes) -> None:
         self._text += text
@@ -45,7 +49,7 @@ class Printout:
         if attempt == self._attempt and offset >= self._offset + len(self._text):
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._more.wait(), wait_s)
-        return rest_of(self.whole(), attempt, offset)
+        return msgspec.structs.replace(rest_of(self.whole(), attempt, offset), reason=self.reason)
 
 
 def rest_of(printed: Printed, attempt: int, offset: int) -> Printed:
