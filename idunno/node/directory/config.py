@@ -80,7 +80,8 @@ class NodeConfig:
     http_names: str = ""
     """Names by which programs on this machine may ask for it, besides localhost: "a.example, b"."""
     http_certificate: str = ""
-    """The path of a PEM file for addresses that other machines reach; "": the node's own."""
+    """The path of a PEM file for addresses that other machines reach; "": the node's own. A
+    relative path begins at the node's directory."""
     http_key: str = ""
     """The path of the certificate's private key."""
     gateway_port: int = 0
@@ -214,6 +215,9 @@ def load_config(directory: Path) -> NodeConfig:
     missing = [name for name in ("name", "listen") if name not in raw]
     if missing:
         raise InvalidArgument(f"{path}: {' and '.join(missing)} must be set")
+    for key in ("http_certificate", "http_key"):
+        if raw.get(key):
+            raw[key] = str(directory.absolute() / raw[key])
     return NodeConfig(**raw)
 
 

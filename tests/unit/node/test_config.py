@@ -21,6 +21,12 @@ def test_what_is_saved_is_loaded(tmp_path: Path) -> None:
     assert load_config(tmp_path) == config
 
 
+def test_a_certificate_is_looked_for_in_the_nodes_directory(tmp_path: Path) -> None:
+    save_config(tmp_path, NodeConfig(name="n1", listen="127.0.0.1:7400", http_certificate="c.pem", http_key="/k.pem"))
+    config = load_config(tmp_path)
+    assert (config.http_certificate, config.http_key) == (str(tmp_path / "c.pem"), "/k.pem")
+
+
 @pytest.mark.parametrize(
     ("text", "said"),
     [
