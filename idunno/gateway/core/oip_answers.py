@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.gateway.core.oip import (
     ITEM_BYTES,
     ITEM_CODES,
@@ -29,6 +29,10 @@ from idunno.gateway.core.oip import (
 from idunno.gateway.core.prediction import Outputs, Route, Tensor
 from idunno.models.contract import TEXT
 
+NO_CLASSES: Final = (
+    "the parameter classification (class_count) is not supported: leave it out, or ask /models/NAME, which answers "
+    "the best labels of a model that has top_k in its .toml"
+)
 _HEADS_MAX: Final = 1000
 _encode: Final = msgspec.json.Encoder().encode
 
@@ -57,8 +61,10 @@ class Writer:
             else:
                 raise no_output(wanted.name, [tensor.name for tensor in outputs.tensors])
             is_binary = every
-            if type(wanted) is WantedOutput and wanted.parameters is not None:  # it overrules what is said of all
-                is_binary = wanted.parameters.get("binary_data", every) is True
+            if type(wanted) is WantedOutput and wanted.parameters is not None:
+                if wanted.parameters.get("classification"):  # its client would take the numbers for classes
+                    raise InvalidArgument(NO_CLASSES)
+                is_binary = wanted.parameters.get("binary_data", every) is True  # it overrules what is said of all
             if self._one:
                 tensor = Tensor(tensor.name, tensor.type, tensor.shape[1:], tensor.data)
             elif self._axes:

@@ -106,7 +106,10 @@ def _infer(message: Any) -> Asked:
                 }
                 for tensor, part in zip(inputs, parts, strict=True)
             ],
-            "outputs": [{"name": output.name} for output in message.outputs],
+            "outputs": [
+                {"name": output.name, "parameters": {one.key: True for one in output.parameters[:OUTPUTS_MAX]}}
+                for output in message.outputs
+            ],
         }
     )
     path = f"{_model(message.model_name, message.model_version)}/infer"

@@ -22,7 +22,7 @@ FIELDS: Final = {
     "Contents": "1 bool_contents bool*, 2 int_contents int32*, 3 int64_contents int64*, 4 uint_contents uint32*, "
     "5 uint64_contents uint64*, 6 fp32_contents float*, 7 fp64_contents double*, 8 bytes_contents bytes*",
     "Tensor": "1 name string, 2 datatype string, 3 shape int64*, 5 contents Contents",
-    "Wanted": "1 name string",
+    "Wanted": "1 name string, 2 parameters Parameter*",
     "Infer": "1 model_name string, 2 model_version string, 3 id string, 4 parameters Parameter*, 5 inputs Tensor*, "
     "6 outputs Wanted*, 7 raw_input_contents bytes*",
     "Inferred": "1 model_name string, 2 model_version string, 3 id string, 5 outputs Port*, "

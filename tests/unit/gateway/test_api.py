@@ -372,6 +372,12 @@ def test_wrong_tensors_are_refused_with_the_reason(world: World, body: bytes, te
     assert not world.predictions.asked
 
 
+def test_who_asks_for_classes_does_not_get_numbers(world: World) -> None:
+    body = INFER.replace(b"}]}", b'}], "outputs": [{"name": "scores", "parameters": {"classification": 2}}]}')
+    status, answer = world.ask("POST", "/v2/models/digits/infer", body)
+    assert (status, "class_count" in answer["error"]) == (400, True)
+
+
 @pytest.mark.parametrize("said", ["x", "-1", "99999", "1" * 30])
 def test_the_size_of_the_json_must_be_right(world: World, said: str) -> None:
     assert world.ask("POST", "/v2/models/digits/infer", INFER, inference_header_content_length=said)[0] in (400, 413)
