@@ -16,9 +16,9 @@ _file_name: Final = re.compile(
 ).search
 _name: Final = re.compile(rb'^content-disposition:[^\r\n]*;\s*name="?([^";\r\n]*)', re.IGNORECASE | re.MULTILINE).search
 _type: Final = re.compile(rb"^content-type:\s*([^\r\n;]*)", re.IGNORECASE | re.MULTILINE).search
-# Possessive, because what does not fit would be tried at each of its bytes. The first name has no
-# "?": that is a web address, which a model of texts gets whole.
-_pairs: Final = re.compile(rb"[^=&?\s]++=[^=&\s]*+(?:&[^=&\s]++=[^=&\s]*+)*+").fullmatch
+# Possessive, because what does not fit would be tried at each of its bytes. JSON and web addresses
+# may hold a "=", too: so the first name does not begin as JSON does, and has no "?".
+_pairs: Final = re.compile(rb'(?![\[{"])[^=&?\s]++=[^=&\s]*+(?:&[^=&\s]++=[^=&\s]*+)*+').fullmatch
 
 FIELDS_MAX: Final = 1_000
 PLAIN_BYTES_MAX: Final = 256 * 1024
