@@ -119,5 +119,7 @@ def imported(path: Path, folder: Path) -> ModuleType:
     if spec is None or spec.loader is None:
         raise ModelFailed(f"{path.name} is not a module of Python")
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
+    # If it has run as a script to pickle its model, the pickle looks for its classes in __main__.
+    vars(sys.modules["__main__"])["__getattr__"] = partial(getattr, module)
     spec.loader.exec_module(module)
     return module

@@ -4,6 +4,7 @@
 # Rule 1: the steps that get a column first say whether it holds numbers or text. If one of them is
 #         not known, the table's own cells say it for all columns.
 # Rule 2: a classifier answers its label and its probabilities, each by the library's own method.
+# Rule 3: a first step of the user's own does not say what it takes, so it is tried.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
@@ -12,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
+from msgspec import structs
 
 from idunno.base.errors import ModelFailed
 from idunno.models.contract import JSON, TEXT, Port
@@ -54,7 +56,12 @@ def unpacked(path: Path) -> Any:
 
 def of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
     """`answer` gets the batch that `model` takes."""
-    return replace(_of_estimator(model, answer), labels=labels_of(model))
+    predictor = _of_estimator(model, answer)
+    if getattr(getattr(_steps(model)[-1], "cluster_centers_", None), "dtype", None) == np.float32:
+        # KMeans takes only the type that it was trained with.
+        inputs = [structs.replace(one, type="float32") if one.type == "float64" else one for one in predictor.inputs]
+        predictor = replace(predictor, inputs=inputs)
+    return replace(predictor, labels=labels_of(model))
 
 
 def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
@@ -68,6 +75,10 @@ def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
     names = list(map(str, getattr(model, "feature_names_in_", ())))
     if not names:
         width = getattr(model, "n_features_in_", None)
+        if width is None and _takes_texts(model):
+            return Predictor(answer, "texts")
+        if width is None and _takes_table(_steps(model)):
+            return Predictor(answer, "frame")
         places = _columns(model, list(map(str, range(width or 0))))
         if places is None or all(port.type != TEXT for port in places.values()):
             return numbers(answer, width)
@@ -83,6 +94,27 @@ def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
         used = [ports[name] for name in names if name in ports]
     # The columns that the model drops are gaps.
     return Predictor(lambda rows: answer(categories.as_trained(rows).reindex(columns=names)), "frame", used, note=note)
+
+
+def _takes_texts(model: Any) -> bool:
+    try:
+        return bool(np.shape(_applied(model, ["a text", "another one", "a third"]))[0] == 3)
+    except Exception:  # noqa: BLE001 - it takes something else
+        return False
+
+
+def _takes_table(steps: Sequence[Any]) -> bool:
+    """Whether the first step needs named columns, or passes its rows on to a step that does."""
+    first, second = steps[0], steps[:2][-1]
+    try:
+        made = _applied(first, np.ones((2, getattr(second, "n_features_in_", 1))))
+    except Exception as error:  # noqa: BLE001 - numbers of another width, unless it has looked for a name
+        return isinstance(error, AttributeError | LookupError) and "out of bounds" not in str(error)
+    return hasattr(second, "feature_names_in_") and not hasattr(made, "columns")
+
+
+def _applied(step: Any, batch: Any) -> Any:
+    return step.predict(batch) if hasattr(step, "predict") else step.transform(batch)
 
 
 def _steps(model: Any) -> list[Any]:

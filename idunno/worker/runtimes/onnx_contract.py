@@ -274,12 +274,13 @@ def with_right_labels(contract: Contract) -> Contract:
     """The contract once the outputs' axes are known.
 
     Raises InvalidArgument if no output has a value for each label that the user names or wants. An
-    output whose width is not known may have them. What a config names in vain is left out.
+    output whose width is not known may have them. What a config or the model names in vain is left
+    out: a classifier need not have probabilities.
     """
     source, count = contract.sources.get("labels", ""), len(contract.labels)
     if not count or any(fits_labels(port, count) is not False for port in contract.outputs):
         return contract
-    if source == CONFIG and not contract.top_k:
+    if source in (CONFIG, MODEL) and not contract.top_k:
         sources = {part: source for part, source in contract.sources.items() if part != "labels"}
         return msgspec.structs.replace(contract, labels=(), sources=sources)
     raise InvalidArgument(

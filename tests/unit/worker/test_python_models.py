@@ -188,3 +188,19 @@ def test_a_proof_that_never_returns_does_not_fail_the_deploy(serve, monkeypatch)
     model = serve(code, "shape = [1]")
     assert "take too long" in model.contract.why
     assert model([7]) == [[7]]
+
+
+def test_a_pickle_finds_the_classes_of_a_module_that_ran_as_a_script(serve):
+    code = """
+        import pickle
+        class Doubler:
+            def predict(self, batch): return batch.sum(1) * 2
+        def load(): return pickle.loads(b"c__main__\\nDoubler\\n)R.")
+    """
+    assert serve(code)([1, 2]) == [6]
+
+
+def test_half_a_character_costs_only_its_own_query(serve):
+    found = serve("def predict(batch: list[str]): return [text.replace('x', '\\ud800') for text in batch]")(["ä", "x"])
+    assert found[0] == "ä"
+    assert "surrogate" in found[1]
