@@ -37,6 +37,7 @@ CHOICES: Final[dict[str, tuple[str, ...]]] = {
 POSSIBLE: Final = {
     "batch": "true or false: whether queries run together",
     "labels": 'a list of texts, or the name of a text file in the model\'s folder, such as "labels.txt"',
+    "example": 'the name of an input in the model\'s folder, such as "rows.csv"',
     "top_k": "a whole number from 0: answer only so many labels; 0 answers all values",
     "name": 'a text: the name of an input or output, as in name = "x"',
     "batch_axis": "a whole number from 0: the axis with one row for each query; false: there is none",
@@ -89,6 +90,7 @@ _TOP: Final = (
     "batch",
     "labels",
     "top_k",
+    "example",
     "batch_axis",
     "columns",
     "meaning",
@@ -126,13 +128,14 @@ def read(content: bytes) -> Parts:
     for what, ports in (("inputs", inputs), ("outputs", outputs)):
         if len({port.name for port in ports}) < len(ports):
             raise InvalidArgument(f"{NAME}: each of [[{what}]] needs a name of its own")
-    labels = given.get("labels", ())
+    labels, example = given.get("labels", ()), _value(given, "example", str, "")
     return Parts(
         inputs=inputs,
         outputs=outputs,
         picture=_picture(given.get("picture", {})),
         labels=() if isinstance(labels, str) else _value(given, "labels", tuple[str, ...], "") or (),
-        labels_file=_file_name(labels) if isinstance(labels, str) else "",
+        labels_file=_file_name(labels, "labels") if isinstance(labels, str) else "",
+        example="" if example is None else _file_name(example, "example"),
         top_k=_value(given, "top_k", _Natural, ""),
         batch=_value(given, "batch", bool, ""),
         missing=_value(given, "missing", str, ""),
@@ -159,6 +162,7 @@ def write(contract: Contract) -> str:
     else:
         lines.append('# labels = "labels.txt"  # the names of an output\'s values, one a line')
     lines.append(f"top_k = {contract.top_k}" if contract.top_k else "# top_k = 5  # answer the best labels")
+    lines.append('# example = "rows.csv"  # an input that a new version must answer before it serves')
     for what, some in (("inputs", contract.inputs), ("outputs", contract.outputs)):
         for port in some:
             lines += ["", f"[[{what}]]", f"name = {_text(port.name)}", f"batch_axis = {_axis(port)}"]
@@ -258,9 +262,9 @@ def _listed(key: str, value: Any) -> Any:
     )
 
 
-def _file_name(name: str) -> str:
+def _file_name(name: str, key: str) -> str:
     if not name or "/" in name or name.startswith("."):
-        raise InvalidArgument(f"{NAME}: labels is {_shown(name)}: possible is {POSSIBLE['labels']}")
+        raise InvalidArgument(f"{NAME}: {key} is {_shown(name)}: possible is {POSSIBLE[key]}")
     return name
 
 

@@ -30,6 +30,7 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     picture: dict[str, Any] = {}
     labels: tuple[str, ...] = ()
     labels_file: str = ""  # in the model's folder, one label a line
+    example: str = ""  # in the model's folder: an input that a new version must answer
     top_k: int | None = None
     batch: bool | None = None  # whether queries run together
     missing: str | None = None  # the word for a missing text, for all inputs of text

@@ -11,7 +11,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds import find_model
 from tests.models.samples import pandas, passengers
-from tests.unit.worker.python_models import serve  # noqa: F401
+from tests.unit.worker.python_models import serve, write  # noqa: F401
 
 
 def needs(path):
@@ -208,3 +208,67 @@ def test_mlflow_gets_the_types_of_its_signature(tmp_path, serve):
         (answer,) = serve(tmp_path / name)(text, "csv")
         day = {"day": "2021-03-04"} if "day" in rows else {}
         assert answer == {"n": "3", "x": "2.0", "yes": "True", "zip": "20095", **day}
+
+
+def test_a_model_of_mlflow_must_answer_its_example(tmp_path, serve):
+    import mlflow.pyfunc
+
+    rows = pandas.DataFrame({"x": [1.5], "zip": ["01067"]})
+    for column in ("x", "y"):
+        mlflow.pyfunc.save_model(
+            tmp_path / column,
+            python_model=lambda model_input: model_input[column],  # noqa: B023 - pickled at once
+            signature=mlflow.models.infer_signature(rows),
+            input_example=rows,
+            pip_requirements=[],
+        )
+    assert serve(tmp_path / "x")({"x": 2, "zip": "1"}) == [2]
+    with pytest.raises(ValueError, match="KeyError: 'y'"):
+        serve(tmp_path / "y")
+
+
+OWN_STEPS = """
+from sklearn.base import BaseEstimator, TransformerMixin
+
+class Step(TransformerMixin, BaseEstimator):
+    def __init__(self, how): self.how = how
+    def fit(self, rows, target=None): return self
+    def transform(self, rows): return eval(self.how)
+"""
+
+
+@pytest.mark.parametrize(
+    ("how", "takes"),
+    [
+        ("rows.assign(letter=rows['port'].str[0])[['fare']]", "table"),
+        ("rows[['fare']].to_numpy()", "table"),
+        ("rows.copy()", "fares"),
+        ("rows[:, 1:]", "array"),
+        ("[str(text).lower() for text in rows]", "texts"),
+    ],
+)
+def test_a_first_step_of_ones_own_gets_what_it_was_trained_with(tmp_path, serve, monkeypatch, how, takes):
+    import joblib
+    from sklearn.feature_extraction.text import TfidfVectorizer
+    from sklearn.pipeline import make_pipeline
+    from sklearn.svm import LinearSVC  # which has labels, but no probabilities
+
+    monkeypatch.syspath_prepend(folder := write(tmp_path / "own", {"own_steps.py": OWN_STEPS}))
+    from own_steps import Step
+
+    table = passengers().dropna()
+    given = {"table": table, "fares": table[["fare"]], "array": table[["age", "fare"]]}.get(takes, table["name"])
+    rows = given.to_numpy() if takes == "array" else given
+    model = make_pipeline(Step(how), TfidfVectorizer() if takes == "texts" else "passthrough", LinearSVC())
+    joblib.dump(model.fit(rows, table["survived"]), folder / "model.joblib")
+    text = given.to_csv(index=False, header=["text"] if takes == "texts" else True)
+    assert serve(folder)(text, "csv") == model.predict(rows).tolist()
+
+
+def test_clusters_of_32_bits(tmp_path, serve):
+    import joblib
+    from sklearn.cluster import KMeans
+
+    model = KMeans(2, random_state=0).fit(np.float32([[0, 0], [0, 1], [9, 9]]))
+    joblib.dump(model, tmp_path / "model.joblib")
+    assert serve(tmp_path / "model.joblib")([[0, 0], [9, 9]]) == model.labels_[[0, 2]].tolist()

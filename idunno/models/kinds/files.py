@@ -71,17 +71,19 @@ def files_beside(model: Path) -> list[ModelFile]:
 
 
 def toml_files(toml: Path) -> list[ModelFile]:
-    """A model.toml, if it is there, and the file with labels that it names. Raises
-    InvalidArgument."""
+    """A model.toml, if it is there, and the files that it names. Raises InvalidArgument."""
     if not toml.is_file():
         return []
     try:
-        name = model_toml.read(toml.read_bytes()).labels_file
+        said = model_toml.read(toml.read_bytes())
     except InvalidArgument as error:
         raise InvalidArgument(f"{toml}: {str(error).removeprefix(f'{model_toml.NAME}: ')}") from None
-    if name and not (toml.parent / name).is_file():
-        raise InvalidArgument(f"{toml} names the labels {name}, which are not in {toml.parent}")
-    return [model_file(toml, model_toml.NAME), *([model_file(toml.parent / name, name)] if name else [])]
+    if said.labels_file and not (toml.parent / said.labels_file).is_file():
+        raise InvalidArgument(f"{toml} names the labels {said.labels_file}, which are not in {toml.parent}")
+    if said.example and not (toml.parent / said.example).is_file():
+        raise InvalidArgument(f"{toml} names the example {said.example}, which is not in {toml.parent}")
+    names = filter(None, (said.labels_file, said.example))
+    return [model_file(toml, model_toml.NAME), *(model_file(toml.parent / name, name) for name in names)]
 
 
 def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:

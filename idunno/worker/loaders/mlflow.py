@@ -1,10 +1,12 @@
 # idunno/worker/loaders/mlflow.py: models of MLflow, by their flavour python_function.
 #
 # Rule 1: the signature says the inputs. MLflow refuses other types, so cells are read in these.
+# Rule 2: a new model must answer the example that was logged with it.
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -26,14 +28,18 @@ TYPES: Final = {
 
 
 def load(setup: Setup) -> Predictor:
-    return of_folder(setup.entry)
+    return of_folder(setup.entry, is_new=setup.contract is None)
 
 
-def of_folder(folder: Path) -> Predictor:
+def of_folder(folder: Path, *, is_new: bool) -> Predictor:
     os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
     import mlflow.pyfunc
 
     model = mlflow.pyfunc.load_model(str(folder))
+    if is_new and model.metadata.signature is not None and model.input_example is not None:
+        # MLflow's own refusal says only that the example has lost its types in its file.
+        with suppress(mlflow.MlflowException):
+            model.predict(model.input_example)
     schema = model.metadata.get_input_schema()
     if schema is None:
         if "sklearn" in model.metadata.flavors:

@@ -39,7 +39,7 @@ def load(setup: Setup) -> Predictor:
         case "mlserver_lightgbm":
             return _as_predict(boosters.load_lightgbm(replace(setup, entry=settings.model)))
         case "mlserver_mlflow":
-            return mlflow.of_folder(settings.model.parent)
+            return mlflow.of_folder(settings.model.parent, is_new=setup.contract is None)
         case _:
             return _of_runtime(setup.entry)
     if type(model).__name__ == "Booster":

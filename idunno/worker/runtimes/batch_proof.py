@@ -208,8 +208,6 @@ def prove(contract: Contract, run: Run, measured: Collection[str], clock: Callab
             failure = "they take too long"
             break
         except ModelFailed as error:
-            if type(error.__cause__) is NameError:  # no query is to blame, and it must not replace what serves
-                raise ModelFailed(f"its code has a mistake: {error}") from error
             failure = failure or str(error)
     return unproved(contract, f"{UNTRIED}: {failure}"[:300])
 

@@ -3,17 +3,20 @@
 #
 # Rule 1: what the model's code raises is told in one line, with the place in the model's own files.
 #         It ends neither the process nor the answers to other queries.
-# Rule 2: made-up queries are tried only for inputs of numbers and text. An alarm ends them when
-#         their time is over, but never within an import, which would stay half done.
+# Rule 2: made-up queries prove something only for inputs of numbers and text. An alarm ends them
+#         when their time is over, but never within an import, which would stay half done.
+# Rule 3: a new model is refused if it fails its example. Without one, it is refused if it answers
+#         no made-up query, because of a mistake in its code (mistakes.py).
 from __future__ import annotations
 
+import io
 import os
 import signal
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final
@@ -22,11 +25,11 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, ModelFailed
-from idunno.models.contract import UNTRIED, Contract, takes_whole
+from idunno.models.contract import JSON, UNTRIED, Contract, takes_whole
 from idunno.models.kinds import named
 from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.worker.inputs.rows import Array, Bad, Chunk
-from idunno.worker.runtimes import Answered, BatchRejected, Model, batch_proof, outputs
+from idunno.worker.runtimes import Answered, BatchRejected, Model, batch_proof, mistakes, outputs
 from idunno.worker.runtimes.batched_model import BatchedModel, rows_max, small_files
 from idunno.worker.runtimes.onnx_contract import with_right_labels
 from idunno.worker.runtimes.predictor_batches import (
@@ -50,6 +53,7 @@ THREADS: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", 
 HINTS: Final[dict[type, str]] = {
     ModuleNotFoundError: ": name its package in requirements.txt in the model's folder, and deploy the folder",
     FileNotFoundError: ": a model sees only its own files; put it into the model's folder, and deploy the folder",
+    PermissionError: ": the sandbox lets a model write only below TMPDIR, and gives it no network and no processes",
 }
 
 
@@ -68,13 +72,18 @@ def load(kind: Kind, setup: Setup) -> Model:
         except (Exception, SystemExit) as error:
             traceback.print_exception(error)
             raise ModelFailed(f"the model cannot be loaded: {reason(error, setup.folder)}") from error
-    return PredictorModel(kind.name, loaded, setup) if isinstance(loaded, Predictor) else loaded
+    model = PredictorModel(kind.name, loaded, setup) if isinstance(loaded, Predictor) else loaded
+    if setup.contract is None and (example := mistakes.example_of(setup.folder)) is not None:
+        mistakes.try_example(model, example)
+    return model
 
 
 def reason(error: BaseException, folder: Path) -> str:
     """An exception of a model's code, for its deployer."""
     if isinstance(error, MemoryError):
         return "out of memory"
+    if isinstance(error, WrongAnswer):
+        return str(error)
     text = f"{type(error).__name__}: {error}".removesuffix(": ").replace(f"{folder}/", "")
     places = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
     own = [f" ({path.relative_to(folder)} line {line})" for path, line in places if path.is_relative_to(folder)]
@@ -94,6 +103,8 @@ class PredictorModel(BatchedModel):
                 contract = self._proved(contract)
             elif contract.batched is None:
                 contract = batch_proof.unproved(contract)
+            if setup.prove and takes_whole(contract) and kind == "python":
+                self._try_whole(contract)
             contract = with_right_labels(contract)
         self.contract = contract
         self._rows_max = FILES_AT_ONCE if predictor.form in ("pictures", "bytes") else rows_max(contract)
@@ -126,8 +137,6 @@ class PredictorModel(BatchedModel):
             if all(port.batch_axis is None for port in self.contract.inputs):
                 result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
             return columns_of(result, self.contract.batch or count)
-        except WrongAnswer as error:
-            raise BatchRejected(count, str(error)) from error
         except (Exception, SystemExit) as error:
             raise BatchRejected(count, reason(error, self._folder)) from error
 
@@ -166,9 +175,14 @@ class PredictorModel(BatchedModel):
         """The contract after made-up queries were tried, with the outputs that they showed."""
         self.contract = made
         seen: Columns = {}
+        failures: list[BatchRejected] = []
 
         def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
-            columns = self._call(rows, whole, count)
+            try:
+                columns = self._call(rows, whole, count)
+            except BatchRejected as error:
+                failures.append(error)
+                raise
             seen.update(columns)
             return [_by_query(columns)]
 
@@ -177,11 +191,46 @@ class PredictorModel(BatchedModel):
                 proved = batch_proof.prove(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
         except batch_proof.OutOfTime:
             proved = batch_proof.unproved(made, f"{UNTRIED}: they take too long")
+        if not seen:
+            self._refuse_mistakes(failures)
         if proved.why.startswith(UNTRIED) and any(port.loose for port in made.inputs):
             proved = replace(proved, why="no queries can be made up, since model.toml says no shape")
         fixed = all(None not in port.row_shape for port in made.inputs)
         ports = tuple(port_of(name or made.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
         return batch_proof.as_said(made, replace(proved, outputs=ports or made.outputs))
+
+    def _try_whole(self, contract: Contract) -> None:
+        """Look for mistakes with an empty object, an empty file or a grey picture."""
+        self.contract, port = contract, contract.inputs[0]
+        rows = np.empty(1, object)
+        rows[0] = {} if port.type == JSON else _grey_picture() if port.meaning == "picture" else b""
+        failures = []
+        try:
+            with suppress(batch_proof.OutOfTime), _alarm(batch_proof.PROOF_S):
+                self._call({port.name: rows}, {}, 1)
+        except BatchRejected as error:
+            failures.append(error)
+        self._refuse_mistakes(failures)
+
+    def _refuse_mistakes(self, failures: Sequence[BatchRejected]) -> None:
+        """`failures`: of all made-up queries. Raises ModelFailed."""
+        causes = [error.__cause__ for error in failures if error.__cause__ is not None]
+        if not causes or mistakes.example_of(self._folder) is not None:
+            return
+        mistake = next((cause for cause in causes if mistakes.is_mistake(cause, self.contract)), None)
+        with suppress(batch_proof.OutOfTime), _alarm(batch_proof.PROOF_S):
+            if mistake is None and mistakes.comes_unasked(causes[0], self._predictor.predict):
+                mistake = causes[0]
+        if mistake is not None:
+            raise ModelFailed(f"its code has a mistake: {reason(mistake, self._folder)}") from mistake
+
+
+def _grey_picture() -> bytes:
+    from PIL import Image
+
+    file = io.BytesIO()
+    Image.new("RGB", (224, 224), "grey").save(file, "PNG")
+    return file.getvalue()
 
 
 def _by_query(columns: Columns) -> Column:

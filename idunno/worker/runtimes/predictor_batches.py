@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
 import numpy as np
@@ -25,10 +26,15 @@ Column: TypeAlias = Array | list[Any]
 """An output, with a part for each query."""
 Columns: TypeAlias = dict[str, Column]
 """By their names. An only one without a name is called ""."""
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 class WrongAnswer(Exception):
     """What the function returned is not an answer for each query."""
+
+
+class NoAnswer(WrongAnswer):
+    """The function returned None."""
 
 
 def batch_of(form: Form, ports: Sequence[Port], given: Mapping[str, Array]) -> object:
@@ -71,7 +77,7 @@ def _frame(ports: Sequence[Port], given: Mapping[str, Array]) -> object:
 def columns_of(result: Any, count: int) -> Columns:
     """What the function returned for `count` queries. Raises WrongAnswer."""
     if result is None:
-        raise WrongAnswer("predict returned None: it must return an answer for each query")
+        raise NoAnswer("predict returned None: it must return an answer for each query")
     if hasattr(result, "columns") and hasattr(result, "iloc"):
         result = dict(result.items())
     elif isinstance(result, tuple) and result and all(np.ndim(_unwrapped(part)) for part in result if part is not None):
@@ -112,6 +118,8 @@ def _unwrapped(value: Any) -> Any:
 
 def _value(value: Any) -> Any:
     """An answer as a JSON value, in which arrays of numbers may stay. Raises WrongAnswer."""
+    if type(value) is str and not value.isascii() and _SURROGATE.search(value):
+        raise WrongAnswer("predict returned a text with half a character (a surrogate), which JSON cannot hold")
     if value is None or type(value) in (str, int, float, bool):
         return value
     if isinstance(value, list | tuple):
