@@ -159,8 +159,8 @@ class Way:
         self.pace.came(self._trip, self.rows)
         if not (self._is_relieved and self._is_overtaken(asked)):
             self._owner.has_answered(self, self._trip)
-        if self._line is not None:
-            self._line.speed.took(max(1, sum(answered.rows)), max(answered.took_s, 0.0))
+        if self._line is not None:  # it counts a file as one row, however many it has
+            self._line.speed.took(max(1, min(self.rows, sum(answered.rows))), max(answered.took_s, 0.0))
         if self.is_stuck:  # the answers go first, or this process would get their second tries
             self._unstick()
             for prediction in asked:

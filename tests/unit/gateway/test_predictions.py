@@ -469,6 +469,22 @@ async def test_files_of_one_kind_are_asked_together() -> None:
         assert (question.kind, question.sizes, data) == ("image", [7, 7], b"picturepicture")
 
 
+async def test_tables_of_many_rows_are_asked_by_what_a_table_takes() -> None:
+    async with world() as w:
+        process = Process(w)
+        first, *others = requests = [Request() for _ in range(4)]
+        for request in requests:
+            request.content = Body(b"table")
+        w.dispatcher.submit(first)
+        question, _ = await process.question()
+        assert process.packets.send(encode(Answered(question.id, [1000], 1.0, [])), [b"1\n" * 1000])
+        await first.ended()
+        for request in others:
+            w.dispatcher.submit(request)
+        question, _ = await process.question()
+        assert question.sizes == [5]  # one: it takes a second, though a row takes a millisecond
+
+
 def test_nothing_waits_for_a_batch_to_fill() -> None:
     calls: list[Callable[..., object]] = []
 
