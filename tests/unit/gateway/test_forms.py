@@ -13,18 +13,13 @@ def test_only_pairs_are_a_form_without_files() -> None:
         ("b c", b"x y"),
         ("d", b""),
     ]
-    for other in (
-        b"",
-        b"1,2\n3,4",
-        b"[1,2]",
-        b"a=1&b",
-        b"a=1&&b=2",
-        b"a=b=c",
-        b"aGk=",
-        b"a=1 ",
-        b"shop.example/?a=1&b=2",
-    ):
+    for other in (b"", b"1,2\n3,4", b"[1,2]", b"a=1&b", b"a=1&&b=2", b"a=b=c", b"aGk=", b"a=1 "):
         assert plain_fields(other) == []
+
+
+@pytest.mark.parametrize("body", [b'{"text":"E=mc2"}', b'["aGk="]', b'"a=1"', b"shop.example/?a=1&b=2"])
+def test_json_and_web_addresses_are_no_forms(body: bytes) -> None:
+    assert plain_fields(body) == []
 
 
 def test_long_forms_hold_up_nobody() -> None:
