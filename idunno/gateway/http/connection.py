@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import time
 from collections import deque
 from collections.abc import Callable
@@ -83,6 +84,7 @@ class Connection(asyncio.Protocol):
         self._is_last = False  # no more requests are taken
         self._has_rest = False  # of a refused request
         self._is_half_closed = False
+        self._begun: Request | None = None  # the first byte of its answer has left
 
     # -- the transport's calls ---------------------------------------------------------------------
 
@@ -105,7 +107,7 @@ class Connection(asyncio.Protocol):
         if self._receiving is not None:
             left.append(self._receiving)
             self._receiving = None
-        self._more, self._whole = [], None
+        self._more, self._whole, self._begun = [], None, None
         del self._parser  # it holds this connection, which only the collector would free
         if self._unsent is not None:
             site.memory.free(self._unsent)
@@ -151,7 +153,17 @@ class Connection(asyncio.Protocol):
         self._is_half_closed = self._is_last = True
         if self._receiving is not None:
             self._fail(DecodeError(f"the request is cut off after {self._received} bytes of its body"))
-        return bool(self._under_way)
+        return bool(self._under_way) and self._still_reads(self._under_way[0])
+
+    def _still_reads(self, request: Request) -> bool:
+        """A client that gave up looks the same as one that only ended its side, until it gets a
+        byte. All answers begin with the same one, and on this machine the refusal comes at once."""
+        found = self._transport.get_extra_info("socket")
+        if found is None or request.answered is not None or request is self._begun:
+            return True
+        self._begun = request
+        self._transport.write(b"H")
+        return not self._transport.is_closing() and not found.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
     def pause_writing(self) -> None:
         self._unsent = self._transport.get_write_buffer_size()
@@ -321,7 +333,7 @@ class Connection(asyncio.Protocol):
             answer = b"HTTP/1.1 %d %b\r\ncontent-type: %b\r\n%bcontent-length: %d\r\n%b\r\n%b" % (
                 *(status, REASONS.get(status, b""), kind, self._site.common, len(body), headers, sent),
             )
-        request.answered = answer
+        request.answered = answer[1:] if request is self._begun else answer
         if self._under_way[0] is request and self._unsent is None:
             self._flush()
         else:
@@ -332,7 +344,8 @@ class Connection(asyncio.Protocol):
             raise InvalidArgument("an answer without an end needs a connection of its own")
         self._is_last = True
         head = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%b%bconnection: close\r\n\r\n"
-        self._transport.write(head % (kind, self._site.common, headers))
+        self._transport.write((head[1:] if request is self._begun else head) % (kind, self._site.common, headers))
+        self._begun = request
 
     def stream(self, request: Request, piece: bytes) -> bool:
         has_left = request.is_over or self._transport.is_closing() or request.method == b"HEAD"

@@ -33,8 +33,22 @@ async def test_half_closed_clients_get_their_answer(loop: str) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(GET.replace(b"/ ", b"/later "))
     writer.write_eof()
-    assert (await reader.read()).endswith(b"\r\n\r\nlate")
+    answer = await reader.read()
+    assert (answer[:12], answer[-8:]) == (b"HTTP/1.1 200", b"\r\n\r\nlate")
     writer.close()
+    await server.close(1)
+
+
+@LOOPS
+async def test_a_client_that_closes_takes_its_request_back(loop: str) -> None:
+    left = asyncio.Event()
+    server = Server(lambda _: lambda request: setattr(request, "left", left.set), time.time, connections_max=1)
+    listener = socket.create_server(("127.0.0.1", 0))
+    await server.listen(listener)
+    with socket.create_connection(listener.getsockname()) as client:
+        client.sendall(GET)
+    async with asyncio.timeout(30):
+        await left.wait()
     await server.close(1)
 
 
