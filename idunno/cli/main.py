@@ -9,6 +9,7 @@
 #         overwritten by our messages.
 from __future__ import annotations
 
+import gc
 import io
 import os
 import sys
@@ -19,13 +20,17 @@ def main() -> NoReturn:
     try:
         hold_standard_streams()
         show_what_can_be_shown()
-        from idunno.cli.root import cli
-        from idunno.cli.running import run
+        from idunno.base.garbage import lasting
+
+        with lasting():
+            from idunno.cli.root import cli
+            from idunno.cli.running import run
 
         status = run(sys.argv[1:], cli)
     except KeyboardInterrupt:
         status = 130  # the same as in running.py, which may not be loaded yet
     let_go_of_output()
+    gc.freeze()  # or the interpreter would search all modules for garbage before it ends
     sys.exit(status)
 
 

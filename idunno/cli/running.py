@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 import click
 
 from idunno.base.errors import IdunnoError, Unavailable
+from idunno.base.garbage import lasting
 from idunno.base.os_errors import reason
 from idunno.cli import render
 from idunno.cli.options import settings
@@ -46,7 +47,8 @@ T = TypeVar("T")
 
 
 async def connect(where: str | None, timeout_s: float | None) -> Cluster:
-    from idunno.client.api import connect_async
+    with contextlib.nullcontext() if "idunno.client.api" in sys.modules else lasting():
+        from idunno.client.api import connect_async
 
     return await connect_async(where, timeout_s=timeout_s)
 

@@ -3,6 +3,8 @@
 # Rule 1: the file is whole or not there, and no other user may read it (0600).
 # Rule 2: keys are encrypted in this process. The passphrase never leaves it, and the keys never
 #         reach the disk unencrypted.
+# Rule 3: backup_file is imported where it is used. It brings the replicated machine and the
+#         cryptography, which would cost every command 40 ms.
 from __future__ import annotations
 
 import asyncio
@@ -20,7 +22,6 @@ from idunno.base.os_errors import naming
 from idunno.base.structs import AsDataclass
 from idunno.client.base import Base
 from idunno.client.local_files import replacing
-from idunno.coordinator import backup_file as b
 from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
 from idunno.wire.calls import Item, Stream
 
@@ -63,7 +64,9 @@ class Backups(Base):
         >>> await cluster.snapshot("backup.idunno", passphrase="correct horse battery")
         """
         if passphrase is not None:
-            b.check_passphrase(passphrase)
+            from idunno.coordinator.backup_file import check_passphrase
+
+            check_passphrase(passphrase)
         try:
             with private(target) as file:
                 return await self._write_snapshot(file, passphrase)
@@ -73,6 +76,8 @@ class Backups(Base):
             raise Unavailable(f"the snapshot was cut off: {error}; nothing was written, try again") from error
 
     async def _write_snapshot(self, file: IO[bytes], passphrase: str | None) -> Snapshot:
+        from idunno.coordinator import backup_file as b
+
         deadline = self._deadline(SNAPSHOT_S)
         writer, head, size = b.Writer(), None, 0
         keys = bytearray()

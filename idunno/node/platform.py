@@ -18,6 +18,7 @@ from ssl import SSLContext
 import msgspec
 
 from idunno.base.disk import Disk
+from idunno.base.garbage import lasting
 from idunno.base.open_files import shortage
 from idunno.coordinator.api import Succession
 from idunno.diagnosis.core.findings import Facts
@@ -33,7 +34,6 @@ from idunno.node.services.trace_export import collector_url
 from idunno.node.services.user_code import node_sandboxes
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import RealDisk, ThreadOffload
-from idunno.node.system.garbage import lasting
 from idunno.node.system.load import Load
 from idunno.node.system.memory import available_memory, usable_memory
 from idunno.node.system.sync_latency import Promptness

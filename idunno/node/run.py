@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from idunno.base.errors import Conflict
-from idunno.node.system.garbage import lasting
+from idunno.base.garbage import lasting
 
 T = TypeVar("T")
 

@@ -364,6 +364,13 @@ def test_a_printed_time_can_be_typed_back() -> None:
 
 
 @pytest.mark.slow
+def test_the_client_loads_neither_the_machine_nor_the_cryptography() -> None:
+    heavy = ("idunno.coordinator.machine.machine", "cryptography", "numpy")
+    program = f"import sys, idunno.client.api, idunno.client.dial; print([m for m in {heavy!r} if m in sys.modules])"
+    assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout == "[]\n"
+
+
+@pytest.mark.slow
 def test_help_is_there_at_once_and_loads_nothing_heavy() -> None:
     heavy = ("asyncio", "msgspec", "rich", "prompt_toolkit", "numpy", "cryptography", "blake3", "ssl")
     program = f"import sys, idunno.cli.root; print([m for m in {heavy!r} if m in sys.modules])"

@@ -1,4 +1,4 @@
-# idunno/node/system/garbage.py: keeps the garbage collector away from objects that stay until the
+# idunno/base/garbage.py: keeps the garbage collector away from objects that stay until the
 # process ends.
 from __future__ import annotations
 
