@@ -25,6 +25,8 @@ def predict(model: str, data: tuple[str, ...]) -> None:
     given = _given(data)
     began = time.monotonic()
     found = work(lambda cluster: cluster.predict(model, given))
+    if found.request:
+        note(f"request {found.request}")
     if found.note:
         note(found.note)
     if found.default:
@@ -35,6 +37,7 @@ def predict(model: str, data: tuple[str, ...]) -> None:
         "outputs": found.outputs,
         "seconds": seconds_since(began),
         "note": found.note,
+        "request": found.request,
     }
     document |= {"variants": found.variants} if found.variants else {}
     document |= {"default": True, "why": found.default} if found.default else {}

@@ -36,6 +36,8 @@ class Prediction(msgspec.Struct, AsDataclass, frozen=True):
     """Of an application or a trial: the models that have answered, each as NAME@VERSION."""
     default: str = ""
     """Why the outputs are an application's default. "": they are not."""
+    request: str = ""
+    """Its id, for `trace`."""
 
 
 class Predictions(Applications):
@@ -54,7 +56,7 @@ class Predictions(Applications):
         content, kind = await self._content(model, data, deadline)
         if len(content) > BYTES_MAX:
             raise TooLarge(f"the input has {len(content)} bytes, and may have {BYTES_MAX}: use `infer` for it")
-        request = PredictFile(model, version, kind)
+        request = PredictFile(model, version, kind, os.environ.get("TRACEPARENT", "").strip())
         attempts = Attempts(PREDICT.name, deadline.left_s, changes=False)
         async for left_s in attempts:
             try:
@@ -73,7 +75,7 @@ class Predictions(Applications):
                 answer += item.body
             done = await stream.answer()
         outputs = [msgspec.json.decode(line) for line in answer.splitlines()]
-        return Prediction(done.model, done.version, outputs, done.note, done.variants, done.default)
+        return Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
 
     async def _content(self, model: str, data: Any, deadline: Deadline) -> tuple[bytes, str]:
         """`data` as a file, and its kind."""

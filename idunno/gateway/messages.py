@@ -13,7 +13,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.gateway.core.access import Key
 from idunno.gateway.core.figures import Counts
-from idunno.gateway.core.history import KEPT, PastRequest
+from idunno.gateway.core.history import KEPT, NodeRequest, PastRequest
 from idunno.gateway.core.prediction import Route
 from idunno.scheduler.core.api import Prediction
 from idunno.scheduler.core.application_api import Application, ApplicationFigures
@@ -251,6 +251,7 @@ FromNode: TypeAlias = (
     | DoorCloses
     | Drain
     | Look
+    | NodeRequest
     | AskApplication
     | Invite
     | Met

@@ -15,6 +15,7 @@ from idunno.base.errors import DecodeError, Exhausted, IdunnoError, from_code
 from idunno.gateway import application_answers
 from idunno.gateway.answers import Answers
 from idunno.gateway.core.access import Key
+from idunno.gateway.core.history import NodeRequest
 from idunno.gateway.core.prediction import DEADLINE_S, Prediction, Relayed
 from idunno.gateway.messages import (
     AskApplication,
@@ -64,6 +65,8 @@ class Gateway(Protocol):
     def submit(self, prediction: Prediction) -> None: ...
     def drain(self, grace_s: float) -> None: ...
     def look(self, look: Look) -> Seen: ...
+
+    def count(self, ended: NodeRequest) -> None: ...
     def invite(self, invite: Invite) -> None: ...
     def invited(self, node: str, invitation: Invitation) -> None: ...
     def ask_application(self, asked: AskApplication, data: bytes, reply: application_answers.Reply) -> None: ...
@@ -162,6 +165,8 @@ class NodeLink:
                     gateway.drain(drain.grace_s)
                 case Look() as look:
                     self.answer(gateway.look(look))
+                case NodeRequest() as ended:
+                    gateway.count(ended)
                 case Invite() as invite:
                     gateway.invite(invite)
                 case Met() as met:

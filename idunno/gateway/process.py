@@ -24,6 +24,7 @@ from idunno.base.tasks import Tasks
 from idunno.gateway import application_answers
 from idunno.gateway.api.models import Models
 from idunno.gateway.core.access import Key, Keys
+from idunno.gateway.core.history import NodeRequest
 from idunno.gateway.core.prediction import Prediction
 from idunno.gateway.messages import GRPC, AskApplication, Invitation, Invite, Listen, Look, Routes, Seen
 from idunno.gateway.node_link import NodeLink
@@ -112,9 +113,12 @@ class Process:
 
     def look(self, look: Look) -> Seen:
         if look.counts:
-            return Seen(look.id, counts=self.models.counts())
+            return Seen(look.id, counts=self.models.all_counts())
         history, node = self.models.history, self.dispatcher.node
         return Seen(look.id, history.last(node, after=look.after, limit=look.limit, only_traced=look.only_traced))
+
+    def count(self, ended: NodeRequest) -> None:
+        self.models.count(ended)
 
     def invite(self, invite: Invite) -> None:
         self._tasks.begin(self._invite(invite), "invitation")

@@ -16,8 +16,8 @@ from idunno.gateway.core.application_plans import Plan
 from idunno.gateway.core.application_runs import Applications
 from idunno.gateway.core.breaker import Breaker
 from idunno.gateway.core.cache import Cache, max_age
-from idunno.gateway.core.figures import Counts, Figures
-from idunno.gateway.core.history import ERROR_CHARACTERS_MAX, History
+from idunno.gateway.core.figures import APPLICATION, Counts, Figures
+from idunno.gateway.core.history import ERROR_CHARACTERS_MAX, History, NodeRequest
 from idunno.gateway.core.oip_answers import Writer
 from idunno.gateway.core.packing import packer
 from idunno.gateway.core.prediction import DEADLINE_S, Body, Outputs, Packed, Prediction, Predictions, Route
@@ -81,7 +81,9 @@ class Models:
         known = self._known_applications.get(name)
         if known is None or known.plan is not plan:
             route = Route(model=name, version=0, state="deployed")
-            known = self._known_applications[name] = Known(route, Figures(), Breaker(), plan)
+            known = self._known_applications[name] = Known(
+                route, known.figures if known else Figures(), Breaker(), plan
+            )
             for gone in self._known_applications.keys() - self.applications.plans.keys():
                 del self._known_applications[gone]
         return known
@@ -120,6 +122,24 @@ class Models:
         return [
             Counts(model, route.version, self.known(model).figures, *load(model)) for model, route in routes.items()
         ]
+
+    def all_counts(self) -> list[Counts]:
+        """Also of the applications that have been asked."""
+        asked = [(name, one) for name, one in self._known_applications.items() if name in self.applications.plans]
+        return [*self.counts(), *(Counts(APPLICATION + name, 0, one.figures, 0, 0) for name, one in asked)]
+
+    def count(self, ended: NodeRequest) -> None:
+        """A request that has come over the cluster's own port."""
+        try:
+            figures = (self.known(ended.model) if ended.is_to_model else self.asked(ended.model)).figures
+        except IdunnoError:  # there is no such model, and over HTTP nothing is kept of that either
+            return
+        self.history.add(ended)
+        if ended.code:
+            figures.add_failure(ended.seconds, ended.code)
+        else:
+            now = self.clock()
+            figures.add(ended.rows, now - ended.seconds, now)
 
     def check_knows(self) -> None:
         """Raises NotReady."""

@@ -26,6 +26,7 @@ async def scrape(request: Request, models: Models, people: People) -> None:
         told = []
     answers = Metric("idunno_node_answers", "gauge", "1 if the node has told its figures.", [({}, float(bool(told)))])
     served = [
-        metrics.Served(one.model, one.version, one.figures, Load(one.batches, one.waiting)) for one in models.counts()
+        metrics.Served(one.model, one.version, one.figures, Load(one.batches, one.waiting))
+        for one in models.all_counts()
     ]
     request.answer(metrics.written(served, [answers, *told]), kind=metrics.KIND)

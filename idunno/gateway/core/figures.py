@@ -10,6 +10,8 @@ from idunno.gateway.core.prediction import Trip
 
 BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """Of the classes by which the times of answers are counted."""
+APPLICATION: Final = "app:"
+"""Before the name of an application among those of models, because one of each may share a name."""
 
 
 class Figures(msgspec.Struct):

@@ -36,9 +36,11 @@ from idunno.base.tasks import Tasks
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import ModelRecord
 from idunno.coordinator.machine.registry import reason_of
+from idunno.gateway.core.history import NodeRequest
 from idunno.gateway.core.prediction import BYTES_MAX, DEADLINE_S, WAITED
 from idunno.gateway.messages import Predict, Predicted
 from idunno.node.services.application_questions import ApplicationQuestions
+from idunno.node.services.request_records import RequestRecord
 from idunno.scheduler.core.api import PREDICT, PredictFile, Prediction
 from idunno.scheduler.printed_lines import as_told_to
 from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Peers, Registrar, Role, left_s
@@ -101,6 +103,8 @@ class ModelQuestions:
     ) -> None:
         self._wake = wake
         self.applications: ApplicationQuestions | None = None
+        self.ended: Callable[[NodeRequest], None] = _nowhere
+        """Hears of each prediction that a person has asked of this node."""
         self._me, self._machine, self._here, self._peers, self._rng = me, machine, here, peers, rng
         self._tasks = Tasks()
         self._passed = 0
@@ -142,8 +146,21 @@ class ModelQuestions:
         self._here.answer(msgspec.structs.replace(answer, id=asked.id), data)
 
     async def _predict(self, call: Call[PredictFile]) -> Prediction:
+        record = RequestRecord(call, self._rng)
+        # A durable request is asked by a node, and has been counted where it came in.
+        ended = _nowhere if call.actor.role is Role.NODE else self.ended
+        try:
+            found = await self._prediction(call, record)
+        except IdunnoError as error:
+            ended(record.failed(error))
+            raise
+        ended(record.answered(found))
+        return msgspec.structs.replace(found, request=record.id)
+
+    async def _prediction(self, call: Call[PredictFile], times: RequestRecord) -> Prediction:
         request = call.request
         content = await _all(call.receive)
+        times.read()
         ends_s = asyncio.get_running_loop().time() + min(left_s(call), 10 * DEADLINE_S)
         if self.applications is not None and self.applications.takes(request):
             found, data = await self.applications.predict(request, content, min(left_s(call), 10 * DEADLINE_S))
@@ -173,6 +190,7 @@ class ModelQuestions:
         if answer.code:
             raise from_code(answer.code, answer.text)
         answered = decode_answer(answer.answer)
+        times.computed(answer.worker, answered.took_s)
         for refusal in answered.refused:
             raise from_code(refusal.code, refusal.text)
         await _send(call.send, data)
@@ -273,6 +291,10 @@ class ModelQuestions:
             await stream.end()
             content = await _all(stream.receive)
             return await stream.answer(), content
+
+
+def _nowhere(ended: NodeRequest) -> None:
+    pass
 
 
 def _with_wait(answer: Predicted, took_s: float) -> Predicted:

@@ -74,6 +74,7 @@ class Serving:
         self.looks = self._gateway.looks
         invitations = GatewayInvitations(lambda: machine.roster, self.looks.invitation, peers, server)
         self._questions = ModelQuestions(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
+        self._questions.ended = self.looks.count
         self._questions.applications = self._gateway.applications
         AllFigures(machine, self._gateway.applications, peers, server)
         RouteNews(read, self._gateway.tell_now, peers, server)

@@ -77,6 +77,7 @@ class ByModel(msgspec.Struct, frozen=True):
 
 class ListModels(msgspec.Struct, frozen=True):
     after: str = ""  # names greater than this: for paging
+    own: bool = False  # as the asked node last heard of them, which needs no quorum
 
 
 class Models(msgspec.Struct, frozen=True):
@@ -123,6 +124,7 @@ class PredictFile(msgspec.Struct, frozen=True):
     model: str
     version: int = 0  # 0: the one that serves
     kind: str = ""  # as of job inputs: a hint, because the first bytes decide
+    traceparent: str = ""  # of W3C Trace Context
 
 
 class Prediction(msgspec.Struct, frozen=True):
@@ -134,6 +136,7 @@ class Prediction(msgspec.Struct, frozen=True):
     note: str = ""
     variants: list[str] = []  # of an application: the models that have answered
     default: str = ""  # why the answers are an application's default; "": they are not
+    request: str = ""  # its id, for a trace
 
 
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")
