@@ -22,8 +22,11 @@ NAMES_SHOWN: Final = 8
 
 
 def show_contract(model: str, *, as_toml: bool) -> None:
+    from idunno.cli.quorum import with_quorum
+
     async def body(cluster: Cluster) -> tuple[ModelContract, Quality | None]:
-        return await cluster.contract(model), None if as_toml else await quality.if_allowed(cluster, model)
+        found = await with_quorum(cluster, cluster.contract(model))
+        return found, None if as_toml else await quality.if_allowed(cluster, model)
 
     found, days = work(body)
     if as_toml:

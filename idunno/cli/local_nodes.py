@@ -141,6 +141,7 @@ def _purged(where: Path, *, named: bool, yes: bool) -> str:
     counts = [render.counted(found.nodes, "node")]
     counts += [render.counted(found.files, "file")] if found.files is not None else []
     what = f"{', '.join(counts)}, {'' if found.whole else 'more than '}{render.size(found.bytes)}"
+    what += f", and {render.size(found.log_bytes)} that the replicated log holds or reserves" if found.log_bytes else ""
     if yes:
         return what
     if can_ask():

@@ -108,6 +108,8 @@ def grep(
         for node, count in sorted(answer.counts.items()):
             click.echo(f"{node}: {count}{' (gone)' if node in answer.gone else ''}")
     _summary(answer)
+    if files and not answer.counts:  # otherwise a mistyped path would pass for a file without matches
+        raise click.ClickException(f"no node has searched {files}")
 
 
 def _document(found: list[Line], answer: QueryAnswer) -> dict[str, Any]:
@@ -129,7 +131,8 @@ def _summary(answer: QueryAnswer) -> None:
     parts = [
         f"{node} {count} in {answer.node_seconds.get(node, 0.0):.3f} s" for node, count in sorted(answer.counts.items())
     ]
-    note(f"{sum(answer.counts.values())} matches ({', '.join(parts)}) in {answer.seconds:.3f} s")
+    found = render.counted(sum(answer.counts.values()), "match", "matches")
+    note(f"{found} ({', '.join(parts) or 'no node has searched'}) in {answer.seconds:.3f} s")
     if answer.truncated:
         note("not all are shown: give a narrower pattern or a larger --limit")
     for node, why in sorted(answer.unreachable.items()):

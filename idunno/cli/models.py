@@ -164,7 +164,7 @@ def models(name: str | None, as_toml: bool) -> None:
         return
     if as_toml:
         raise usage("--toml is about one model: `idunno models NAME --toml`")
-    rows = work(lambda cluster: cluster.models())
+    rows, lost = work(_models)
     result(
         [_model_json(row) for row in rows],
         lambda: render.table(
@@ -186,6 +186,18 @@ def models(name: str | None, as_toml: bool) -> None:
             reason="reason",
         ),
     )
+    if lost is not None:
+        note("this is what one node last heard, and may be out of date")
+        raise lost
+
+
+async def _models(cluster: Cluster) -> tuple[list[ModelInfo], Exception | None]:
+    from idunno.cli.quorum import QuorumLost, with_quorum
+
+    try:
+        return await with_quorum(cluster, cluster.models()), None
+    except QuorumLost as error:
+        return await cluster.models(own=True), error
 
 
 def _serving(info: ModelInfo) -> list[str]:
@@ -272,7 +284,9 @@ def _cell(row: WorkerRow, column: str) -> object:
 def explain(what: str) -> None:
     """Explain a model, job or node: the last decisions about it with their numbers, and what it
     waits for."""
-    answer = work(lambda cluster: cluster.explain(what))
+    from idunno.cli.quorum import with_quorum
+
+    answer = work(lambda cluster: with_quorum(cluster, cluster.explain(what)))
 
     def show() -> None:
         click.echo(f"{render.printable(answer.what)}: {render.printable(answer.waits_for) or 'waits for nothing'}")

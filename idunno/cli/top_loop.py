@@ -2,12 +2,13 @@
 #
 # Rule 1: what cannot be asked is named on the screen, and the rest is still shown. So `top` goes on
 #         through elections, and while the cluster is down.
-# Rule 2: the terminal is as it was when the command ends, however it ends.
+# Rule 2: the terminal is as it was when the command ends, however it ends, and during Ctrl-Z.
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import os
+import signal
 import sys
 import termios
 import tty
@@ -63,7 +64,7 @@ async def watch(cluster: Cluster, every_s: float) -> None:
     """Show the cluster until the user presses q."""
     console, loop = Console(), asyncio.get_running_loop()
 
-    async def draw(live: Live) -> None:
+    async def draw() -> None:
         while True:
             live.update(screen(await look(cluster), console.height), refresh=True)
             await asyncio.sleep(every_s)
@@ -76,12 +77,25 @@ async def watch(cluster: Cluster, every_s: float) -> None:
         if not keys or any(key in QUIT_KEYS for key in keys):
             drawing.cancel()
 
-    with _single_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
-        drawing = asyncio.create_task(draw(live))
+    def suspend() -> None:
+        terminal.close()
+        os.kill(os.getpid(), signal.SIGSTOP)
+        take_terminal()
+
+    def take_terminal() -> None:
+        terminal.enter_context(_single_keys())
+        terminal.enter_context(live)
+
+    live = Live(console=console, screen=True, auto_refresh=False)
+    with contextlib.ExitStack() as terminal:
+        take_terminal()
+        drawing = asyncio.create_task(draw())
+        loop.add_signal_handler(signal.SIGTSTP, suspend)
         loop.add_reader(sys.stdin.fileno(), pressed)
         try:
             await asyncio.wait([drawing])
         finally:
+            loop.remove_signal_handler(signal.SIGTSTP)
             loop.remove_reader(sys.stdin.fileno())
             drawing.cancel()
     if not drawing.cancelled():

@@ -170,7 +170,10 @@ def repair() -> None:
                 )
             waits = answer.bytes or answer.running or answer.waiting_for or answer.recovering
             if not waits and answer.blocks > answer.lost_blocks:
-                click.echo(f"no other node can take them now: {WHEN_FULL}")
+                away = [node.node for node in answer.nodes if node.presence != "present"]
+                steps = [f"start {', '.join(away)} again"] if away else []
+                steps += [WHEN_FULL] if not away or any(node.problem for node in answer.nodes) else ["add a node"]
+                click.echo(f"no other node can take them now: {', or '.join(steps)}")
         elif not answer.recovering:
             click.echo("every block has its copies")
         if answer.waiting_for:

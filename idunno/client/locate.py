@@ -215,6 +215,7 @@ def _directory(path: Path) -> Place:
         step = f"start it with `idunno node run --dir {path}`"
         if not (path / "node.sock").exists():
             raise Unavailable(f"the node of {path} is not running: {step}")
+        step = f"if it hangs, end the process in {path / 'node.pid'}; {step}"
         return Place(str(path), (SocketDoor(path / "node.sock", path.name),), step)
     nodes = _nodes_in(path)
     if not nodes:

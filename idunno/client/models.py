@@ -173,14 +173,16 @@ class Models(ModelFiles):
         """
         await self._change_routes(UNDEPLOY, UndeployModel(model, new_request()))
 
-    async def models(self) -> list[ModelInfo]:
+    async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.
+
+        `own`: as one node last heard of them, which needs no quorum, and may be out of date.
 
         >>> [row.model for row in await cluster.models() if row.state == "deployed"]
         """
         found: list[ModelInfo] = []
         while True:
-            answer = await self._ask(MODELS, ListModels(found[-1].model if found else ""))
+            answer = await self._ask(MODELS, ListModels(found[-1].model if found else "", own))
             found += answer.models
             if not answer.more or not answer.models:
                 return found

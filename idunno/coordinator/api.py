@@ -183,6 +183,10 @@ class Status(msgspec.Struct, frozen=True):
     own: bool = False
 
 
+NO_QUORUM: Final = "The cluster has no quorum"
+"""The title of that Attention."""
+
+
 class Attention(msgspec.Struct, AsDataclass, frozen=True):
     """Something that needs a decision of a person."""
 

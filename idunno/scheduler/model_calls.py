@@ -196,11 +196,15 @@ class ModelCalls:
     async def models(self, call: Call[ListModels]) -> Models:
         after = call.request.after
 
-        async def here(timeout_s: float) -> Models:
-            machine = await self._cluster.read(timeout_s)
+        def listed(machine: Machine) -> Models:
             records = (record for record in machine.registry.models() if record.model > after)
             return Models(*page(self._info(machine, record, call.actor) for record in records))
 
+        async def here(timeout_s: float) -> Models:
+            return listed(await self._cluster.read(timeout_s))
+
+        if call.request.own:
+            return listed(self._cluster.machine)
         return await at_leader(self._cluster, self._leading() is not None, MODELS, call, here)
 
     def _info(self, machine: Machine, record: ModelRecord, actor: Actor) -> ModelInfo:

@@ -83,6 +83,8 @@ def _space(one: Facts) -> Iterator[Finding]:
     free = f"{_gb(one.free_bytes)} of {_gb(one.total_bytes)} are free"
     step = "free some space there, or delete files and run `idunno trash empty`; `idunno retain` limits versions"
     floor = max(one.reserve_bytes, one.total_bytes // 20)
+    if one.total_bytes < 2 * floor:  # an empty disk would not be enough
+        step = f"give it a larger disk, or lower `disk_reserve_bytes` ({_gb(floor)}) in its node.toml"
     if one.free_bytes < floor or Space(one.free_bytes, one.total_bytes).is_cramped:
         yield Finding("disk space", "problem", f"only {free}, so it takes no blocks", step, one.node)
     elif one.free_bytes < 2 * floor:

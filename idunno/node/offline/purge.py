@@ -34,6 +34,9 @@ class Content(msgspec.Struct, frozen=True):
     files: int | None
     """The number of files in the cluster, as a running node tells it; None when no node answers."""
     bytes: int
+    """Without the replicated logs."""
+    log_bytes: int
+    """Each log reserves some 70 MB, also while it is empty."""
     whole: bool
     """Whether everything was counted within COUNT_S."""
 
@@ -44,13 +47,17 @@ def content(directory: Path) -> Content:
     check_cluster(directory)
     nodes = existing_nodes(directory)
     end_s = time.monotonic() + COUNT_S
-    size = 0
+    size = log_size = 0
+    logs = {node / "log" for node in nodes}
     for path in (path for node in nodes for path in node.rglob("*")):
         with contextlib.suppress(FileNotFoundError):  # a running node may have removed the file
-            size += path.lstat().st_blocks * 512
+            if path.parent in logs:
+                log_size += path.lstat().st_blocks * 512
+            else:
+                size += path.lstat().st_blocks * 512
         if time.monotonic() > end_s:
-            return Content(len(nodes), _files(nodes), size, whole=False)
-    return Content(len(nodes), _files(nodes), size, whole=True)
+            return Content(len(nodes), _files(nodes), size, log_size, whole=False)
+    return Content(len(nodes), _files(nodes), size, log_size, whole=True)
 
 
 def _files(nodes: list[Path]) -> int | None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from idunno.coordinator.api import Attention, Member, StatusAnswer
+from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusAnswer
 
 OF_A_KIND_MAX: Final = 5
 NO_WORKER_S: Final = 30.0
@@ -69,7 +69,7 @@ def _of_the_cluster(status: StatusAnswer, members: Sequence[Member], clock_probl
             f"{active} of {voters} voters answer, and {voters // 2 + 1} are needed. Loaded models go on answering, but "
             "nothing can be stored, deployed or submitted. Start the others; only if they are lost for good, recover."
         )
-        yield Attention("now", "The cluster has no quorum", why, "idunno recover --help")
+        yield Attention("now", NO_QUORUM, why, "idunno recover --help")
     if status.problem:
         title = f"{status.node} takes no part in the consensus"
         yield Attention("now", title, _sentence(status.problem), "idunno doctor", node=status.node)

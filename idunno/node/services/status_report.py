@@ -201,8 +201,6 @@ def _why(seen: Seen, rows: Sequence[Member]) -> list[str]:
     why = []
     if seen.stopped_applying:
         why.append(f"this node takes no part in the consensus: {seen.stopped_applying}")
-    if degraded := _degraded(seen.roster):
-        why.append(f"degraded: {degraded}")
     voters = [record for record in seen.roster if record.voter]
     if seen.leader is None:
         states = {row.id: row.state for row in rows}
@@ -214,6 +212,8 @@ def _why(seen: Seen, rows: Sequence[Member]) -> list[str]:
             )
         else:
             why.append("no scheduler is elected yet")
+    if degraded := _degraded(seen.roster):
+        why.append(f"degraded: {degraded}")
     if len(voters) == 1:
         why.append("there is only one voter")
     for state in ("failed", "suspicious", "stopped"):

@@ -46,6 +46,11 @@ def test_one_fault_is_one_finding(change, check, level, words):
     assert words in found.text
 
 
+def test_a_disk_that_is_too_small_even_when_empty_is_not_to_be_cleared():
+    small = msgspec.structs.replace(WELL, free_bytes=10**9, total_bytes=10**9, reserve_bytes=2 * 10**9)
+    assert "lower `disk_reserve_bytes`" in faults(of_machines([small], machine_version=5))[0].next
+
+
 def test_a_cluster_that_could_be_upgraded_is_told():
     assert [one.next for one in faults(of_machines([WELL], machine_version=4))] == ["run `idunno upgrade`"]
 

@@ -96,6 +96,10 @@ def test_what_is_wrong_is_said(what: Seen, words: str) -> None:
     assert words in answer.why
 
 
+def test_a_lost_quorum_is_said_first() -> None:
+    assert status(seen(record(1), record(2, "failed"), record(3, "failed"), leader=None)).why.startswith("no quorum")
+
+
 def test_a_worker_that_gets_no_tasks_is_a_warning_with_its_reason() -> None:
     told = LeaderView(0, {}, recovering=False, waiting=0, set_aside={"n2": "gets no tasks of digits: no memory"})
     answer = status(replace(seen(record(1), record(2), record(3)), leader_view=told))
