@@ -185,9 +185,13 @@ class SchedulerService:
                 found[record.model] = job_waits_for(machine, record, work)
         return {model: why for model, why in found.items() if why}
 
+    def job_rates(self) -> dict[str, float]:
+        """Queries/s of each model's jobs over the last 10 s. Every node knows them."""
+        return self._window.rates(self._clock_ms())
+
     def rates(self) -> dict[str, float]:
         """Queries/s of each model over the last 10 s. Only the leader knows those of requests."""
-        rates = self._window.rates(self._clock_ms())
+        rates = self.job_rates()
         if self._leading is not None:
             for model, rate in self._leading.autoscaler.demand.rates(self._clock_ms()).items():
                 rates[model] = rates.get(model, 0.0) + rate

@@ -9,6 +9,7 @@ import select
 import shutil
 import subprocess
 import time
+from contextlib import suppress
 from pathlib import Path
 
 PROGRAM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
@@ -18,6 +19,10 @@ FLAGS = [
     *["--no-sandbox"] * (os.geteuid() == 0),  # as root it does not start with it
 ]
 WAIT_S = 60.0
+
+
+class Refused(Exception):
+    """Chromium has answered a call with an error."""
 
 
 class Chromium:
@@ -62,7 +67,8 @@ class Chromium:
         while (answer := self._receive()).get("id") != message["id"]:
             if complaint := _complaint(answer.get("method"), answer.get("params")):
                 self.complaints.setdefault(answer.get("sessionId"), []).append(complaint)
-        assert "error" not in answer, answer["error"]
+        if "error" in answer:
+            raise Refused(answer["error"])
         return answer["result"]
 
     def _receive(self):
@@ -117,10 +123,14 @@ class Page:
     def wait(self, script):
         """The first true value of an expression; True for an element."""
         script, end = f"(value => value instanceof Node || value)({script})", time.monotonic() + WAIT_S / 2
-        while not (value := self.run(script)):
-            assert time.monotonic() < end, f"never true: {script}\n{self.text('body')[:1000]}\n{self.complaints}"
+        while True:
+            with suppress(Refused):  # one document is just taking the place of another
+                if value := self.run(script):
+                    return value
+            assert time.monotonic() < end, (
+                f"never true: {script}\n{self.run('document.body?.innerText.slice(0, 1000)')}\n{self.complaints}"
+            )
             time.sleep(0.05)
-        return value
 
     def text(self, selector):
         """Of the first such element, as soon as there is one with a text."""
@@ -153,9 +163,9 @@ class Page:
         self.wait(f"document.querySelector({json.dumps(selector)})")
         self.run(f"document.querySelector({json.dumps(selector)}).click()")
 
-    def drop(self, file: Path):
+    def drop(self, *files: Path):
         """As from a file manager."""
-        data = {"items": [], "files": [str(file)], "dragOperationsMask": 1}
+        data = {"items": [], "files": list(map(str, files)), "dragOperationsMask": 1}
         for step in ("dragEnter", "dragOver", "drop"):
             self.call("Input.dispatchDragEvent", type=step, x=100, y=200, data=data)
 

@@ -39,6 +39,7 @@ def snapshot(scene: Scene, now: float) -> s.Snapshot:
     models = [_model(at, scene.mark, alive, now) for at in range(scene.models)]
     jobs = [_job(at, model.model, scene.mark, now) for at, model in enumerate(models[:4])]
     dead = [names[at] for at in scene.dead]
+    away = dict.fromkeys(dead, 40)
     return s.Snapshot(
         now=now,
         you=Viewer(scene.you and scene.you + scene.mark, "admin" if scene.you else "reader"),
@@ -49,6 +50,9 @@ def snapshot(scene: Scene, now: float) -> s.Snapshot:
             scheduler=alive[-1],
             files=12 * len(models),
             copies_missing=40 * len(dead),
+            shortfall=s.Shortfall(blocks=60, lost=0, is_mending=False, seconds=None, away=away, full=[])
+            if dead
+            else None,
             rate=sum(model.rate for model in models),
             batch_rate=700.0 * bool(jobs),
             queue=sum(job.queries - job.done for job in jobs),

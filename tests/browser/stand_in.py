@@ -24,6 +24,7 @@ from tests.browser.scenes import SCENES, snapshot
 
 class StandIn(ThreadingHTTPServer):
     daemon_threads = True
+    request_queue_size = 64  # a page asks for all its modules at once
 
     def __init__(self, scene: str = "calm") -> None:
         super().__init__(("127.0.0.1", 0), Handler)

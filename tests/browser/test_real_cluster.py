@@ -1,4 +1,6 @@
-# The dashboard of a real cluster of three nodes, as one story: each test builds on those before it.
+# The dashboard of a real cluster of three nodes, as one story: each step builds on those before it.
+# Snapshots are up to two seconds old, and leave out a node that is slow. So steps wait for what
+# they expect.
 from __future__ import annotations
 
 import http.client
@@ -20,18 +22,25 @@ from tests.cluster.harness import DIGITS, TOP, Cluster, until
 pytestmark = pytest.mark.cluster
 
 
-@pytest.fixture(scope="module")
-def cluster(browser):
+def test_the_dashboard_of_a_real_cluster(page, tmp_path):
     with Cluster(3) as cluster:
         cluster.link = cluster.up()["dashboard"]
         cluster.address = urlsplit(cluster.link).netloc
-        yield cluster
+        with idunno.connect(cluster.directory / "n1") as client:
+            a_dropped_model_classifies_a_dropped_picture(page, cluster, client, tmp_path)
+            a_day_that_differs_is_told(page, cluster, client)
+            a_page_at_another_port_reads_and_changes_nothing(page, cluster, client)
+            metrics_have_all_that_the_board_for_grafana_asks_for(cluster)
+            signing_out_ends_links_and_cookies(page, cluster, client)
+            the_last_node_still_shows_the_cluster_and_answers(page, cluster, client)
+        leave(page)
 
 
-@pytest.fixture(scope="module")
-def client(cluster):
-    with idunno.connect(cluster.directory / "n1") as client:
-        yield client
+def leave(page):
+    page.open("about:blank", "body")
+    # On a busy machine a node may be too late for a snapshot, and then the page asks again.
+    assert [line for line in page.complaints if "status of 503" not in line] == []
+    page.complaints.clear()
 
 
 def ask(address, path, headers=(), body=None):
@@ -41,6 +50,10 @@ def ask(address, path, headers=(), body=None):
     answer.content = answer.read()
     connection.close()
     return answer
+
+
+def told(cluster, path, headers):
+    return json.loads(ask(cluster.address, path, headers).content)
 
 
 def signed_in(link):
@@ -55,14 +68,16 @@ def signed_in(link):
     }
 
 
-def test_a_dropped_model_classifies_a_dropped_picture(page, cluster, client, tmp_path):
+def a_dropped_model_classifies_a_dropped_picture(page, cluster, client, tmp_path):
     page.open(cluster.link)
-    assert (page.text("h1"), page.run("location.search + location.hash + document.cookie")) == (
-        "Ready for a first model.",
-        "#/now",
-    )
-    page.drop(DIGITS / "digits.onnx")
-    page.click("dialog[open] button.main")
+    page.shows("Ready for a first model.", "h1")
+    assert page.run("location.search + location.hash + document.cookie") == "#/now"
+    for name in ("onnx/model.onnx", ".git/HEAD"):
+        (file := tmp_path / "Digits" / name).parent.mkdir(parents=True)
+        file.write_bytes((DIGITS / "digits.onnx").read_bytes())
+    page.drop(tmp_path / "Digits")
+    page.shows("A new model, 1 file,", "dialog[open]")
+    page.click("dialog[open] button.main:enabled")
     page.click("dialog a.main")
     page.wait("document.querySelector('.picture')")
     with zipfile.ZipFile(DIGITS / "digits.zip") as archive:
@@ -74,29 +89,35 @@ def test_a_dropped_model_classifies_a_dropped_picture(page, cluster, client, tmp
     page.shows("digits", ".requests")
     page.fill(".logs input", "node started")
     page.click(".logs .main")
-    page.shows("3 lines", ".logs")
+    page.shows("node started", ".lines")
+
+    request = client.predict("digits", picture).request
+    until(lambda: cluster.look("trace", request).count("request to digits") == 1, "the trace of the request")
 
     page.go("work")
     client.infer("digits", DIGITS / "digits.zip").wait()
     page.shows("1,797 queries", ".job.success")
     page.shows("digits", ".legend")
     page.go("now")
-    page.shows("of 1 in 24 h", ".figures")
+    page.shows("of 2 in 24 h", ".figures")
 
 
-def test_a_day_that_differs_is_told(page, cluster, client):
-    assert sum(day.rows for day in client.quality("digits").days) >= 1_798  # a slow task is run twice
+def a_day_that_differs_is_told(page, cluster, client):
+    leave(page)  # or it would have the profiles read while they are changed
+    # A slow task is run twice.
+    until(lambda: sum(day.rows for day in client.quality("digits").days) >= 1_799, "the rows of all nodes")
     for file in cluster.directory.glob("n*/quality/digits.msgpack"):  # as if that had been yesterday
         profiles = msgspec.msgpack.decode(file.read_bytes(), type=list[Profile])
         file.write_bytes(msgspec.msgpack.encode([msgspec.structs.replace(one, day=one.day - 1) for one in profiles]))
     noise = np.random.default_rng(1).uniform(0.8, 1.0, (20_000, 1, 8, 8)).astype(np.float32)
     client.infer("digits", noise).wait()
-    assert "input mean of image: mostly" in cluster.command("models", "digits")
+    until(lambda: "input mean of image: mostly" in cluster.look("models", "digits"), "the difference")
     page.open(f"http://{cluster.address}/#/models/digits")
     page.shows("mean of image (input): mostly", ".quality")  # the sample decides which column is first
 
 
-def test_a_page_at_another_port_reads_and_changes_nothing(page, cluster, client):
+def a_page_at_another_port_reads_and_changes_nothing(page, cluster, client):
+    leave(page)
     heard = []
 
     class Other(BaseHTTPRequestHandler):
@@ -126,26 +147,33 @@ def test_a_page_at_another_port_reads_and_changes_nothing(page, cluster, client)
     # That server has got the cookie, which is worth nothing alone.
     stolen = {"Cookie": heard[0], "Sec-Fetch-Site": "same-origin"}
     for headers in (stolen, stolen | {"X-Idunno-Proof": "00"}):
-        assert json.loads(ask(cluster.address, "/api/snapshot", headers).content)["jobs"] == []
+        until(lambda headers=headers: told(cluster, "/api/snapshot", headers).get("jobs") == [], "a snapshot")
         assert ask(cluster.address, "/api/logs", headers).status == 401
         assert ask(cluster.address, "/api/deploy/x", headers, b"x").status == 401
     whole = signed_in(cluster.link)
-    assert json.loads(ask(cluster.address, "/api/trainings", whole).content) == {"trainings": []}
-    assert len(json.loads(ask(cluster.address, "/api/snapshot", whole).content)["jobs"]) == 2
+    until(lambda: told(cluster, "/api/trainings", whole) == {"trainings": []}, "the trainings")
+    until(lambda: len(told(cluster, "/api/snapshot", whole).get("jobs", ())) == 2, "both jobs")
+    assert b"x.csv is not a model" in ask(cluster.address, "/api/deploy/x?file=x.csv", whole, b"1,2").content
+    form = b'--B\r\nContent-Disposition: form-data; name="file"; filename="../up"\r\n\r\nx\r\n--B--'
+    as_form = whole | {"Content-Type": "multipart/form-data; boundary=B"}
+    assert ask(cluster.address, "/api/deploy/x?folder=x", as_form, form).status == 400
     assert ask(cluster.address, "/api/snapshot", whole | {"Sec-Fetch-Site": "same-site"}).status == 403
 
 
-def test_metrics_have_all_that_the_board_for_grafana_asks_for(cluster):
-    text = ask(
-        next(one["http"] for one in cluster.members() if one["role"] == "scheduler"), "/metrics"
-    ).content.decode()
-    samples = {
-        (one.name, *one.labels.values()): one.value
-        for family in text_string_to_metric_families(text)
-        for one in family.samples
-    }
-    assert samples["idunno_members", "active"] == 3
-    assert samples["idunno_model_queries_total", "digits"] in (21_797, 21_798)  # a request is counted later
+def metrics_have_all_that_the_board_for_grafana_asks_for(cluster):
+    def scraped():
+        """Of the scheduler, once it knows all."""
+        addresses = [one["http"] for one in cluster.members() if one["role"] == "scheduler" and one["http"]]
+        text = ask(addresses[0], "/metrics").content.decode() if addresses else ""
+        found = {
+            (one.name, *one.labels.values()): one.value
+            for family in text_string_to_metric_families(text)
+            for one in family.samples
+        }
+        return found.get(("idunno_members", "active")) == 3 and ("idunno_store_copies_missing",) in found and found
+
+    samples = until(scraped, "the scheduler's metrics")
+    assert 21_797 <= samples["idunno_model_queries_total", "digits"] <= 21_799  # requests are counted later
     board = (TOP / "docs" / "grafana.json").read_text()
     asked = {
         word
@@ -165,21 +193,26 @@ def _names(query):
     ]
 
 
-def test_signing_out_ends_links_and_cookies(cluster, client):
+def signing_out_ends_links_and_cookies(page, cluster, client):
+    page.open(cluster.link)
+    page.click(".from button")
+    page.shows("not signed in", ".from")
+    leave(page)
     headers = signed_in(cluster.link)
     client.end_sign_ins()
     until(lambda: ask(cluster.address, "/api/logs", headers).status == 401, "the end of the sign-in")
     assert ask(cluster.address, f"/?{urlsplit(cluster.link).query}").status == 401
 
 
-def test_the_last_node_still_shows_the_cluster_and_answers(page, cluster, client):
+def the_last_node_still_shows_the_cluster_and_answers(page, cluster, client):
     cluster.kill("n2")
     cluster.kill("n3")
     page.open(client.dashboard_link().url)
     page.shows("The cluster has no quorum")
     page.shows("n2 does not answer")
     page.shows("n3 does not answer")
-    listed = page.run("[...document.querySelectorAll('.issue h2')].map(title => title.textContent)")
-    assert listed == [entry.title for entry in client.status().attention]
+    listed = "[...document.querySelectorAll('.issue h2')].map(title => title.textContent)"
+    until(lambda: page.run(listed) == [entry.title for entry in client.status().attention], "the list of `status`")
+    assert [model.model for model in client.models(own=True)] == ["digits"]
     page.go("work")
     page.shows("20,000 queries")

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import json
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -30,14 +31,19 @@ def show(page, node, scene, view="now"):
 
 def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
     headings = {}
-    for scene in SCENES.keys() - {"markup"}:
+    for scene in sorted(SCENES.keys() - {"markup"}):
         show(page, node, scene)
         for width in (1280, 360):
             page.resize(width)
             for view in VIEWS:
                 page.go(view)
                 headings[scene, view] = page.text("main h1, main .empty h2")
-                assert page.run("document.documentElement.scrollWidth <= innerWidth"), (scene, view, width)
+                page.wait(f"document.documentElement.scrollWidth <= innerWidth /* {scene}, {view}, {width} */")
+        if scene == "two-dead":
+            page.go("machines")
+            page.shows("To get them back, start n2, n4 again.", ".copies")
+            page.shows("40 copies out of reach", "tbody")
+            assert "idunno remove" not in page.text("main")  # people copy commands without reading
     assert [headings["calm", view] for view in VIEWS] == [
         *("Nothing needs you.", "5 machines", "3 models", "2 jobs running", "Last requests")
     ]
@@ -72,6 +78,8 @@ def test_what_users_have_written_stays_text(page, node, tmp_path):
     page.drop(file)
     assert page.text("dialog[open] h2") == f"Deploy {MARKUP}.onnx"
     assert page.run("document.images.length") == 0
+    page.drop(file, Path(__file__))
+    page.shows("A new model, 2 files", "dialog[open]")
 
 
 def test_a_row_is_checked_and_sent_as_it_was_typed_while_figures_move(page, node):

@@ -20,13 +20,25 @@ REQUESTS_SHOWN: Final = 20
 TABLES: Final = ("members", "models", "applications", "jobs", "tasks", "requests")
 
 
+class Shortfall(msgspec.Struct, frozen=True, kw_only=True):
+    """The copies of blocks that are missing, as `idunno repair` tells them."""
+
+    blocks: int  # that lack a copy
+    lost: int  # of those, without any copy on a node that answers
+    is_mending: bool  # copies are being made, or will be
+    seconds: int | None  # until they are all made
+    away: dict[str, int]  # how many copies each node has that does not answer
+    full: list[str]  # nodes that take no blocks
+
+
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
     healthy: bool
     why: str
     node: str
     scheduler: str | None
     files: int
-    copies_missing: int
+    copies_missing: int | None  # None: no scheduler has counted them
+    shortfall: Shortfall | None = None
     rate: float  # of requests
     batch_rate: float  # of the queries of jobs
     queue: int  # queries of jobs that wait
@@ -86,6 +98,7 @@ class ModelRow(msgspec.Struct, frozen=True, kw_only=True):
 class ApplicationRow(msgspec.Struct, frozen=True):
     name: str
     stages: list[str]
+    rate: float = 0.0  # of its rows
 
 
 class FailureRow(msgspec.Struct, frozen=True):

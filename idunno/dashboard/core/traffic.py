@@ -9,6 +9,8 @@ import msgspec
 
 STEP_S: Final = 600
 STEPS: Final = 144
+STEPS_OWED: Final = 6
+"""A node that returns within so many steps is asked for those that it could not tell."""
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -72,6 +74,7 @@ class Day(msgspec.Struct):
 
     own: dict[int, Traffic] = {}
     others: dict[int, Traffic] = {}  # the sum of all other nodes, as they told it after the step
+    owed: dict[int, list[str]] = {}  # the ids of the nodes that have not told their part yet
 
     def add(self, traffic: Traffic, now_s: float) -> None:
         """`traffic` has ended now."""
@@ -81,6 +84,21 @@ class Day(msgspec.Struct):
                 {at: one for at, one in steps.items() if step - STEPS < at <= step} for steps in (self.own, self.others)
             )
         self.own[step] = together([self.own.get(step, Traffic()), traffic], in_turn=True)
+
+    def due(self, others: Sequence[str], now_s: float) -> dict[int, list[str]]:
+        """For the last steps that are over, which of the other nodes are still to be asked."""
+        now = int(now_s // STEP_S)
+        self.owed = {
+            at: self.owed.get(at, []) if at in self.others else list(others)
+            for at in range(now - STEPS_OWED, now)
+            if at in self.own
+        }
+        return self.owed
+
+    def told(self, step: int, parts: Mapping[str, Traffic]) -> None:
+        """`parts`: by the ids of the nodes that have answered for a step of `due`."""
+        self.others[step] = together([self.others.get(step, Traffic()), *parts.values()])
+        self.owed[step] = [node for node in self.owed[step] if node not in parts]
 
     def charts(self, lately: Mapping[int, Traffic], now_s: float, bounds_s: Sequence[float]) -> Charts:
         """`lately`: the others' sums for the steps that they have not told yet."""

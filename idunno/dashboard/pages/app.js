@@ -1,6 +1,6 @@
 // The frame: wordmark, five views, what happens when the cluster falls silent, and files dropped anywhere.
 import { html, draw } from './dom.js'
-import { store, listen, connect, proof } from './store.js'
+import { store, listen, connect, proof, signOut } from './store.js'
 import { Logo } from './ring.js'
 import { clock, SignIn } from './ui.js'
 import { Drop } from './drop.js'
@@ -11,7 +11,7 @@ import { Work } from './views/work.js'
 import { Requests } from './views/requests.js'
 
 const VIEWS = [['now', 'Now', Now], ['machines', 'Machines', Machines], ['models', 'Models', Models], ['work', 'Work', Work], ['requests', 'Requests', Requests]]
-// News come each second, but for figures every other second is calm enough, and half the cost; every third one for long tables.
+// While tasks run, news come each second, but for figures every other second is calm enough, and half the cost; every third one for long tables.
 const pace = ({ members, models }) => Math.max(members.length, models.length) > 40 ? 2500 : 1500
 
 // An address typed by hand may have a lone %.
@@ -36,7 +36,8 @@ function Frame({ id, View, item }) {
       <a class="home" href="#/now">${Logo({ members: data?.members || [] })}</a>
       <nav aria-label="Views">${VIEWS.map(([to, text]) => html`<a href="#/${to}" aria-current=${to === id ? 'page' : null}>${text}
         ${to === 'now' && wanting > 0 && html`<b class="count" aria-label="${wanting} to decide">${wanting}</b>`}</a>`)}</nav>
-      <p class="from" role="status">${data && (live ? html`<span class="wide">${data.you.name || 'not signed in'} at </span>${data.status.node}` : 'reconnecting')}</p>
+      <p class="from" role="status">${data && (live ? html`<span class="wide">${data.you.name || 'not signed in'} at </span>${data.status.node}` : 'reconnecting')}
+        ${proof && data?.you.name && html`<button type="button" class="more" .onclick=${signOut}>Sign out</button>`}</p>
     </header>
     ${data && !live && html`<p class="lost" role="alert">No answer from ${data.status.node}. What you see is from ${clock(data.now)}; trying again. ${others.length > 0 && 'Other machines show this page too:'}
       ${others.map(m => html` <a href=${pageAt(m.http)}>${m.name}</a>`)}</p>`}

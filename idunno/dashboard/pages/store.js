@@ -1,4 +1,4 @@
-// The one copy of the cluster's state: a snapshot, then changes each second. Nothing runs while the page is hidden.
+// The one copy of the cluster's state: a snapshot, then its changes. Nothing runs while the page is hidden.
 const KEYS = { members: 'name', models: 'model', applications: 'name', jobs: 'job', tasks: 'task', requests: 'request' }
 const byName = key => (a, b) => a[key].localeCompare(b[key], 'en', { numeric: true })
 const ORDERS = { members: byName('name'), models: byName('model'), applications: byName('name'), jobs: (a, b) => b.submitted - a.submitted, requests: (a, b) => b.at - a.at }
@@ -25,6 +25,12 @@ function takeProof() {
 }
 takeProof()
 
+// Without the proof, this browser's cookie is worth nothing at this address.
+export function signOut() {
+  try { delete localStorage.proof } catch { /* it was not stored */ }
+  location.reload()
+}
+
 const url = (path, args = {}) => Object.keys(args).length ? `${path}?${new URLSearchParams(args)}` : path
 const send = (path, options = {}) => fetch(path, { ...options, headers: { ...options.headers, ...proof && { 'X-Idunno-Proof': proof } } })
 
@@ -40,19 +46,19 @@ async function content(response, reviver) {
 export const call = async (path, args, options) => content(await send(url(path, args), options))
 export const callExactly = async (path, options) => content(await send(path, options), exact)
 
-// As call, for a file: only the older XMLHttpRequest tells how much of it is sent.
-export function upload(path, file, onProgress, signal) {
+// As call, for a file or a form: only the older XMLHttpRequest tells how much of it is sent.
+export function upload(path, args, body, onProgress, signal) {
   const request = new XMLHttpRequest()
-  request.open('POST', url(path, { file: file.name }))
+  request.open('POST', url(path, args))
   if (proof) request.setRequestHeader('X-Idunno-Proof', proof)
   request.responseType = 'json'
   request.upload.onprogress = event => onProgress(event.loaded / event.total)
   signal.onabort = () => request.abort()
   return new Promise((resolve, reject) => {
     request.onload = () => request.status < 400 && request.response ? resolve(request.response) : reject(new Error(request.response?.error || `status ${request.status}`))
-    request.onerror = () => reject(new Error('the file was not sent: the connection broke, or it is a folder'))
+    request.onerror = () => reject(new Error('it was not sent: the connection broke, or a file has changed since it was dropped'))
     request.onabort = () => reject(new Error('not sent'))
-    request.send(file)
+    request.send(body)
   })
 }
 

@@ -9,8 +9,11 @@ export const word = n => WORDS[n] || count(n)
 export const many = (n, one, more = one + 's') => `${count(n)} ${n === 1 ? one : more}`
 export const rate = n => n >= 100 ? whole.format(n) : n.toFixed(1)
 export const percent = x => `${Math.round(x * 100)} %`
-export const bytes = n => n >= 2 ** 40 ? `${(n / 2 ** 40).toFixed(1)} TB` : n >= 2 ** 30 ? `${(n / 2 ** 30).toFixed(n < 10 * 2 ** 30 ? 1 : 0)} GB` : `${Math.round(n / 2 ** 20)} MB`
+// In powers of ten, as the commands print them.
+export const bytes = n => n >= 1e12 ? `${(n / 1e12).toFixed(1)} TB` : n >= 1e9 ? `${(n / 1e9).toFixed(n < 1e10 ? 1 : 0)} GB` : n >= 1e6 ? `${Math.round(n / 1e6)} MB` : `${Math.ceil(n / 1e3)} kB`
 export const quoted = text => `'${text.replaceAll("'", "'\\''")}'` // for a shell
+// An address with TLS is one that other machines reach, and there `curl` needs a key.
+export const WITH_KEY = location.protocol === 'https:' ? "-H 'Authorization: Bearer KEY' " : ''
 export const clock = at => new Date(at * 1000).toLocaleTimeString('en-GB')
 
 export function took(seconds) {

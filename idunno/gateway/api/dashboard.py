@@ -23,6 +23,7 @@ from idunno.gateway.api.people import People, folder_of
 from idunno.gateway.api.plain import Plain
 from idunno.gateway.api.router import Action, Route
 from idunno.gateway.api.viewers import NOBODY, Viewers
+from idunno.gateway.core.forms import fields
 from idunno.gateway.http.request import JSON, Request
 from idunno.wire.calls import Role
 
@@ -172,9 +173,18 @@ class Dashboard:
             Plain(self._models).predict(request, model)
 
     async def _deploy(self, request: Request, model: str) -> None:
-        person, name = await self._viewers.person(request, Role.USER), _query(request).get("file", "model.onnx")
+        """The body is a file, or a form with the files of a folder."""
+        person, asked = await self._viewers.person(request, Role.USER), _query(request)
         began_s = self._models.clock()
-        async with self._people.cluster_of(person.name) as cluster, folder_of({name: request.body}) as folder:
+        if name := asked.get("folder"):
+            form = fields(request.body, request.headers.get(b"content-type", b""))
+            files = {f"{name}/{field.file_name}": field.content for field in form}
+            if not files:
+                raise InvalidArgument(f"the folder {name[:80]} has no files")
+        else:
+            name = asked.get("file", "model.onnx")
+            files = {name: request.body}
+        async with self._people.cluster_of(person.name) as cluster, folder_of(files) as folder:
             info = await cluster.deploy(model, folder / name)
         workers = [worker.node for worker in info.workers if worker.state == "ready"]
         said = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}

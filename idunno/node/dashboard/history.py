@@ -2,8 +2,10 @@
 # cluster's traffic.
 #
 # Rule 1: this is all that the dashboard costs while no page is open: a look at the gateway's counts
-#         each minute, and for each step one question to each node and one small file.
-# Rule 2: the others' part of a step is asked for once and kept, so it outlives them.
+#         each minute, one small file if they have changed, and for each step one question to each
+#         node.
+# Rule 2: the others' part of a step is kept, so it outlives them. A node that was away at the end
+#         of a step is asked when it is back.
 from __future__ import annotations
 
 import asyncio
@@ -15,11 +17,11 @@ from typing import Final
 import msgspec
 
 from idunno.base.disk import Disk
-from idunno.base.errors import IdunnoError, NotFound
+from idunno.base.errors import IdunnoError, Incompatible, NotFound, NotReady
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.api import Member
 from idunno.coordinator.machine.effects import Effect, TaskCompleted
-from idunno.dashboard.core.traffic import STEP_S, Day, Traffic, together
+from idunno.dashboard.core.traffic import Day, Traffic, together
 from idunno.gateway.core.figures import Counts
 from idunno.wire.calls import Call, Method, Peers, Registrar, Role
 
@@ -63,7 +65,7 @@ class History:
         """Requests by model, at the last look."""
         self._began_s, self._counted_queries = now_s(), 0
         self._looks: deque[tuple[float, dict[str, Traffic]]] = deque([(self._began_s, {})], maxlen=64)
-        self._is_read = False
+        self._is_read = self._has_news = False
         server.register(STEP, self._step)
 
     def follow(self, index: Index, effect: Effect) -> None:
@@ -85,7 +87,9 @@ class History:
         self.waiting = {one.model: one.waiting for one in counts if one.waiting}
         seconds = min(max(0.0, now_s - last_s), 2.0 * LOOK_S)  # the clock may have been set
         new = Traffic(seconds, queries=self.queries - self._counted_queries)
-        self.day.add(together([new, *_since(last, totals, seconds).values()]), now_s)
+        new = together([new, *_since(last, totals, seconds).values()])
+        self.day.add(new, now_s)
+        self._has_news = self._has_news or bool(new.requests or new.queries)
         self._counted_queries = self.queries
         self._looks.append((now_s, totals))
         while len(self._looks) > 2 and not now_s - WINDOW_S <= self._looks[0][0] <= now_s:
@@ -99,13 +103,21 @@ class History:
         while True:
             await asyncio.sleep(LOOK_S - self._now_s() % LOOK_S)
             await self.look()
-            over = int(self._now_s() // STEP_S) - 1
-            if over in self.day.own and over not in self.day.others:
-                others = [one.id for one in self._members() if one.state == "active" and one.id != self._me]
-                self.day.others[over] = together(await asyncio.gather(*(self._ask(node, over) for node in others)))
+            await self._collect()
+            if self._has_news:
                 await self.save()
 
+    async def _collect(self) -> None:
+        others = [one for one in self._members() if one.id != self._me]
+        for step, owing in self.day.due([one.id for one in others], self._now_s()).items():
+            asked = [one.id for one in others if one.state == "active" and one.id in owing]
+            if asked or step not in self.day.others:
+                parts = zip(asked, await asyncio.gather(*(self._ask(node, step) for node in asked)), strict=True)
+                self.day.told(step, {node: part for node, part in parts if part is not None})
+                self._has_news = True
+
     async def save(self) -> None:
+        self._has_news = False
         try:
             if self._is_read:
                 await self._disk.replace(FILE, msgspec.json.encode(self.day))
@@ -121,13 +133,18 @@ class History:
             log.warning("history cannot be read, and begins anew", extra={"error": str(error)})
         self._is_read = True
 
-    async def _ask(self, node: NodeId, step: int) -> Traffic:
+    async def _ask(self, node: NodeId, step: int) -> Traffic | None:
+        """None: it is to be asked again."""
         try:
             return await self._peers.to(node).call(STEP, Step(step), timeout_s=ANSWER_S)
-        except IdunnoError:  # it has just ended, or is of an earlier release
+        except Incompatible:  # an earlier release keeps no history
             return Traffic()
+        except IdunnoError:
+            return None
 
     async def _step(self, call: Call[Step]) -> Traffic:
+        if not self._is_read:
+            raise NotReady("this node has just started, and has not read its history yet")
         if self._now_s() - self._looks[-1][0] > LOOK_S / 2:  # its own look is about to come
             await self.look()
         return self.day.own.get(call.request.step, Traffic())

@@ -35,11 +35,12 @@ class NodeMetrics:
         server: Registrar,
         *,
         status: Callable[[], StatusAnswer],
+        job_rates: Callable[[], Mapping[str, float]],
         blocks: Callable[[], int],
         queries: Callable[[], int],
         gossip: Callable[[], Mapping[str, int]],
     ) -> None:
-        self._machine, self._platform, self._status = machine, platform, status
+        self._machine, self._platform, self._status, self._job_rates = machine, platform, status, job_rates
         self._blocks, self._queries, self._gossip = blocks, queries, gossip
         server.register(METRICS, self._metrics)
 
@@ -61,7 +62,7 @@ class NodeMetrics:
                 "suspicions_refuted_total", "How often this node was suspected wrongly.", gossip.get("refuted", 0)
             ),
         ]
-        return Metrics([*own, *of_cluster(status), *of_models(self._machine, status.rates)])
+        return Metrics([*own, *of_cluster(status), *of_models(self._machine, self._job_rates())])
 
 
 def of_cluster(status: StatusAnswer) -> Iterator[Metric]:

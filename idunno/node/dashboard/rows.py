@@ -19,13 +19,22 @@ from idunno.coordinator.api import Member
 from idunno.coordinator.machine.applications import StageRecord, VariantRecord
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import JobRecord, ModelRecord
-from idunno.dashboard.core.snapshot import ApplicationRow, FailureRow, JobRow, MemberRow, ModelRow, VersionRow
+from idunno.dashboard.core.snapshot import (
+    ApplicationRow,
+    FailureRow,
+    JobRow,
+    MemberRow,
+    ModelRow,
+    Shortfall,
+    VersionRow,
+)
 from idunno.dashboard.core.traffic import Traffic, together
-from idunno.gateway.core.figures import BOUNDS_S
+from idunno.gateway.core.figures import APPLICATION, BOUNDS_S
 from idunno.membership.core.messages import State
 from idunno.membership.core.ring import Ring
 from idunno.node.dashboard.vitals import Vitals
 from idunno.scheduler.views import job_waits_for, model_info
+from idunno.sdfs.core.api import RepairAnswer
 
 JOBS_MAX: Final = 50
 """Of the newest, and of the oldest that are unfinished."""
@@ -143,9 +152,13 @@ class Rows:
             ],
         )
 
-    def applications(self) -> list[ApplicationRow]:
-        records = sorted(self._machine.applications.each(), key=lambda record: record.name)
-        return [ApplicationRow(record.name, [_stage(stage) for stage in record.stages]) for record in records]
+    def applications(self, vitals: Mapping[str, Vitals]) -> list[ApplicationRow]:
+        rows = []
+        for record in sorted(self._machine.applications.each(), key=lambda record: record.name):
+            parts = [told.traffic.get(APPLICATION + record.name) for told in vitals.values()]
+            rate = sum(part.per_s(part.rows) for part in parts if part is not None)
+            rows.append(ApplicationRow(record.name, [_stage(stage) for stage in record.stages], round(rate, 1)))
+        return rows
 
     def jobs(self, rates: Mapping[str, float], now_s: float) -> list[JobRow]:
         ledger = self._machine.ledger
@@ -189,6 +202,17 @@ class Rows:
             rows = [FailureRow(reason, count, examples[reason]) for reason, count in counts.most_common(REASONS_MAX)]
             kept = self._failures[record.job] = made_of, rows
         return kept[1]
+
+
+def shortfall(repair: RepairAnswer) -> Shortfall:
+    return Shortfall(
+        blocks=repair.blocks,
+        lost=repair.lost_blocks,
+        is_mending=bool(repair.bytes or repair.running),
+        seconds=None if repair.seconds is None else round(repair.seconds + repair.begins_s),
+        away={one.node: one.blocks for one in repair.nodes if one.presence != "present"},
+        full=[one.node for one in repair.nodes if one.problem],
+    )
 
 
 @lru_cache(maxsize=1)

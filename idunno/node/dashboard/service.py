@@ -82,6 +82,7 @@ class DashboardService:
             platform,
             server,
             status=seat.own_status,
+            job_rates=seat.job_rates,
             blocks=blocks,
             queries=lambda: history.queries,
             gossip=gossip,

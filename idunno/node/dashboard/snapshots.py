@@ -3,6 +3,7 @@
 # Rule 1: nothing is gathered unless a page asks, and all pages of this node share one gathering.
 # Rule 2: a node that does not answer soon is left out. The page must work when little else does.
 # Rule 3: the pause grows with the cluster, so that a page costs about 30 calls a second at most.
+#         It is shortest while tasks run, because only their bars are drawn each second.
 from __future__ import annotations
 
 import asyncio
@@ -15,24 +16,35 @@ import msgspec
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.api import STATUS, Member, Status
+from idunno.coordinator.api import STATUS, Member, Status, StatusAnswer
 from idunno.coordinator.machine.machine import Machine
 from idunno.dashboard.api import WATCH, Viewer, Watch
-from idunno.dashboard.core.snapshot import REQUESTS_SHOWN, RequestRow, Snapshot, Summary, TaskRow, changes, seen_by
+from idunno.dashboard.core.snapshot import (
+    REQUESTS_SHOWN,
+    RequestRow,
+    Shortfall,
+    Snapshot,
+    Summary,
+    TaskRow,
+    changes,
+    seen_by,
+)
 from idunno.dashboard.core.task_bars import SHOWN_S, followed
-from idunno.dashboard.core.traffic import Charts, together
+from idunno.dashboard.core.traffic import STEP_S, Charts, Traffic, together
 from idunno.gateway.core.figures import BOUNDS_S
 from idunno.node.dashboard.differences import Differences
 from idunno.node.dashboard.history import History
-from idunno.node.dashboard.rows import Rows
+from idunno.node.dashboard.rows import Rows, shortfall
 from idunno.node.dashboard.vitals import VITALS, AskVitals, Vitals
 from idunno.node.services.people_calls import ONLOOKER
 from idunno.node.services.status import Seat
+from idunno.sdfs.core.api import REPAIR, Repair
 from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Call, Empty, Peers, Registrar, Role
 
 log = logging.getLogger("idunno.node")
 
 PAUSE_S: Final = 1.0
+CALM_PAUSE_S: Final = 2.0
 PAUSE_MAX_S: Final = 3.0
 CALLS_PER_S: Final = 30
 ANSWER_S: Final = 0.5
@@ -40,6 +52,7 @@ LATE_S: Final = 5.0
 """So long the last word of a node stands for it."""
 STATUS_S: Final = 3.0
 CHARTS_S: Final = 5.0
+SHORTFALL_S: Final = 5.0
 REQUESTS_KEPT: Final = 200
 """More than a page shows, because users see only their own."""
 LAST_EVENT_S: Final = 8.0
@@ -71,6 +84,8 @@ class Snapshots:
         self._tasks: list[TaskRow] = []
         self._requests: list[RequestRow] = []
         self._charts: tuple[float, Charts] | None = None
+        self._steps: dict[int, dict[str, Traffic]] = {}  # the last two of other nodes, also of dead ones
+        self._shortfall: tuple[float, Shortfall | None] | None = None
         self._latest: Snapshot | None = None
         self._fresh_until_s = 0.0
         self._gathering, self._background = asyncio.Lock(), Tasks()
@@ -85,7 +100,8 @@ class Snapshots:
             if self._latest is None or loop.time() >= self._fresh_until_s:
                 began_s = loop.time()
                 self._latest = await self._gathered()
-                pause_s = min(PAUSE_MAX_S, max(PAUSE_S, len(self._latest.members) / CALLS_PER_S))
+                least_s = PAUSE_S if self._latest.tasks or self._latest.status.queue else CALM_PAUSE_S
+                pause_s = min(PAUSE_MAX_S, max(least_s, len(self._latest.members) / CALLS_PER_S))
                 self._fresh_until_s = max(began_s + pause_s, loop.time() + pause_s / 2)
                 if self._differences.is_due():
                     self._background.begin(self._differences.look(), "quality for the dashboard")
@@ -113,8 +129,9 @@ class Snapshots:
             self._with_http(members),
             self._vitals([member for member in members if member.state == "active"]),
         )
-        now_s, rows = self._now_s(), self._rows
-        models = rows.models(members, vitals, status.rates, self._differences.by_model)
+        missing = await self._missing(status)
+        now_s, rows, rates = self._now_s(), self._rows, self._seat.job_rates()
+        models = rows.models(members, vitals, rates, self._differences.by_model)
         return Snapshot(
             now=round(now_s, 3),
             you=Viewer("", ""),
@@ -124,22 +141,38 @@ class Snapshots:
                 node=status.node,
                 scheduler=status.scheduler,
                 files=status.files,
-                copies_missing=status.copies_missing,
+                copies_missing=None if status.scheduler is None or status.recovering else status.copies_missing,
+                shortfall=missing,
                 rate=round(
                     sum(one.per_s(one.requests) for told in vitals.values() for one in told.traffic.values()), 1
                 ),
-                batch_rate=round(sum(status.rates.values()), 1),
+                batch_rate=round(sum(rates.values()), 1),
                 queue=sum(self._machine.ledger.unanswered(model.model) for model in models),
             ),
             attention=status.attention,
             members=rows.members(members, self._seat.members_since(), vitals, models),
             models=models,
-            applications=rows.applications(),
-            jobs=rows.jobs(status.rates, now_s),
+            applications=rows.applications(vitals),
+            jobs=rows.jobs(rates, now_s),
             tasks=self._tasks,
             requests=self._requests,
             history=self._day({name: told for name, told in vitals.items() if name != status.node}, now_s),
         )
+
+    async def _missing(self, status: StatusAnswer) -> Shortfall | None:
+        """The scheduler is asked only while copies are missing."""
+        loop_s = asyncio.get_running_loop().time()
+        if not status.copies_missing and not status.blocks_lost:
+            self._shortfall = None
+            return None
+        if self._shortfall is None or loop_s >= self._shortfall[0]:
+            found = None
+            try:
+                found = shortfall(await self._peers.to(self._me).call(REPAIR, Repair(), timeout_s=ANSWER_S))
+            except IdunnoError as error:  # the page has their number all the same
+                log.debug("scheduler tells no repair", extra={"error": str(error)})
+            self._shortfall = loop_s + SHORTFALL_S, found
+        return self._shortfall[1]
 
     async def _vitals(self, active: list[Member]) -> dict[str, Vitals]:
         """Also takes in their tasks and requests."""
@@ -167,8 +200,13 @@ class Snapshots:
 
     def _day(self, others: Mapping[str, Vitals], now_s: float) -> Charts:
         if self._charts is None or abs(now_s - self._charts[0]) >= CHARTS_S:
-            steps = {at for told in others.values() for at in told.steps}
-            lately = {at: together(told.steps[at] for told in others.values() if at in told.steps) for at in steps}
+            step = int(now_s // STEP_S)
+            self._steps = {
+                at: self._steps.get(at, {})
+                | {name: told.steps[at] for name, told in others.items() if at in told.steps}
+                for at in (step - 1, step)
+            }
+            lately = {at: together(parts.values()) for at, parts in self._steps.items()}
             self._charts = now_s, self._history.day.charts(lately, now_s, BOUNDS_S)
         return self._charts[1]
 

@@ -81,6 +81,10 @@ class Seat:
         roster, driver = self._machine.roster.nodes(), self._driver
         return MembersAnswer(members(roster, view, driver.me, driver.leader, self._now_ms()))
 
+    def job_rates(self) -> dict[str, float]:
+        """Those of the status also count requests, where this node is the scheduler."""
+        return self._scheduler.job_rates()
+
     def members_since(self) -> dict[str, float]:
         """When each member came into its state, in seconds since 1970, by name."""
         view = {member.node: member for member in self._membership.view()}

@@ -5,13 +5,14 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from idunno.base.errors import Incompatible, NotFound
 from idunno.dashboard.core.traffic import STEP_S, Traffic
 from idunno.gateway.core import metrics
 from idunno.gateway.core.figures import BOUNDS_S, Counts, Figures
 from idunno.gateway.core.prediction import Load
-from idunno.node.dashboard.history import History
+from idunno.node.dashboard.history import LOOK_S, History
 from idunno.node.dashboard.metrics import of_cluster, of_models
 from idunno.node.dashboard.snapshots import Snapshots
 from idunno.node.services.status_report import members, status
@@ -80,10 +81,31 @@ async def test_the_history_asks_each_node_once_a_step_and_outlives_a_restart():
 
 
 @pytest.mark.virtual_time
+async def test_a_killed_node_loses_a_minute_at_most_and_one_that_was_away_tells_its_part_later():
+    others = Others()
+    me, away = others.members[:2]
+    others.members = [me, replace(away, state="failed"), others.members[-1]]
+    running = asyncio.create_task(others.history().run())
+    others.figures.add(1, 0.0005, 0.0)
+    await asyncio.sleep(LOOK_S + 1)
+    running.cancel()  # without `save`
+    now_s, others.figures = others.now_s(), Figures()
+    history = others.history()
+    running = asyncio.create_task(history.run())
+    await asyncio.sleep(STEP_S + 1)
+    assert history.day.charts({}, now_s, BOUNDS_S).requests == 1
+    others.members[1] = away
+    await asyncio.sleep(3 * LOOK_S)
+    running.cancel()
+    assert history.day.charts({}, now_s, BOUNDS_S).requests == 1 + 600
+
+
+@pytest.mark.virtual_time
 async def test_pages_share_one_gathering_which_needs_no_vitals_and_slows_down_in_a_large_cluster():
     others, world = Others(), World.newest()
+    others.facts = replace(others.facts, rates={"digits": 15.0})  # a scheduler's status counts requests, too
     world.planned(8, 4)
-    seat = SimpleNamespace(own_members=lambda: others, members_since=dict)
+    seat = SimpleNamespace(own_members=lambda: others, members_since=dict, job_rates=dict)
     differences = SimpleNamespace(by_model={}, is_due=lambda: False)
     history = others.history()
     snapshots = Snapshots(
@@ -99,6 +121,7 @@ async def test_pages_share_one_gathering_which_needs_no_vitals_and_slows_down_in
     assert others.calls.count("node.vitals") <= 100 * 10
     assert (len(shown.members), shown.members[5].load, len(shown.members[5].watches)) == (100, None, 3)
     assert [(job.state, job.queries) for job in shown.jobs] == [("running", 8)]
+    assert shown.status.batch_rate == 0
 
 
 @pytest.mark.parametrize(("models", "most"), [(20, 800), (1_000, 3_500)])

@@ -55,7 +55,7 @@ const Details = part((redraw, signal) => {
 
 function Applications(applications) {
   return html`<h2 class="part">${many(applications.length, 'application')}</h2>
-    <dl class="applications">${list(applications, a => a.name, a => html`<dt>${a.name}</dt><dd>${a.stages.join(' → ')}</dd>`)}</dl>`
+    <dl class="applications">${list(applications, a => a.name, a => html`<dt>${a.name}</dt><dd>${a.stages.join(' → ')}${a.rate > 0 && html` <span class="quiet">${rate(a.rate)} queries/s</span>`}</dd>`)}</dl>`
 }
 
 // The names of the models that contain `find`, in the order asked for.

@@ -2,7 +2,7 @@
 import { html, list, part } from '../dom.js'
 import { Ring } from '../ring.js'
 import { Day, time } from '../chart.js'
-import { Command, State, word, many, rate, took, count, span } from '../ui.js'
+import { Command, State, word, many, rate, took, count, span, WITH_KEY } from '../ui.js'
 import { Choose } from '../drop.js'
 
 const link = ({ node, model }) => node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
@@ -39,7 +39,7 @@ const Figures = part(redraw => {
 function First() {
   return html`<ol class="first">
     <li><h2>Deploy a model</h2><p>Drop an ONNX file anywhere on this page, or:</p>${Command({ text: 'idunno deploy digits examples/digits/digits.onnx' })}${Choose('Choose a file')}</li>
-    <li><h2>Ask it</h2><p>Every machine answers for every model.</p>${Command({ text: `curl ${location.origin}/models/digits --data-binary @seven.png` })}</li>
+    <li><h2>Ask it</h2><p>Every machine answers for every model.</p>${Command({ text: `curl ${location.origin}/models/digits ${WITH_KEY}--data-binary @seven.png` })}</li>
     <li><h2>Give it a folder of work</h2><p>Cut into tasks, shared by all workers, kept when machines die.</p>${Command({ text: 'idunno infer digits images/' })}</li></ol>`
 }
 

@@ -1,7 +1,7 @@
 // A box to try a model: a picture, a text, a row, or anything that `curl` could send, as its contract says.
 import { html, part } from '../dom.js'
 import { callExactly } from '../store.js'
-import { Bar, Command, percent, took, quoted } from '../ui.js'
+import { Bar, Command, percent, took, quoted, WITH_KEY } from '../ui.js'
 
 const FIELDS_MAX = 40
 
@@ -128,6 +128,6 @@ export const Try = part(redraw => {
     const data = takesPictures ? '--data-binary @picture.png' : fields ? `-d ${quoted(rowOf(fields, blank(fields)))}` : '--data-binary @rows.json'
     return html`<section class="try" aria-label="Try it"><h3>Try it</h3>${box}
       <div class="answer" aria-live="polite">${answer && (answer.error ? html`<p class="bad">✕ ${answer.error}</p>` : Answer(answer, labels))}</div>
-      ${Command({ text: `curl ${location.origin}/models/${encodeURIComponent(model)} ${data}` })}</section>`
+      ${Command({ text: `curl ${location.origin}/models/${encodeURIComponent(model)} ${WITH_KEY}${data}` })}</section>`
   }
 })
