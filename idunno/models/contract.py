@@ -104,6 +104,7 @@ class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     sources: dict[str, str] = {}  # part -> where it comes from
     files: str = ""  # a digest of the model's files: another model may get the same name and version
     description: str = ""  # what the model's file says of it
+    stated_version: str = ""  # what the model's file calls its version, as "1.0"
 
 
 def contract_name(model: str, version: int) -> str:

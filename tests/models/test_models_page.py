@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -117,7 +118,8 @@ def test_a_runtime_of_mlserver(cluster, address):
     answer = post(address, "/v2/models/scaled/infer", request)
     assert (answer["id"], answer["model_name"]) == ("7", "scaled")
     assert tensors(answer) == {"output-0": ("FP64", [2, 1], [90, 120])}
-    assert post(address, "/models/scaled", {"rows": [1, 2]})["outputs"] == [[[10], [20]]]
+    for row in ({"rows": [1, 2]}, [1, 2]):
+        assert post(address, "/models/scaled", row)["outputs"] == [[[10], [20]]]
 
 
 def test_torchserve(compare):
@@ -143,6 +145,8 @@ def test_a_handler_of_torchserve(cluster, address):
 
             def handle(self, data, context):
                 context.metrics.add_counter("Asked", 1)
+                if isinstance(data[0]["body"], bytearray) and b"blob" in data[0]["body"]:
+                    return [b"\\xff"]
                 return [{"product": data[0]["body"]["n"] * self.factor}]
     """
     write(
@@ -153,6 +157,7 @@ def test_a_handler_of_torchserve(cluster, address):
     subprocess.run([str(Path(sys.executable).with_name("torch-model-archiver")), *how], check=True)
     cluster.command("deploy", "times", str(Path("times.mar").resolve()), "--workers", "1")
     assert post(address, "/models/times", {"n": 5})["outputs"] == [{"product": 15}]
+    assert post(address, "/models/times", {"blob": 1})["outputs"] == [{"b64": "/w=="}]
     cluster.command("infer", "times", str(Path("n.jsonl").resolve()), "--output", str(Path("out").resolve()))
     one, bad, two = map(json.loads, Path("out").read_text().splitlines())
     assert (one["output"], two["output"], "KeyError" in bad["error"]) == ({"product": 3}, {"product": 6}, True)
@@ -166,6 +171,33 @@ def test_bentoml(address, monkeypatch, tmp_path_factory):
         "Hello, Ann! Hello, Ann! ",
         "Hello, Bo! ",
     ]
+
+
+def test_the_folder_of_a_bento_with_a_stored_model(cluster, address, tmp_path_factory):
+    service = """
+        import bentoml
+
+        @bentoml.service
+        class Reader:
+            stored = bentoml.models.BentoModel("word:latest")
+
+            @bentoml.api
+            def read(self, text: str) -> str:
+                return text + open(self.stored.path_of("word.txt")).read()
+    """
+    build = """
+        import bentoml
+
+        with bentoml.models.create("word") as model, open(model.path_of("word.txt"), "w") as file:
+            file.write("!")
+        print(bentoml.build("service:Reader", python={"lock_packages": False}).path)
+    """
+    write(Path(), {"service.py": service, "build.py": build})
+    own = os.environ | {"BENTOML_HOME": str(tmp_path_factory.mktemp("bentoml")), "BENTOML_DO_NOT_TRACK": "true"}
+    said = subprocess.run([sys.executable, "build.py"], env=own, check=True, capture_output=True, text=True).stdout
+    folder = write(Path(said.splitlines()[-1]), {"requirements.txt": ""})
+    cluster.command("deploy", "reader", str(folder), "--workers", "1")
+    assert post(address, "/models/reader", ["Hi"])["outputs"] == ["Hi!"]
 
 
 @pytest.mark.parametrize("page", ["models.md", "other-servers.md"])

@@ -11,6 +11,7 @@ DIALECTS: Final[dict[str, str]] = {
     "clipper": "idunno.gateway.api.clipper",
     "hydro": "idunno.gateway.api.hydro",
     "mlbuffet": "idunno.gateway.api.mlbuffet",
+    "torchserve": "idunno.gateway.api.torchserve",
 }
 """The module of each."""
 

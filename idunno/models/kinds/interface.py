@@ -74,6 +74,8 @@ class Predictor:
     note: Callable[[Any], str] | None = None
     """Takes a batch, and returns what the user should hear of it, such as a category that is
     new."""
+    stated_version: str = ""
+    """What the model's file calls its version. Clients of TorchServe ask by it."""
 
 
 @dataclass(frozen=True, slots=True)

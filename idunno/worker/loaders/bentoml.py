@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import shutil
 import tarfile
 import tempfile
 from collections.abc import Callable, Collection, Sequence
@@ -29,9 +30,10 @@ ONE_EACH: Final[dict[str, Form]] = {"JSON": "values", "Text": "texts", "Image": 
 def load(setup: Setup) -> Predictor:
     if (setup.entry / BUNDLE).is_file():
         return bentoml_bundles.load(setup)
-    folder = setup.entry
-    if not folder.is_dir():
-        folder = Path(tempfile.mkdtemp())
+    folder = Path(tempfile.mkdtemp())  # BentoML writes beside the models of a bento
+    if setup.entry.is_dir():
+        shutil.copytree(setup.entry, folder, copy_function=os.symlink, dirs_exist_ok=True)
+    else:
         with tarfile.open(setup.entry) as archive:
             archive.extractall(folder, filter="data")
     os.environ.update(BENTOML_HOME=tempfile.mkdtemp(), BENTOML_DO_NOT_TRACK="true")

@@ -6,6 +6,7 @@
 #         row is made into one, and is answered by the values of the outputs.
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import tempfile
@@ -82,7 +83,7 @@ def _answer(model: Any, query: Any) -> Any:
 
     inputs = query.get("inputs") if isinstance(query, dict) else None
     is_request = isinstance(inputs, list) and all(isinstance(one, dict) and "datatype" in one for one in inputs)
-    request = InferenceRequest.model_validate(query if is_request else _request(query, model.settings.inputs))
+    request = InferenceRequest.model_validate(query if is_request else _request(query, model))
     response = waited(model.predict)(request)
     response.id = request.id
     written = json.loads(response.model_dump_json(exclude_none=True))
@@ -92,11 +93,14 @@ def _answer(model: Any, query: Any) -> Any:
     return outputs if len(outputs) != 1 else outputs.popitem()[1]
 
 
-def _request(row: Any, known: Sequence[Any]) -> dict[str, Any]:
-    """A request with one row. `known`: the inputs that the model's settings name."""
-    datatypes = {one.name: one.datatype for one in known}
+def _request(row: Any, model: Any) -> dict[str, Any]:
+    """A request with one row, for the inputs that the model's settings name. `decode_args` finds
+    them by the names of the arguments."""
+    datatypes = {one.name: one.datatype for one in model.settings.inputs}
+    arguments = inspect.signature(model.predict).parameters if hasattr(model.predict, "__wrapped__") else ()
+    first = [*datatypes, *arguments, "input"][0]
     inputs = []
-    for name, value in row.items() if isinstance(row, dict) else [(known[0].name if known else "input", row)]:
+    for name, value in row.items() if isinstance(row, dict) else [(first, row)]:
         array = np.asarray([json.dumps(value) if isinstance(value, dict) else value])
         datatype = datatypes.get(name) or DATATYPES.get(array.dtype.kind, "BYTES")
         tensor = {"name": name, "datatype": datatype, "shape": list(array.shape), "data": array.reshape(-1).tolist()}

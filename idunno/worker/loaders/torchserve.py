@@ -2,16 +2,20 @@
 # its server.
 #
 # Rule 1: a query is the body of a request: a JSON value if it is a list or an object, else bytes.
+#         TorchServe goes by the request's Content-Type, which a query does not have. So a handler
+#         that fails gets the same as bytes, and then as a text.
 # Rule 2: a handler gets one request at a time, as by TorchServe's default, unless it is one of
 #         TorchServe's own or its configuration has a batchSize.
 from __future__ import annotations
 
+import base64
 import importlib.util
 import json
 import sys
 import tempfile
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
@@ -27,6 +31,7 @@ from idunno.models.kinds.torchserve import MANIFEST
 from idunno.worker.loaders.python import enter
 
 OWN_HANDLERS: Final = ("image_classifier", "image_segmenter", "object_detector")
+TYPES: Final = {bytearray: "application/octet-stream", str: "text/plain"}
 
 
 def load(setup: Setup) -> Predictor:
@@ -49,7 +54,8 @@ def load(setup: Setup) -> Predictor:
         return [answer for at in range(0, len(batch), step) for answer in _answers(service, batch[at : at + step])]
 
     alone = size == 1 and model["handler"] not in OWN_HANDLERS
-    return Predictor(predict, "bytes", one_at_a_time="its handler has no batchSize" if alone else "")
+    why = "its handler has no batchSize" if alone else ""
+    return Predictor(predict, "bytes", one_at_a_time=why, stated_version=str(model.get("modelVersion", "")))
 
 
 def _batch_size(config: Path) -> int:
@@ -67,11 +73,31 @@ def _do_without_captum() -> None:
 
 
 def _answers(service: Any, batch: Sequence[bytes]) -> list[Any]:
+    """Raises what the handler has raised for the first form of the bodies."""
+    failures = []
+    for bodies in _forms(batch):
+        try:
+            return list(map(_answer, _handled(service, bodies)))
+        except Exception as error:  # noqa: BLE001 - the handler's own code
+            failures.append(error)
+    raise failures[0]
+
+
+def _forms(batch: Sequence[bytes]) -> Iterator[list[Any]]:
+    decoded = [_decoded(bytearray(content)) for content in batch]
+    are_bytes = all(isinstance(body, bytearray) for body in decoded)
+    yield decoded
+    if not are_bytes:
+        yield list(map(bytearray, batch))
+    with suppress(UnicodeDecodeError):
+        yield [content.decode() for content in batch]
+
+
+def _handled(service: Any, bodies: Sequence[Any]) -> list[Any]:
     """Not by `service.predict`, which hides what a handler raises."""
-    bodies = [_decoded(bytearray(content)) for content in batch]
-    types = ["application/octet-stream" if isinstance(body, bytearray) else "application/json" for body in bodies]
+    types = [TYPES.get(type(body), "application/json") for body in bodies]
     context = service.context
-    context.request_ids = context.metrics.request_ids = {at: str(at) for at in range(len(batch))}
+    context.request_ids = context.metrics.request_ids = {at: str(at) for at in range(len(bodies))}
     context.request_processor = [
         RequestProcessor({"Content-Type": one, "body": {"content-type": one}, "data": {"content-type": one}})
         for one in types
@@ -82,13 +108,23 @@ def _answers(service: Any, batch: Sequence[bytes]) -> list[Any]:
         answers = service._entry_point([{"body": body, "data": body} for body in bodies], context)
     finally:
         context.metrics.store = []  # nobody collects them
-    for at in range(len(batch)):
+    for at in range(len(bodies)):
         status, phrase = context.get_response_status(at)
         if status >= 400:
             raise ValueError(f"the handler answers {status} {phrase}")
-    if not isinstance(answers, list) or len(answers) != len(batch):
-        raise ValueError(f"the handler must return a list with {len(batch)} answers")
-    return list(map(_decoded, answers))
+    if not isinstance(answers, list) or len(answers) != len(bodies):
+        raise ValueError(f"the handler must return a list with {len(bodies)} answers")
+    return answers
+
+
+def _answer(returned: Any) -> Any:
+    """Bytes that are no text are marked as in a query, so that they can be told from one."""
+    if isinstance(returned, bytes | bytearray):
+        try:
+            returned = returned.decode()
+        except UnicodeDecodeError:
+            return {"b64": base64.b64encode(returned).decode()}
+    return _decoded(returned)
 
 
 def _decoded(content: Any) -> Any:

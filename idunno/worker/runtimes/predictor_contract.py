@@ -62,6 +62,7 @@ def contract_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) ->
         sources["picture"] = "the model gets them whole, upright and in RGB"
     outputs = tuple(replace(ANY_OUTPUT, name=part.name) for part in said.outputs) or (ANY_OUTPUT,)
     made = replace(made, kind=kind, inputs=tuple(ports if whole else inputs), outputs=outputs, sources=sources)
+    made = replace(made, stated_version=predictor.stated_version)
     if predictor.one_at_a_time:
         return replace(made, batched=False, why=predictor.one_at_a_time)
     return made
