@@ -21,6 +21,7 @@ from job_clusters import cluster_of, run
 
 from idunno.worker.model_process import ChildFactory
 from idunno.worker.sandboxes import Sandboxes
+from idunno.worker.task import INLINE_BYTES_MAX
 
 DIGITS = Path(__file__).parents[1] / "examples" / "digits" / "digits.onnx"
 ROUNDS = 7
@@ -38,10 +39,12 @@ async def one_process(factory: ChildFactory, folder: Path) -> dict[str, float]:
     note("start")
     await runner.load("digits", str(folder / "model"), "onnx", threads=1, timeout_s=60)
     note("load")
-    for rows, count in ((1, 1000), (1000, 50), (100_000, 1)):
+    for rows, count in ((1, 1000), (100, 200), (1000, 50), (100_000, 1)):
         for _ in range(count):
-            await runner.run(f"{folder}/rows.npy", "npy", 0, rows, f"{folder}/out", timeout_s=60, inline=4096)
-            if rows > 1:
+            ran = await runner.run(
+                f"{folder}/rows.npy", "npy", 0, rows, f"{folder}/out", timeout_s=60, inline=INLINE_BYTES_MAX
+            )
+            if ran.size > INLINE_BYTES_MAX:
                 (folder / "out").unlink()  # as the agent does
         note(f"task of {rows:,}", count)
     await runner.close()

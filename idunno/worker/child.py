@@ -360,6 +360,8 @@ def main() -> None:
     if PACKAGES not in os.environ:
         import onnxruntime  # a warm process has its runtime imported before there is a model
 
+        from idunno.worker.runtimes import onnx, predictor  # noqa: F401 - half of the time of a small load
+
         # Some builds do not know the variable that sandboxes.py sets.
         onnxruntime.disable_telemetry_events()
     # Pillow's are about EXIF and other things beside the pixels.

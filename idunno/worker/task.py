@@ -36,7 +36,7 @@ from idunno.scheduler.core.messages import (
     TaskDone,
 )
 from idunno.scheduler.core.task_size import Cost
-from idunno.sdfs.client.file_client import Uploaded
+from idunno.sdfs.client.file_client import Uploaded, source_of
 from idunno.sdfs.client.upload import Source
 from idunno.wire.calls import Method
 from idunno.worker.cache import Cache, Fetcher, Part, Pin
@@ -57,6 +57,9 @@ STORE_S: Final = 300.0
 """To store an output: long enough to wait out elections and restarts of nodes."""
 ERROR_CHARACTERS_MAX: Final = 1_000
 """The length of an attempt's error that the ledger keeps."""
+INLINE_BYTES_MAX: Final = 96 * 1024
+"""An output up to this size comes by the pipe, which saves a millisecond; from 250 KB on a file is
+faster. Those of a whole group of tasks fit into one frame."""
 
 TASK: Final[dict[str, dict[str, str]]] = {
     "fetching": {"fetched": "queued", "failed": "reporting", "ended": "over"},
@@ -316,7 +319,7 @@ class Work:
                 timeout_s=timeout_s,
                 rules=lease.rules,
                 bad=bad,
-                inline=SMALL_BYTES_MAX,
+                inline=INLINE_BYTES_MAX,
                 more=[(other.lease.first, other.lease.last) for other in others],
             )
             for other, answered in zip(others, ran.more, strict=False):
@@ -331,15 +334,16 @@ class Work:
         self._has_file = len(body) < ran.size
         if ran.size > SMALL_BYTES_MAX:
             async with place.stores:
-                uploaded = await self._upload(ran.size)
-            put, blocks = uploaded.put, list(uploaded.blocks)
+                uploaded = await (
+                    self._upload_file(ran.size) if self._has_file else self._upload(source_of(body), ran.size)
+                )
+            put, blocks, body = uploaded.put, list(uploaded.blocks), b""
         elif self._has_file:
             body = await place.disk.read_all(self._out, bytes_max=SMALL_BYTES_MAX)
         return TaskDone(place.me, lease.job, lease.task, put, ran.size, blocks, ran.done, ran.errors, ran.timing), body
 
-    async def _upload(self, size: int) -> Uploaded:
-        lease, place = self.lease, self._place
-        file = await place.disk.open(self._out)
+    async def _upload_file(self, size: int) -> Uploaded:
+        file = await self._place.disk.open(self._out)
         offset = 0
 
         async def source(length: int) -> Buffer:
@@ -349,16 +353,20 @@ class Work:
             return piece
 
         try:
-            return await place.files.upload(
-                source,
-                output_name(lease.job, lease.task),
-                size=size,
-                timeout_s=STORE_S,
-                system=True,
-                put=f"{lease.job[:64]}-{lease.task}-{lease.attempt}-{place.me}-{place.boot}",
-            )
+            return await self._upload(source, size)
         finally:
             await file.close()
+
+    async def _upload(self, source: Source, size: int) -> Uploaded:
+        lease, place = self.lease, self._place
+        return await place.files.upload(
+            source,
+            output_name(lease.job, lease.task),
+            size=size,
+            timeout_s=STORE_S,
+            system=True,
+            put=f"{lease.job[:64]}-{lease.task}-{lease.attempt}-{place.me}-{place.boot}",
+        )
 
     async def _fail(self, error: IdunnoError) -> None:
         lease = self.lease

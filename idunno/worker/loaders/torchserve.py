@@ -31,7 +31,7 @@ from idunno.models.kinds.torchserve import MANIFEST
 from idunno.worker.loaders.python import enter
 
 OWN_HANDLERS: Final = ("image_classifier", "image_segmenter", "object_detector")
-TYPES: Final = {bytearray: "application/octet-stream", str: "text/plain"}
+TYPES: Final[dict[type, str]] = {bytearray: "application/octet-stream", str: "text/plain"}
 
 
 def load(setup: Setup) -> Predictor:

@@ -181,6 +181,8 @@ class FakeRunner:
                 self.world.along.append(len(more))
                 along = [msgspec.structs.replace(ran, content=b"x" * ran.size) for _ in more]
                 return msgspec.structs.replace(ran, content=b"x" * ran.size, more=along)
+            if 4096 < ran.size <= inline:  # smaller ones may come both ways
+                return msgspec.structs.replace(ran, content=b"x" * ran.size)
             await asyncio.to_thread(Path(out_path).write_bytes, b"x" * ran.size)
             return ran
         except BaseException:
@@ -402,6 +404,11 @@ async def test_a_small_output_rides_in_the_report_and_a_large_one_is_stored_unde
         assert w.files.names == {large.put: ".idunno/jobs/job/output/000001.jsonl"}
         assert w.files.uploads[large.put] == b"x" * 4097
         assert (large.put, sum(b.size for b in large.blocks)) == (f"job-1-2-{ME}-3", 4097)
+
+        processes.size = 100_000  # it comes as a file
+        w.scheduler.lend(w.lease(2))
+        await until(lambda: len(w.scheduler.done) == 3)
+        assert w.files.uploads[w.scheduler.done[2][0].put] == b"x" * 100_000
         await until(lambda: w.agent.running == [] and list((tmp_path / "node" / "tmp").iterdir()) == [])
 
 
