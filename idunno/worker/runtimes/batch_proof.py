@@ -212,6 +212,11 @@ def prove(contract: Contract, run: Run, measured: Collection[str], clock: Callab
     return unproved(contract, f"{UNTRIED}: {failure}"[:300])
 
 
+def after_a_death(contract: Contract) -> Contract:
+    """The contract of a load without made-up queries, because these may have killed a process."""
+    return unproved(contract, f"{UNTRIED}: the first process that loaded the model died")
+
+
 def unproved(contract: Contract, why: str = "no queries were made up") -> Contract:
     """The contract if nothing was tried. A fixed number of queries is taken at its word."""
     if all(port.batch_axis is None for port in contract.inputs):

@@ -76,7 +76,7 @@ class OnnxModel(BatchedModel):
             arguments = takes, self._session.get_outputs(), small_files(folder), _categories(path, takes)
             made, self._measured = contract_of(*arguments)
             if contract is None:
-                contract = self._proved(made, self._measured) if prove else batch_proof.unproved(made)
+                contract = self._proved(made, self._measured) if prove else batch_proof.after_a_death(made)
                 if contract.batched is False and made.batched is None:
                     other, measured = contract_of(*arguments, second=True)
                     if other.inputs != made.inputs and (proved := self._proved(other, measured)).batched:

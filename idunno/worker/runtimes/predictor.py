@@ -102,7 +102,7 @@ class PredictorModel(BatchedModel):
             if setup.prove and not takes_whole(contract):
                 contract = self._proved(contract)
             elif contract.batched is None:
-                contract = batch_proof.unproved(contract)
+                contract = batch_proof.unproved(contract) if setup.prove else batch_proof.after_a_death(contract)
             if setup.prove and takes_whole(contract) and kind == "python":
                 self._try_whole(contract)
             contract = with_right_labels(contract)

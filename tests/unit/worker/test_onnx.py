@@ -199,6 +199,7 @@ def test_queries_that_the_model_rejects_do_not_decide_how_others_run(tmp_path: P
     zeros_and_ones(folder)
     model = load_model("onnx", str(folder), 1, prove=False)
     assert model.contract.batched is None
+    assert model.contract.why == "made-up queries cannot be run: the first process that loaded the model died"
     assert outputs(model, [[7], [1], [0], [9]])[1:3] == [[1.5], [0.5]]
     assert model.contract.batched
 
