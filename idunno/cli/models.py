@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from idunno.base.errors import IdunnoError
+from idunno.base.errors import IdunnoError, Incompatible, NotFound
 from idunno.cli import render
 from idunno.cli.options import ANY, BATCH, LOCAL, MODEL, Count, command
 from idunno.cli.running import note, result, seconds_since, usage, work
@@ -17,6 +17,7 @@ from idunno.cli.wait_reason import WaitReason
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.scheduler.core.api import ModelInfo, WorkerRow
+    from idunno.scheduler.core.application_api import ModelSettings
 
 
 @command("deploy", example="idunno deploy digits digits.onnx --workers 3")
@@ -78,6 +79,10 @@ def deploy(
     async def body(cluster: Cluster) -> ModelInfo:
         from idunno.models.contract import UNTRIED
 
+        with suppress(NotFound, Incompatible):  # the model is new, or the nodes are of an older release
+            given = workers or 0, batch_size or 0, weight, min_workers, max_workers or 0
+            if dropped := _dropped_options(await cluster.model_settings(name), given):
+                note(f"the version that serves has {dropped}: a new one has that only if it is given again")
         with render.bar(f"{name}: sending", in_bytes=True) as sent:
             info = await cluster.deploy(
                 name,
@@ -112,6 +117,14 @@ def deploy(
             f"serve, `idunno rollback {name}` gives it up"
         )
     say_deployed(info, began)
+
+
+def _dropped_options(before: ModelSettings, given: tuple[float, ...]) -> str:
+    """The options of the version before that are now left at their defaults."""
+    defaults = {"--workers": 0, "--batch-size": 0, "--weight": 1, "--min-workers": 0, "--max-workers": 0}
+    had = before.workers, before.batch_size, before.weight, before.workers_min, before.workers_max
+    options = zip(defaults.items(), had, given, strict=True)
+    return " ".join(f"{option} {old}" for (option, default), old, new in options if old != new == default)
 
 
 def say_deployed(info: ModelInfo, began: float) -> None:

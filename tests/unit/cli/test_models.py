@@ -3,7 +3,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
+from idunno.client.api import Cluster
 from idunno.scheduler.core.api import ModelWorker
+from idunno.scheduler.core.application_api import ModelSettings
 from tests.unit.cli.support import Terminal
 from tests.unit.client.fake import model
 
@@ -17,6 +21,19 @@ def test_deploy_shows_each_worker_and_ends_with_the_ready_ones(idunno: Terminal,
     few = "9 workers were asked for, but only 2 nodes can hold digits now"
     assert outcome.err.splitlines() == ["n1: assigned", "n1: ready", "n2: ready", few]
     assert idunno("deploy", "m", "m.onnx", "--workers", "3", "--max-workers", "2").status == 2
+
+
+def test_deploy_says_which_options_a_new_version_lacks(
+    idunno: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def settings(self: Cluster, name: str) -> ModelSettings:
+        return ModelSettings(name, 1, workers=2, weight=2.5, workers_min=1)
+
+    monkeypatch.setattr(Cluster, "model_settings", settings)
+    (tmp_path / "m.onnx").write_bytes(b"model")
+    idunno.fake.world.model_story = [model("digits")]
+    told = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx"), "--workers", "1").err
+    assert "the version that serves has --weight 2.5 --min-workers 1: a new one" in told
 
 
 def test_a_deployment_that_stands_still_says_what_for(idunno: Terminal, tmp_path: Path) -> None:
