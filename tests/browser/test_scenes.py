@@ -41,7 +41,7 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
                 page.wait(f"document.documentElement.scrollWidth <= innerWidth /* {scene}, {view}, {width} */")
         if scene == "two-dead":
             page.go("machines")
-            page.shows("To get them back, start n2, n4 again.", ".copies")
+            page.shows("60 blocks lack a copy. To get them back, start n2, n4 again. idunno repair", ".copies")
             page.shows("40 copies out of reach", "tbody")
             assert "idunno remove" not in page.text("main")  # people copy commands without reading
     assert [headings["calm", view] for view in VIEWS] == [

@@ -27,7 +27,7 @@ class Shortfall(msgspec.Struct, frozen=True, kw_only=True):
     lost: int  # of those, without any copy on a node that answers
     is_mending: bool  # copies are being made, or will be
     seconds: int | None  # until they are all made
-    away: dict[str, int]  # how many copies each node has that does not answer
+    away: dict[str, int]  # how many copies each node has that does not answer; 0: not known
     full: list[str]  # nodes that take no blocks
 
 
@@ -165,7 +165,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
-    """Users see their own jobs and requests, and a viewer without a name sees none."""
+    """Users see their own jobs and requests, and a viewer without a name sees none. The error of a
+    request may quote its data, so a reader sees only its status."""
     jobs, tasks, requests, models = snapshot.jobs, snapshot.tasks, snapshot.requests, snapshot.models
     if not actor.name:
         jobs, tasks, requests = [], [], []
@@ -174,6 +175,8 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
         own = {job.job for job in jobs}
         tasks = [task for task in tasks if task.job in own]
         requests = [request for request in requests if request.client == actor.name]
+    elif actor.role is Role.READER:
+        requests = [msgspec.structs.replace(one, error="") if one.error else one for one in requests[:REQUESTS_SHOWN]]
     if not actor.may(Role.ADMIN):
         models = [
             msgspec.structs.replace(model, differs="") if model.differs and model.owner != actor.name else model

@@ -2,6 +2,7 @@
 import { bytes, count } from './ui.js'
 
 const BYTES_MAX = 64 * 2 ** 20, FILES_MAX = 1000
+const HEAD_BYTES = 1000 // at most, before each file of a form
 const isLeftOut = name => name.startsWith('.') || name === '__pycache__' || name === '__MACOSX' // as by `idunno deploy`
 const called = (entry, method) => new Promise((resolve, reject) => entry[method](resolve, reject))
 
@@ -24,12 +25,12 @@ async function children(folder) {
   return all
 }
 
-const tooLarge = size => size > BYTES_MAX ? `A page sends up to ${bytes(BYTES_MAX)}, and this has ${bytes(size)}` : ''
+const tooLarge = size => size > BYTES_MAX ? `A page sends less than ${bytes(BYTES_MAX)}, and this has ${bytes(size)}` : ''
 
 function ofFolder(name, files) {
   const body = new FormData(), size = [...files.values()].reduce((sum, file) => sum + file.size, 0), odd = [...files.keys()].find(path => /["\r\n]/.test(path))
   for (const [path, file] of files) body.append('file', file, path)
-  const problem = files.size > FILES_MAX ? `A page sends up to ${count(FILES_MAX)} files` : odd ? `A page cannot send the name ${odd}` : tooLarge(size)
+  const problem = files.size > FILES_MAX ? `A page sends up to ${count(FILES_MAX)} files` : odd ? `A page cannot send the name ${odd}` : tooLarge(size + files.size * HEAD_BYTES)
   return { name, size, body, args: { folder: name }, files: files.size, problem }
 }
 

@@ -99,6 +99,7 @@ def test_who_sees_what(name, role, sees):
     seen = seen_by(Actor(name, role), snapshot(SCENES["calm"], NOW))
     parts = {"jobs": seen.jobs, "tasks": seen.tasks, "requests": seen.requests, "differs": seen.models[1].differs}
     assert [part for part, shown in parts.items() if shown] == sees
+    assert any(request.error for request in seen.requests) == (name in ("shop", "root"))
 
 
 def test_log_lines_come_newest_first_in_words():

@@ -13,7 +13,7 @@ const stateOf = m => m.paused && m.state === 'active' ? 'paused' : m.state
 const Row = part(() => ({ m, away, selected }) => {
   return html`<tr class=${selected ? 'selected' : ''}>
     <th scope="row"><button type="button" class="name" aria-pressed=${selected} .onclick=${() => pick(m.name)}>${m.name}</button>${m.role === 'scheduler' && html`<span class="crown"><i aria-hidden="true"></i><span>scheduler</span></span>`}</th>
-    <td>${State(stateOf(m))}</td>${away > 0 ? html`<td colspan="3" class="warn">${many(away, 'copy', 'copies')} out of reach</td>`
+    <td>${State(stateOf(m))}</td>${away >= 0 ? html`<td colspan="3" class="warn">${away ? many(away, 'copy', 'copies') : 'its copies are'} out of reach</td>`
       : html`${Meter(m.load, 'load')}${Meter(shareOf(m.memory), 'memory', true)}${Meter(shareOf(m.disk), 'disk', true)}`}
     <td class="n extra">${m.models.length || '–'}</td></tr>`
 })
@@ -42,9 +42,9 @@ const some = names => names.length > 6 ? `${names.slice(0, 5).join(', ')} and ${
 
 function Copies({ blocks, lost, is_mending, seconds, away, full }) {
   const absent = Object.keys(away), ways = [absent.length > 0 && `start ${some(absent)} again`, full.length > 0 && `free space on ${some(full)}`].filter(Boolean)
-  return html`<p class="copies ${lost ? 'lost-blocks' : ''}">${many(blocks, 'block lacks', 'blocks lack')} a copy${lost > 0 && html`, and <b class="bad">${count(lost)} of them cannot be read</b>`}.
-    ${is_mending ? `The copies are being made${seconds ? `, in about ${span(seconds)}` : ''}.` : ''}
-    ${(lost > 0 || !is_mending) && ways.length > 0 && `To get them back, ${ways.join(', or ')}.`} <code>idunno repair</code> tells more.</p>`
+  const mending = is_mending ? `The copies are being made${seconds ? `, in about ${span(seconds)}` : ''}. ` : ''
+  const step = (lost > 0 || !is_mending) && ways.length > 0 ? `To get them back, ${ways.join(', or ')}. ` : ''
+  return html`<p class="copies ${lost ? 'lost-blocks' : ''}">${many(blocks, 'block lacks', 'blocks lack')} a copy${lost > 0 && html`, and <b class="bad">${count(lost)} of them cannot be read</b>`}. ${mending}${step}<code>idunno repair</code> tells more.</p>`
 }
 
 export const Machines = part((redraw, signal) => {
