@@ -1,7 +1,7 @@
 """What the dashboard costs: the time to its first view, and processor time while a page is open.
 Also the series of /metrics, and what the sample of a model's rows costs. It needs Chromium.
 
-Usage: python -m bench.dashboard [models] [seconds]
+Usage: python -m bench.dashboard [models] [seconds] [port]
 """
 
 from __future__ import annotations
@@ -60,10 +60,11 @@ def sampling() -> None:
 def main() -> None:
     models = int(sys.argv[1]) if len(sys.argv) > 1 else 20
     seconds = float(sys.argv[2]) if len(sys.argv) > 2 else 15.0
+    port = int(sys.argv[3]) if len(sys.argv) > 3 else 10_100
     sampling()
     with tempfile.TemporaryDirectory(prefix="idunno-bench-") as name, Chromium(Path(name) / "browser") as browser:
         directory = Path(name) / "cluster"
-        began = up(directory, 5, 10_100)
+        began = up(directory, 5, port, port + 10)
         asked, other = [member for member in began["members"] if member["role"] == "worker"][:2]
         try:
             with idunno.connect(directory / asked["name"]) as cluster:
