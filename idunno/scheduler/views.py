@@ -190,6 +190,8 @@ def job_waits_for(machine: Machine, record: JobRecord, work: Work | None) -> str
     if not ready:
         return "the end of a lost attempt is being written" if record.state == "running" else ""
     if busy := work.waits_for_memory(record.model, record.model_version) or work.all_busy(record.model):
+        if not leased and (before := dispatch.queues.job_before(record.job)):
+            return f"it comes after job {before} of the same client; {busy}"
         return f"planning: {busy}" if record.state == "planning" else busy
     if not leased and (failed_on := dispatch.queues.failed_on(record.job)):
         what = "planning" if record.state == "planning" else "what is left"

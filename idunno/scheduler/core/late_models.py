@@ -3,11 +3,13 @@
 # Rule 1: Shares are counted in queries, and a task of a model with cheap queries may be hours ahead
 #         of a model with expensive ones. So no query counts as cheaper than a fiftieth of any
 #         other: a model with work gets a task at least as often as if its own queries cost so much.
+#         Other models are never late, however far ahead they are.
 # Rule 2: A model is looked at once a second, and then goes first once.
 # Rule 3: If a worker has to load it for that, it gets several tasks there. They count together, or
 #         each such turn would take it further ahead.
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -56,13 +58,15 @@ class LateModels:
         """`workers`: returns how many serve a model."""
         order = self._clock.order()
         weights = sum(map(self._clock.weight, order))
+        costs = {model: self._query_us(model, last.version) for model in order if (last := self._last.get(model))}
+        dearest_us = max((costs.get(model) or math.inf for model in order), default=0)
         self._late = {
             model: None
             for model in order
             if (last := self._last.get(model)) is not None
-            and (task_us := self._query_us(model, last.version) * last.queries)
+            and 0 < CHEAPER_BY * costs[model] < dearest_us
             and (now_ms - last.given_ms) * 1000 * max(1, workers(model)) * self._clock.weight(model)
-            >= CHEAPER_BY * task_us * (weights - self._clock.weight(model))
+            >= CHEAPER_BY * costs[model] * last.queries * (weights - self._clock.weight(model))
         }
 
     def first(self, order: list[str]) -> list[str]:

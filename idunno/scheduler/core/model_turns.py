@@ -7,7 +7,7 @@
 #         if the model is loaded nowhere, or if the model is clearly behind its share. Of several
 #         such models the one goes first that has waited longest.
 # Rule 3: Such loads take at most a tenth of a worker's time, so models that load slowly change
-#         places less often.
+#         places less often. A worker that leaves a cheap model for a far dearer one rests later.
 # Rule 4: While a worker goes over to another model, it gets tasks of that one first, so that the
 #         old one can be unloaded.
 # Rule 5: A task that has failed goes to every worker that serves its model, loaded or not.
@@ -36,6 +36,9 @@ BEHIND_MS: Final = 500
 window in which rates are compared."""
 FAR_MS: Final = 5_000
 """A model that lacks what each model gets in this time does not wait until a worker has rested."""
+DEARER_BY: Final = 4
+"""Between models that are nearer in cost per weight, a turn makes no lead that a round cannot
+make up."""
 PATIENT_MS: Final = 2_000
 """So soon it shows whether one worker more was enough for a model."""
 LOOK_MS: Final = 20
@@ -303,6 +306,8 @@ class ModelTurns:
         least, is_last = self._least(worker), self._is_last(worker)
         if least is None:
             return
+        if not is_last:
+            yield from self._far_dearer(worker, waiting, least, now_ms)
         for model, versions in waiting.items():
             behind, load_ms = least - self._clock.time(model), self._load_ms(model, versions)
             if self.loaded_on(model):
@@ -320,6 +325,22 @@ class ModelTurns:
                 return  # nobody overtakes the one that has waited longest
             yield Choice(model, versions)
 
+    def _far_dearer(
+        self, worker: _Worker, waiting: Mapping[str, Collection[int]], least: float, now_ms: int
+    ) -> Iterator[Choice]:
+        """The models that are clearly behind and would keep the worker far longer than its own, the
+        dearest first. It goes over to them without a rest: it would spend that on a lead which
+        takes the others many times as long to make up. It rests with them instead."""
+
+        def dearness(model: str, versions: Iterable[int]) -> int:
+            return max(self.query_us(model, version) for version in versions) * self._clock.weight(model)
+
+        own = max(dearness(model, (version,)) for model, version in worker.used_ms if self._clock.is_active(model))
+        dearer = [one for one in waiting.items() if 0 < DEARER_BY * own <= dearness(*one)]
+        for model, versions in sorted(dearer, key=lambda one: -dearness(*one)):
+            if least - self._clock.time(model) > self._enough(model, self._load_ms(model, versions), now_ms):
+                yield Choice(model, versions)
+
     def _enough(self, model: str, load_ms: int, now_ms: int) -> float:
         """How far the model must be behind before another worker changes to it."""
         patience, until_ms = self._patience.get(model, (0.0, 0))
@@ -329,7 +350,9 @@ class ModelTurns:
         """A worker goes over to the model, which was at `time`. The next one does so only if that
         is not enough."""
         for other in [one for one in self._patience if self._clock.time(one) >= time]:
-            del self._patience[other]  # it has caught up
+            going = (key[0] for node in self.loaded_on(other) for key in self._workers[node].going)
+            if other not in going:  # else it has not shown yet what its last worker brings
+                del self._patience[other]  # it has caught up
         clearly = self._clearly(load_ms)
         if clearly < math.inf:
             self._patience[model] = behind + clearly, now_ms + PATIENT_MS

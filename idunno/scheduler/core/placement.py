@@ -277,6 +277,14 @@ class _Plan:
         others = sum(one.weight for one in self._beside(version, node) if node in one.use)
         return max(1, math.floor(self._workers[node].slots * version.weight / (version.weight + others)))
 
+    def _lasting(self, version: Version) -> int:
+        """Its processes, without those that it will have to give up for the cores of others."""
+        return sum(
+            min(count, self._share(version, node)) if self._short_of_cores(version, node) else count
+            for node, count in self._kept[version.key].items()
+            if node in self._workers
+        )
+
     def _uses(self, version: Version, node: NodeId) -> float:
         """The cores that its requests may soon take there."""
         is_new = version.key in self._grown or version.settles(self._now_ms)
@@ -309,7 +317,7 @@ class _Plan:
             count = min(spare, math.ceil((version.need - room) / max(1, one.need)))
             if count <= 0 or one.key in self._grown or one.stays(self._now_ms):
                 continue
-            if not one.is_asked or comes_before(one, sum(kept.values()) - count):
+            if not one.is_asked or comes_before(one, self._lasting(one) - count):
                 giving.append((one, count))
                 room += one.need * count
         if room < version.need:

@@ -194,6 +194,15 @@ class Queues:
         known = self._jobs.get(job)
         return NOWHERE.union(*(tried.failed_on for tried in known.lists)) if known is not None else NOWHERE
 
+    def job_before(self, job: str) -> str:
+        """The job of the same model and client whose tasks are handed out before this one's; "" if
+        there is none."""
+        known = self._jobs.get(job)
+        if known is None or not known.listed or not known.head.planned:
+            return ""
+        _, first = min(jobs[0] for jobs in self._models[known.head.model].jobs[known.head.client].values())
+        return first if first != job else ""
+
     def last_taken(self, job: str) -> int:
         """The highest task of the job that a worker has; -1: there is none."""
         known = self._jobs.get(job)

@@ -10,7 +10,7 @@ from idunno.coordinator.machine import commands as c
 from idunno.scheduler.core.api import EXPLAIN, OUTPUTS, Explain, JobRequest
 from idunno.scheduler.core.messages import PLAN_DONE, Held, PlanDone
 from tests.unit.scheduler.cluster import ROOT, World, node_id
-from tests.unit.scheduler.users import deployed, info, submitted
+from tests.unit.scheduler.users import deployed, info, planned, submitted
 
 WORKERS = (2, 3, 4)
 
@@ -103,3 +103,12 @@ async def test_a_job_says_which_of_its_last_tasks_take_long():
         assert (await info(world)).reason == ""
         await world.poll(2, Held("j1", 0, 0, computing_ms=12_000), Held("j1", 1, 0, queued_ms=11_000))
         assert (await info(world)).reason == "n2 has computed task 0 for 12 s; task 1 has waited at n2 for 11 s"
+
+
+async def test_a_job_names_the_one_that_it_waits_behind():
+    async with World() as world:
+        await begin(world, 100, query_us=1_000_000)
+        await planned(world, 1, "j2")
+        await world.poll(2, free=64)
+        assert (await info(world, "j2")).reason.startswith("it comes after job j1 of the same client; the only worker")
+        assert "after" not in (await info(world)).reason

@@ -368,7 +368,10 @@ async def test_a_list_of_jobs_is_made_in_slices_and_counts_what_workers_do_once_
         await other
         assert [info.job for info in listed] == ["bobs", *(f"j{number}" for number in range(249))]
         assert [info.job for info in listed if info.tasks.waiting] == [lease.job]
-        assert {info.reason for info in listed if not info.tasks.waiting} == {"the only worker of digits is busy"}
+        assert {info.reason for info in listed if not info.tasks.waiting} == {
+            "the only worker of digits is busy",
+            "it comes after job j1 of the same client; the only worker of digits is busy",
+        }
         assert (len(slices), len(asked)) == (3, 3)  # 251 rows, whatever they wait for
         monkeypatch.setattr(job_calls, "JOBS_SHOWN", 2)
         newest = await world.call(JOBS, ListJobs())

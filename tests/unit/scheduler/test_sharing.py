@@ -23,7 +23,7 @@ def test_models_that_fit_have_equal_rates_whatever_their_queries_cost_and_whatev
     assert changes(seed) == []
 
 
-@pytest.mark.parametrize("seed", [*seeds(25), 37, 104, 127])  # the last ones: a cheap model was often late
+@pytest.mark.parametrize("seed", [*seeds(25), 363, 472, 487])  # the last ones: a model got far ahead
 def test_models_that_do_not_fit_take_turns_without_losing_much_time(seed: int) -> None:
     assert turns(seed) == []
 

@@ -1,6 +1,6 @@
 """Searches simulated clusters for unfair shares, idle workers, and placement that goes to and fro.
 
-    python -m tests.unit.scheduler.worlds [WORLDS=500] [KIND ...]
+    python -m tests.unit.scheduler.worlds [WORLDS=500 | FIRST-LAST] [KIND ...]
 
 changes   models that fit together: jobs arrive, first estimates of costs are wrong, a worker dies
 turns     models that take turns in memory
@@ -85,12 +85,13 @@ def turns(seed: int) -> list[str]:
 
 def main(count: str = "500", *asked: str) -> int:
     kinds = {"changes": changes, "turns": turns, "requests": asking.complaints}
-    failed = 0
+    first, _, last = count.rpartition("-")
+    failed, seeds = 0, range(int(first), int(last) + 1) if first else range(int(last))
     for kind in asked or kinds:
-        wrong = {seed: found for seed in range(int(count)) if (found := kinds[kind](seed))}
+        wrong = {seed: found for seed in seeds if (found := kinds[kind](seed))}
         for seed, found in wrong.items():
             sys.stdout.write(f"{kind} {seed}: {found[0]} ({len(found)} complaints)\n")
-        sys.stdout.write(f"{kind}: {len(wrong)} of {count} worlds went wrong\n")
+        sys.stdout.write(f"{kind}: {len(wrong)} of {len(seeds)} worlds went wrong\n")
         failed += len(wrong)
     return int(failed > 0)
 
