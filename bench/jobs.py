@@ -197,9 +197,9 @@ def _beside_a_pool(port: int, save: Callable[[Path], Path]) -> None:
             began = time.monotonic()
             pool.starmap(_answer, [(path, at) for at in range(0, PICTURES, 16)], chunksize=1)
             pool_s = time.monotonic() - began
-        for which in ("the workers fetch it", "they have it"):
+        for which, size in (("the workers fetch it", 0), ("they have it", 0), ("tasks of 100", 100)):
             began = time.monotonic()
-            info = cluster.infer("net", f"sdfs:{path.name}").wait()
+            info = cluster.infer("net", f"sdfs:{path.name}", batch_size=size).wait()
             job_s = time.monotonic() - began
             assert (info.done, info.errors) == (PICTURES, 0)
             print(
