@@ -43,8 +43,8 @@ AXES_MAX: Final = 32
 """As many as numpy has had for long."""
 QUICK_BYTES: Final = 100 * 1024
 """Of values that are read one by one: a megabyte takes 5 to 100 ms."""
-PARAMETERS: Final = ("timeout", "binary_data_output", "binary_data")
-"""Those of a request and its outputs that are heeded."""
+PARAMETERS: Final = ("timeout", "binary_data_output", "binary_data", "classification")
+"""Those of a request and its outputs that are heeded or refused: a large request loses others."""
 LENGTH: Final = struct.Struct("<I")
 _WORDS: Final = Literal["NaN", "Infinity", "-Infinity"]
 # Possessive, and without a need for the last quote: else a text that does not end is tried from

@@ -25,9 +25,11 @@ async def test_others_are_answered_while_a_large_request_is_read_and_it_gets_the
     world, reader = World(), ReaderProcess()
     world.models.read_large = reader.read
     more = {"id": "mine", "outputs": [{"name": "label", "parameters": {"binary_data": True}}, {"name": "scores"}]}
+    classes = {"name": "scores", "parameters": {"classification": 2}}
     asked: list[tuple[str, dict[str, Any]]] = [
         ("digits", {"inputs": [IMAGE | {"data": list(range(8))}], **more}),
         ("digits", {"inputs": [IMAGE | {"data": [1]}]}),
+        ("digits", {"inputs": [IMAGE | {"data": list(range(8))}], "outputs": [classes]}),
         ("words", {"inputs": [{"name": "text", "shape": [1, 1], "datatype": "BYTES", "data": ["a"]}]}),
     ]
     try:
