@@ -202,15 +202,25 @@ class PredictorModel(BatchedModel):
     def _try_whole(self, contract: Contract) -> None:
         """Look for mistakes with an empty object, an empty file or a grey picture."""
         self.contract, port = contract, contract.inputs[0]
+        query = {} if port.type == JSON else _grey_picture() if port.meaning == "picture" else b""
+        failure = self._failure_with(query)
+        if failure is None:
+            return
+        # The fields of a row may become attributes, as in `itertuples`. Then a row with that field
+        # gets further.
+        field = failure.__cause__.name if port.type == JSON and isinstance(failure.__cause__, AttributeError) else None
+        if field is None or str(self._failure_with({field: 0})) == str(failure):
+            self._refuse_mistakes([failure])
+
+    def _failure_with(self, query: object) -> BatchRejected | None:
         rows = np.empty(1, object)
-        rows[0] = {} if port.type == JSON else _grey_picture() if port.meaning == "picture" else b""
-        failures = []
+        rows[0] = query
         try:
             with suppress(batch_proof.OutOfTime), _alarm(batch_proof.PROOF_S):
-                self._call({port.name: rows}, {}, 1)
+                self._call({self.contract.inputs[0].name: rows}, {}, 1)
         except BatchRejected as error:
-            failures.append(error)
-        self._refuse_mistakes(failures)
+            return error
+        return None
 
     def _refuse_mistakes(self, failures: Sequence[BatchRejected]) -> None:
         """`failures`: of all made-up queries. Raises ModelFailed."""

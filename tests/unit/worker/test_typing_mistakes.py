@@ -17,6 +17,7 @@ from tests.unit.worker.python_models import HEAD, serve, write  # noqa: F401
         ("np.ndarray", "return batch @ np.ones(4)", "shape = [3]", "mismatch"),
         ("np.ndarray", "raise ValueError('not yet')", "", "not yet"),
         ("list[dict]", "import no_such_module", "", "name its package in requirements.txt"),
+        ("list[dict]", "return [row.gett('age') for row in batch]", "", "no attribute 'gett'"),
         ("list[bytes]", "return [open('weights').read() for _ in [1]]", "", "FileNotFoundError"),
         ("list[Image]", "return [picture.widht for picture in batch]", "", "no attribute 'widht'"),
     ],
@@ -38,6 +39,8 @@ def test_what_no_query_could_cause_fails_the_set_up(serve, annotation, code, tom
         ("list[str]", "return [getattr(np, text)(0) for text in batch]", ["cos"]),
         ("list[dict]", "return [row['a'] for row in batch]", {"a": 1}),
         ("pd.DataFrame", "return batch.age", {"age": 1}),
+        ("pd.DataFrame", "return [row.age * row.fare for row in batch.itertuples()]", {"age": 1, "fare": 1}),
+        ("list[dict]", "import types; return [types.SimpleNamespace(**row).age for row in batch]", {"age": 1}),
     ],
 )
 def test_a_model_may_dislike_made_up_queries(serve, annotation, code, query):
