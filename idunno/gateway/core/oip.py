@@ -420,6 +420,8 @@ def _objects(found: Sequence[Values], ports: Sequence[Port], rows: int) -> Itera
         if one.packed is not None:
             items = list(struct.unpack(f"<{math.prod(one.shape)}{ITEM_CODES[one.type]}", one.packed))
         axis, shape = port.batch_axis, one.shape
+        if not items and len(shape) > 1:  # lists would lose its other axes
+            raise InvalidArgument(f"{one.name}: shape {shape} has an axis of length 0, which is not taken")
         if axis is None:
             columns.append([_nested(items, shape)] * rows)
             continue
@@ -437,7 +439,7 @@ def _nested(items: list[Any], shape: Sequence[int]) -> Any:
     if not shape:
         return items[0]
     for n in reversed(shape[1:]):
-        items = [items[at : at + n] for at in range(0, len(items), n)] if n else [[]] * math.prod(shape[:-1])
+        items = [items[at : at + n] for at in range(0, len(items), n)]
     return items
 
 

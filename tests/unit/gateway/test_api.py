@@ -372,6 +372,12 @@ def test_wrong_tensors_are_refused_with_the_reason(world: World, body: bytes, te
     assert not world.predictions.asked
 
 
+def test_rows_without_values_are_refused(world: World) -> None:
+    inputs = [{"name": name, "datatype": "INT64", "shape": [1, 0], "data": []} for name in ("ids", "mask")]
+    status, answer = world.ask("POST", "/v2/models/tokens/infer", json.dumps({"inputs": inputs}).encode())
+    assert (status, answer["error"]) == (400, "ids: shape [1, 0] has an axis of length 0, which is not taken")
+
+
 def test_who_asks_for_classes_does_not_get_numbers(world: World) -> None:
     body = INFER.replace(b"}]}", b'}], "outputs": [{"name": "scores", "parameters": {"classification": 2}}]}')
     status, answer = world.ask("POST", "/v2/models/digits/infer", body)
