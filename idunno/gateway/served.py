@@ -82,8 +82,8 @@ class Served:
                 batch, line = self.queue.take(len(self.idle) or 1, is_for_others=not self.idle)
                 if not batch:
                     break
-                if has_waited and way.pace.row_s > WAITED_S:
-                    batch = self._in_time(batch, now + way.pace.row_s)
+                if has_waited and way.pace.least_s > WAITED_S:
+                    batch = self._in_time(batch, now + way.pace.least_s)
                 if batch:
                     is_here = self._take(way)
                     self.batches += 1

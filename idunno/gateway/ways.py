@@ -157,6 +157,7 @@ class Way:
         asked, self.asked, content = self.asked, [], bytes(data)
         self._trip.back, self._trip.compute_s = time.monotonic(), max(answered.took_s, 0.0)
         self.pace.came(self._trip, self.rows)
+        self.pace.least_s = self.pace.row_s * self.rows / max(self.rows, sum(answered.rows))
         if not (self._is_relieved and self._is_overtaken(asked)):
             self._owner.has_answered(self, self._trip)
         if self._line is not None:  # it counts a file as one row, however many it has

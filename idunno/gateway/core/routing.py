@@ -46,7 +46,10 @@ class Slowest:
 class Pace:
     """How soon a replica answers: a process of this node, or all processes of another one."""
 
-    __slots__ = ("_batch_s", "_left", "_measured", "_way_s", "asked", "processes", "row_s", "said_stuck", "stuck")
+    __slots__ = (
+        *("_batch_s", "_left", "_measured", "_way_s", "asked", "least_s"),
+        *("processes", "row_s", "said_stuck", "stuck"),
+    )
 
     def __init__(self, processes: int = 1) -> None:
         self.processes = processes
@@ -54,6 +57,7 @@ class Pace:
         self.stuck = 0  # of these
         self.said_stuck = 0  # of its processes, by the word of their own gateway
         self.row_s = self._batch_s = self._way_s = 0.0
+        self.least_s = 0.0  # what the smallest request takes: `row_s` counts a whole file as one row
         self._measured = self._left = 0.0
 
     @property

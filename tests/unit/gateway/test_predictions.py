@@ -527,6 +527,21 @@ async def test_idle_processes_share_what_takes_long_and_what_cannot_be_in_time_d
         assert not patient.over
 
 
+async def test_a_row_is_not_thought_to_take_as_long_as_the_table_before_it() -> None:
+    async with world() as w:
+        process, table = Process(w), Request()
+        table.content = Body(b"table")
+        w.dispatcher.submit(table)
+        question, _ = await process.question()
+        row = w.submit(in_s=100)
+        assert process.packets.send(encode(Answered(question.id, [1000], 500.0, [])), [b"1\n" * 1000])
+        await table.ended()
+        assert row.error is None
+        await process.answer()
+        await row.ended()
+        assert row.answer is not None
+
+
 async def test_requests_that_come_one_by_one_pass_the_queue_by_and_the_node_hears_of_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
