@@ -214,7 +214,7 @@ class Client:
     async def check_latest(self, name: str) -> None:
         story = self.promises.files.get(name)
         least = story.newest if story is not None else 0
-        got = await self._get(name, None, GET_S)
+        got = await self.get(name, None, GET_S)
         if name not in self.promises.files:
             return  # deleted meanwhile, or never there
         if isinstance(got, NotFound):
@@ -237,7 +237,7 @@ class Client:
             )
         story.read[version] = content
 
-    async def _get(self, name: str, version: int | None, timeout_s: float) -> tuple[int, bytes] | IdunnoError:
+    async def get(self, name: str, version: int | None, timeout_s: float) -> tuple[int, bytes] | IdunnoError:
         pieces: dict[int, bytes] = {}
 
         async def sink(offset: int, content: Buffer) -> None:
@@ -332,13 +332,13 @@ class Client:
         """Everything that was acknowledged is there, as it was acknowledged. Findings otherwise."""
         for name, story in self.promises.files.items():
             for version, content in story.acknowledged.items():
-                got = await self._get(name, version, VERIFY_S)
+                got = await self.get(name, version, VERIFY_S)
                 if isinstance(got, IdunnoError):
                     self.world.found(f"{name} version {version}, {len(content)} bytes, was acknowledged: {got}")
                 elif got[1] != content:
                     self.world.found(f"{name} version {version} is not as it was put")
         for name in self.promises.deleted:
-            got = await self._get(name, None, VERIFY_S)
+            got = await self.get(name, None, VERIFY_S)
             if not isinstance(got, NotFound):
                 self.world.found(f"{name} was deleted, a read says {got}")
         for job, job_story in self.promises.jobs.items():
@@ -383,7 +383,7 @@ class Client:
                 return found
 
     async def _verify_output(self, job: str, part: OutputInfo, lines: list[bytes]) -> None:
-        got = await self._get(part.name, None, VERIFY_S)
+        got = await self.get(part.name, None, VERIFY_S)
         if isinstance(got, IdunnoError):
             self.world.found(f"job {job}: output {part.name} cannot be read: {got}")
             return

@@ -26,7 +26,7 @@ def one(
 ) -> Report:
     """One world. Raises AssertionError whose last line is the command that replays it."""
     try:
-        return mixed(seed, nodes=nodes, seconds=seconds, kinds=kinds, watch=watch, trace=trace)
+        return mixed(seed, nodes=nodes, seconds=seconds, kinds=kinds, applications=True, watch=watch, trace=trace)
     except AssertionError as error:
         raise AssertionError(f"{error}\nreplay: {replay_command(seed, nodes, seconds, kinds)}") from error
 

@@ -28,6 +28,7 @@ from idunno.node.node import Node
 from idunno.node.platform import Platform
 from idunno.worker.model_process import Runner
 from tests.simulation.disk import DiskView, SimDisk
+from tests.simulation.gateway import answer_durable_requests
 from tests.simulation.loop import SimLoop, State, new_loop
 from tests.simulation.models import Cost, SimRunner
 from tests.simulation.network import Host, Network
@@ -69,6 +70,7 @@ class WatchedNode(Node):
 
     made: Callable[[Node], None]
     supports: int
+    gateway_rng: random.Random
     started = False
 
     async def start(self) -> None:
@@ -84,6 +86,7 @@ class WatchedNode(Node):
         # is still referred to.
         self.small.segment_bytes, self.small.live_share_max = SMALL_SEGMENT_BYTES, 1.0
         self.machine.supports = self.supports
+        answer_durable_requests(self, _offload, self.gateway_rng)
         self.made(self)
 
 
@@ -186,6 +189,7 @@ class Machine:
         """Called in the process's own loop."""
         node = WatchedNode(self.config, self._platform(), self.seed)
         node.made, node.supports = lambda node: made(self, node), self.supports
+        node.gateway_rng = random.Random(f"{self._seed} gateway {self.number} boot {self.starts}")
         self.node = node
         return node
 

@@ -8,6 +8,7 @@ from typing import Final, TextIO
 
 from idunno.coordinator.machine.records import MACHINE_VERSION
 from tests.simulation.admin import Admin
+from tests.simulation.applications import ApplicationUser
 from tests.simulation.checkers import Checkers
 from tests.simulation.clients import Client, Promises
 from tests.simulation.dose import Dose
@@ -142,22 +143,27 @@ def mixed(
     seconds: float = 20.0,
     kinds: list[str] | None = None,
     every_s: float = EVERY_S,
+    applications: bool = False,
     watch: bool = False,
     trace: TextIO | None = None,
 ) -> Report:
-    """One world with faults of these kinds (all by default). Raises AssertionError with the end of
-    its story."""
+    """One world with faults of these kinds (all by default). `applications`: a user also changes
+    those, and sends durable requests. Raises AssertionError with the end of its story."""
     cluster = make(seed, nodes, watch=watch)
     cluster.world.trace.file = trace
     chosen = list(KINDS) if kinds is None else kinds
+    user = ApplicationUser(client := cluster.clients[-1])
 
     async def story(world: World) -> None:
         await cluster.begin()
+        if applications:
+            client.begin(user.work)
         if chosen:
             await cluster.faults.storm(seconds, chosen, every_s)
         else:
             await asyncio.sleep(seconds)
         await cluster.end()
+        await client.inside(user.verify)
 
     cluster.world.run(story, limit_s=seconds + 600.0)
     world = cluster.world

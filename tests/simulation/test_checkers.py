@@ -84,13 +84,13 @@ def test_a_query_that_is_answered_with_another_ones_answer_is_found(monkeypatch:
 
 
 def test_content_that_is_not_as_it_was_put_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    got = Client._get
+    got = Client.get
 
     async def flipped(self: Client, name: str, version: int | None, timeout_s: float) -> Any:
         found = await got(self, name, version, timeout_s)
         return (found[0], found[1][:-1]) if isinstance(found, tuple) and len(found[1]) > 100 else found
 
-    monkeypatch.setattr(Client, "_get", flipped)
+    monkeypatch.setattr(Client, "get", flipped)
     with pytest.raises(AssertionError, match=r"is not as it was put|nobody put"):
         mixed("flipped", seconds=5, kinds=[])
 

@@ -12,31 +12,30 @@ from tests.simulation.checkers import COUNTED
 from tests.simulation.command import SECONDS, one
 from tests.simulation.dose import STAGES, Dose
 from tests.simulation.faults import KINDS
+from tests.simulation.scenario import Report
 
 FRESH = 4 if SHARE == 1 else 2
 NODES = 5
 
 
-def _world(seed: str) -> Dose:
-    return one(seed, NODES, SECONDS, None, watch=False).dose
+def _world(seed: str) -> Report:
+    return one(seed, NODES, SECONDS, None, watch=False)
 
 
 def test_every_kind_of_fault_and_every_stage() -> None:
     """Over the hundred worlds of a long search, each kind strikes each stage."""
-    dose = Dose()
+    dose, done = Dose(), set()
     for seed in range(1, 101 if SHARE == 1 else 5):
-        dose.add(_world(f"{seed}"))
+        report = _world(f"{seed}")
+        dose.add(report.dose)
+        done |= report.done.keys()
     print("\n".join(dose.table()))  # noqa: T201
     assert {kind for kind, _ in dose.struck} == set(KINDS)
     assert {stage for _, stage in dose.struck} == set(STAGES)
+    assert {"application", "trial", "request answered"} <= done
     if SHARE == 1:
         assert dose.below(5) == []
         assert all(dose.happened[what] >= 5 for what in COUNTED), dose.happened
-
-
-@pytest.mark.parametrize("seed", [5, 6])
-def test_a_fixed_seed(seed: int) -> None:
-    _world(f"{seed}")
 
 
 @pytest.mark.parametrize("seed", os.environ.get("IDUNNO_SEEDS", "," * (FRESH - 1)).split(","))

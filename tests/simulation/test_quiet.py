@@ -43,7 +43,7 @@ def test_clients_of_a_quiet_world_are_never_refused() -> None:
 def test_the_same_seed_gives_the_same_trace_in_every_process() -> None:
     digests = set()
     for hash_seed in ("1", "4711"):
-        code = "from tests.simulation.scenario import mixed; r = mixed(3, seconds=12); print(r.digest, r.steps)"
+        code = "from tests.simulation.scenario import mixed; r = mixed(3, seconds=9, applications=True); print(r.digest, r.steps)"
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         root = Path(__file__).resolve().parents[2]
         done = subprocess.run(
