@@ -100,6 +100,8 @@ class SimRunner:
             self._counts["task refused"] += 1
             raise ModelFailed("Failed to allocate memory for requested buffer of size 3200000000")
         took_s = self._cost.query_s * len(lines) * (1.0 + self._cost.noise * self._rng.random())
+        if only_timed:  # the tries meet a busy machine, so jobs without a batch size are cut anew
+            took_s *= 10
         await self._take(took_s, timeout_s)
         if self._cost.crash and self._rng.random() < self._cost.crash:
             self._counts["model crashed"] += 1
