@@ -73,11 +73,15 @@ def test_triton_unloads_and_loads(client: triton.InferenceServerClient) -> None:
     assert "digits" in [model["name"] for model in client.get_model_repository_index()]
     client.load_model("digits")
     assert client.is_model_ready("digits")
-    model = (Path(__file__).parents[2] / "examples" / "digits" / "digits.onnx").read_bytes()
-    client.load_model("sent", config='{"backend": "onnxruntime"}', files={"file:1/model.onnx": model})
-    assert client.get_model_metadata("sent")["inputs"] == client.get_model_metadata("digits")["inputs"]
     with pytest.raises(InferenceServerException, match="no model"):
         client.load_model("none")
+
+
+@pytest.mark.skipif(not REAL, reason="files are deployed by a node: set IDUNNO_HTTP")
+def test_triton_sends_a_model(client: triton.InferenceServerClient) -> None:
+    model = (ROOT / "examples" / "digits" / "digits.onnx").read_bytes()
+    client.load_model("sent", config='{"backend": "onnxruntime"}', files={"file:1/model.onnx": model})
+    assert client.get_model_metadata("sent")["inputs"] == client.get_model_metadata("digits")["inputs"]
 
 
 @BINARY
