@@ -71,7 +71,6 @@ class Node(Parts):
     async def start(self) -> None:
         """Start all parts. Raises IdunnoError, after stopping the parts that had started."""
         self._make()
-        self._connect()
         self._to_stop.add("threads", self._close_threads)
         try:
             await self._start_parts()
@@ -80,6 +79,7 @@ class Node(Parts):
             raise
 
     async def _start_parts(self) -> None:
+        self._connect()
         host, port = parse_address(self.config.listen)
         await self.small.open()
         self._to_stop.add("small blocks", self.small.close)
