@@ -30,8 +30,9 @@ def main() -> int:
     except IdunnoError as error:
         return _failed(str(error))
     except OSError as error:
-        text = f"{error.filename}: {error.strerror}" if error.filename is not None else str(error)
-        return _failed(f"{text}; free some space there" if error.errno in (errno.ENOSPC, errno.EDQUOT) else text)
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):  # a failed write names no file
+            return _failed(f"{error.filename or arguments.dir}: {error.strerror}; free some space there")
+        return _failed(f"{error.filename}: {error.strerror}" if error.filename is not None else str(error))
     except KeyboardInterrupt:  # while it still loads: nothing has begun
         return 130
     return 0

@@ -86,7 +86,7 @@ class Batch(msgspec.Struct, frozen=True):
         """Refuse the request to which this row belongs, if it is not refused yet."""
         at = self.request(place)
         row = place - sum(self.rows[:at])
-        self.errors.setdefault(at, cls(error if self.rows[at] == 1 else f"row {row}: {error}"))
+        self.errors.setdefault(at, cls(_of_row(error, row, self.rows[at])))
 
     def good(self) -> list[int]:
         """The rows of the requests that are not refused."""
@@ -340,7 +340,7 @@ def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Gro
                 chunk = source.read(rows, count, budget)
                 found, bad = feeds(chunk, model.contract)
                 for place, error in sorted(bad.items()):
-                    raise InvalidArgument(error.error if count == 1 else f"row {rows + place}: {error.error}")
+                    raise InvalidArgument(_of_row(error.error, rows + place, count))
                 groups += [Group([rows + place for place in group.places], group.rows, group.whole) for group in found]
                 untrained = untrained or model.note(lambda: chunk)  # noqa: B023 - called at once
                 rows += len(chunk.ids)
@@ -379,3 +379,10 @@ def _only(batch: Batch, good: Sequence[int]) -> Batch:
         if kept:
             groups.append((Group(range(len(kept)), rows, group.whole), [new[places[at]] for at in kept]))
     return Batch([len(good)], groups, {})
+
+
+def _of_row(error: str, row: int, rows: int) -> str:
+    """The error of a row is worded to follow the row's name, which a lone row lacks."""
+    if rows > 1:
+        return f"row {row}: {error}"
+    return f"the query {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error

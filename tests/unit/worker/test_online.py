@@ -62,3 +62,9 @@ def test_a_mistake_in_a_reader_refuses_one_request_only(monkeypatch: pytest.Monk
     batch = online._read(AskBody(1, "", [9, 9], False, 1.0), memoryview(b"[0,2,3,4][1,2,3,4]"), model)
     assert batch.rows == [0, 1]
     assert "ZeroDivisionError in test_online.py" in str(batch.errors[0])
+
+
+@pytest.mark.parametrize(("content", "begins"), [(b"[1]", "the query has "), (b"[[1,2,3,4],[1]]", "row 1: has ")])
+def test_an_error_says_what_it_is_about(content: bytes, begins: str) -> None:
+    question = SimpleNamespace(sizes=[len(content)], kind="json")
+    assert str(online._read(question, memoryview(content), SimpleNamespace(contract=FOUR)).errors[0]).startswith(begins)
