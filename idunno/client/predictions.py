@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, TooLarge
+from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, NotFound, TooLarge
 from idunno.base.structs import AsDataclass
 from idunno.client.applications import Applications
 from idunno.client.base import Deadline
@@ -62,7 +62,8 @@ class Predictions(Applications):
             try:
                 return await self._predict(request, content, left_s)
             except IdunnoError as error:
-                attempts.failed(error, passes=may_pass(error))
+                # Near the end a node says what the request waited for. Another try would hide it.
+                attempts.failed(error, passes=may_pass(error) and not isinstance(error, DeadlineExceeded))
         raise attempts.late()
 
     async def _predict(self, request: PredictFile, content: bytes, timeout_s: float) -> Prediction:

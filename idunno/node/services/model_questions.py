@@ -43,7 +43,7 @@ from idunno.node.services.application_questions import ApplicationQuestions
 from idunno.node.services.request_records import RequestRecord
 from idunno.scheduler.core.api import PREDICT, PredictFile, Prediction
 from idunno.scheduler.printed_lines import as_told_to
-from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Peers, Registrar, Role, left_s
+from idunno.wire.calls import BODY_BYTES_MAX, MARGIN_S, Call, Item, Lane, Method, Peers, Registrar, Role, left_s
 from idunno.worker.door_protocol import AskBody, decode_answer, decode_question, encode
 
 log = logging.getLogger("idunno.gateway")
@@ -52,9 +52,6 @@ ASK_MODEL: Final = Method("model.ask", Predict, Predicted, Role.NODE, provisiona
 """The data of question and answer are the streams."""
 AGAIN_S: Final = 0.1
 """The pause before all are asked again, while a model is being loaded somewhere."""
-REASON_S: Final = AGAIN_S
-"""So long before a request's time is over, a node that still loads its model says what that waits
-for. No node begins to load it later."""
 SILENT_S: Final = 0.3
 """After this time without an answer a second node is asked, or later if the model needs longer."""
 LOADING_S: Final = 3.0
@@ -202,7 +199,7 @@ class ModelQuestions:
         data = await _all(call.receive)
         if asked.wake and not self._here.has(asked.model, asked.version):
             try:
-                await self._wake(asked.model, asked.version, left_s(call) - REASON_S)
+                await self._wake(asked.model, asked.version, left_s(call))
             except NotReady as error:
                 raise NotReady(f"node {self._machine.roster.name(self._me)}: {error}") from error
         answer, data = await self._here.ask(asked.model, asked.version, asked.question, data, left_s(call))
@@ -255,7 +252,7 @@ class ModelQuestions:
         silent_s = max(LOADING_S if question.wake else SILENT_S, SILENT_TIMES * self._usual_s.get(question.model, 0.0))
         try:
             while (left or asked) and (left_s := ends_s - loop.time()) > 0:
-                if question.wake and left_s <= REASON_S:
+                if question.wake and left_s <= MARGIN_S:  # too late to begin a load
                     left.clear()
                     if not asked:
                         break
