@@ -50,13 +50,16 @@ def _bundle(folder: Path, api: str) -> Found:
 
 
 def _models(bento: Path, said: bytes) -> list[ModelFile]:
+    """Those that the bento names in its store. A folder elsewhere has none: it may be an upload,
+    and must not get what lies beside it on a node."""
     files: list[ModelFile] = []
+    bentos = bento.resolve().parent.parent
     for name, version in sorted(set(re.findall(r"\btag: ([\w.-]+):(\w[\w.-]*)\s", said.decode(errors="replace")))):
         place = f"models/{name}/{version}"
-        stored = bento.resolve().parent.parent.parent / place
+        stored = bentos.parent / place
         if (bento / place).is_dir():
             continue
-        if not stored.is_dir():
+        if bentos.name != "bentos" or not stored.is_dir():
             raise InvalidArgument(f"{bento} lacks the model {name}:{version}: deploy the file of `bentoml export`")
         files += files_in(stored, f"{place}/")
     return files

@@ -102,6 +102,14 @@ def test_a_folder_says_its_kind_and_its_packages(tmp_path, files, kind, packages
     assert (found.runtime, needs(found)) == (kind, packages.split())
 
 
+def test_only_a_bento_in_its_store_takes_models_from_outside_its_folder(tmp_path):
+    said = "models:\n- tag: iris:abc\n"
+    write(tmp_path, {"bentos/a/1/bento.yaml": said, "tmp/upload/a/bento.yaml": said, "models/iris/abc/weights": "x"})
+    assert "models/iris/abc/weights" in [file.name for file in find_model(tmp_path / "bentos/a/1").files]
+    with pytest.raises(InvalidArgument, match="lacks the model iris:abc"):
+        find_model(tmp_path / "tmp/upload/a")
+
+
 @pytest.mark.parametrize(
     ("files", "way_out"),
     [
