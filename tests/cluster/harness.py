@@ -26,6 +26,7 @@ from unittest.mock import patch
 
 from idunno.cli.root import cli
 from idunno.cli.running import run
+from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import running_pid
 
 T = TypeVar("T")
@@ -202,7 +203,13 @@ class Cluster:
             assert missing_ok, f"{name} does not run"
             return
         os.kill(pid, signal.SIGKILL)
-        until(lambda: running_pid(self.directory / name) != pid, f"the end of {name}")
+
+        def has_ended() -> bool:
+            """While its last threads end, it has no pid that can be proved, but still the lock."""
+            holder = find_holder(self.directory / name)
+            return holder is None or holder.pid not in (None, pid)
+
+        until(has_ended, f"the end of {name}")
 
     def living(self) -> list[str]:
         return [name for name in self.names() if running_pid(self.directory / name) is not None]
