@@ -3,6 +3,8 @@
 # Rule 1: its first bytes say what it is. Names and types are hints for the rest: curl calls all a
 #         form (application/x-www-form-urlencoded) that it is not told otherwise.
 # Rule 2: for a model of texts a field of a form is one text, whatever it looks like.
+# Rule 3: so is a body as people type it, in one line without an end, unless it is JSON. For a model
+#         of any values that holds only if no cell of the line is a number: else it is a row.
 from __future__ import annotations
 
 import json
@@ -12,13 +14,16 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.input_kinds import HEAD_BYTES, SUFFIXES, is_text
-from idunno.gateway.core.forms import Field, fields, plain_fields
+from idunno.gateway.core.forms import PLAIN_BYTES_MAX, Field, fields, plain_fields
 from idunno.gateway.core.prediction import Body
 from idunno.gateway.http.request import Request
 from idunno.models.contract import TEXT, Contract, row_size
+from idunno.worker.inputs.cells import number
 
 FORM: Final = b"application/x-www-form-urlencoded"
 WHAT_TO_SEND: Final = "send a row or a list of rows as JSON, a CSV, or a picture"
+CELLS_SEEN: Final = 100
+"""Of a line that may be a row. All other requests wait while they are looked at."""
 _file_name: Final = re.compile(
     rb"[^\n,;]{1,300}(?:%b)" % "|".join(map(re.escape, SUFFIXES)).encode(), re.IGNORECASE
 ).fullmatch
@@ -44,6 +49,8 @@ def body_of(request: Request, contract: Contract | None) -> Body:
             with suppress(UnicodeDecodeError):  # the reader of files says what to do
                 return Body(json.dumps(found[0].content.decode()).encode(), "json")
         content, kind = (files or found)[0].content, (files or found)[0].type
+    elif not _hint(content, kind.lower()) and (text := _typed_text(content, contract)) is not None:
+        return Body(json.dumps(text).encode(), "json")
     if not content.strip():
         raise InvalidArgument(f"the request has no body: {WHAT_TO_SEND}")
     return Body(content, _hint(content, kind.lower()))
@@ -51,6 +58,21 @@ def body_of(request: Request, contract: Contract | None) -> Body:
 
 def _takes_a_text(contract: Contract | None) -> bool:
     return contract is not None and [(port.type, row_size(port)) for port in contract.inputs] == [(TEXT, 1)]
+
+
+def _typed_text(content: bytes, contract: Contract | None) -> str | None:
+    """None: the body is something else."""
+    takes_any = contract is not None and contract.inputs[0].meaning in ("values", "arguments")
+    if not (takes_any or _takes_a_text(contract)) or len(content) > PLAIN_BYTES_MAX:
+        return None
+    line = content.decode(errors="surrogateescape")  # what is no UTF-8 is not printable
+    if line.lstrip()[:1] in ("", "[", "{") or not line.isprintable():
+        return None
+    if line.startswith('"'):
+        with suppress(ValueError):
+            return str(json.loads(line))
+    is_row = takes_any and any(number(cell) is not None for cell in re.split("[,;|]", line, maxsplit=CELLS_SEEN))
+    return None if is_row else line
 
 
 def _record(found: list[Field]) -> Body:

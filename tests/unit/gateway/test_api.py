@@ -129,7 +129,7 @@ def test_a_form_is_its_value_or_a_row_with_names() -> None:
     texts = [content.content.decode() for content in contents if isinstance(content, Body)]
     assert json.loads(texts[0]) == "grün & gut"
     assert json.loads(texts[1]) == {"age": "3", "sex": "männlich"}
-    assert texts[2:] == ["aGVsbG8=", "[1, 2]", "1,2=3\n"]
+    assert texts[2:] == ['"aGVsbG8="', "[1, 2]", "1,2=3\n"]
 
 
 @pytest.mark.parametrize("text", ["Good, at first.\r\nThen dull.", '["a", "b"]', "{sic}"])
