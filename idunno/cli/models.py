@@ -101,7 +101,7 @@ def deploy(
             )
         with suppress(IdunnoError):  # the model is deployed all the same
             if (said := (await cluster.contract(name)).why).startswith(UNTRIED):
-                note(f"{said}; try one of your own, and `idunno rollback {name}` if it fails, too")
+                note(_untried(info, said.removeprefix(f"{UNTRIED}: ")))
         return info
 
     info = work(body)
@@ -117,6 +117,19 @@ def deploy(
             f"serve, `idunno rollback {name}` gives it up"
         )
     say_deployed(info, began)
+
+
+def _untried(info: ModelInfo, why: str) -> str:
+    """The note on a version that has answered no made-up query."""
+    if reason := why.partition("the model rejected a batch of ")[2].partition(": ")[2]:
+        what = f"it does not take made-up ones, as is usual for a model of categories or ids ({reason})"
+    else:
+        what = f"made-up ones gave no answer ({why})"
+    back = f"; `idunno rollback {info.model}` goes back" if info.version > 1 else ""
+    return (
+        f"no query has tried version {info.version} yet: {what}. Try one with `idunno predict {info.model}`, or name "
+        f"an `example` in model.toml{back}"
+    )
 
 
 def _dropped_options(before: ModelSettings, given: tuple[float, ...]) -> str:

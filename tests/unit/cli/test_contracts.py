@@ -8,6 +8,7 @@ import pytest
 
 from idunno.models import model_toml
 from idunno.models.contract import UNTRIED, Contract, PictureRule, Port, contract_name, encode
+from idunno.worker.runtimes import BatchRejected
 from tests.unit.cli.support import Terminal
 from tests.unit.client.fake import model
 
@@ -55,11 +56,18 @@ def test_the_page_says_what_is_done_to_queries_and_who_says_so(idunno: Terminal)
 
 def test_deploy_says_if_the_model_failed_on_all_made_up_queries(idunno: Terminal, tmp_path: Path) -> None:
     (tmp_path / "dog.onnx").write_bytes(b"model")
-    for why, told in ((f"{UNTRIED}: out of bounds", True), (CONTRACT.why, False)):
+    for why, told in (
+        (
+            f"{UNTRIED}: {BatchRejected(1, 'KeyError: w8')}",
+            "usual for a model of categories or ids (KeyError: w8). Try",
+        ),
+        (f"{UNTRIED}: its process died", "gave no answer (its process died). Try one with `idunno predict dog`"),
+        (CONTRACT.why, ""),
+    ):
         with_contract(idunno, msgspec.structs.replace(CONTRACT, why=why))
         idunno.fake.world.model_story = [model("dog")]
         said = idunno.ok("deploy", "dog", str(tmp_path / "dog.onnx")).err
-        assert ("out of bounds; try one of your own, and `idunno rollback dog`" in said) is told
+        assert (told in said, "no query has tried" in said) == (True, bool(told))
 
 
 def test_json_has_every_field_also_those_with_usual_values(idunno: Terminal) -> None:

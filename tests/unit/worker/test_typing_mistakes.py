@@ -3,6 +3,7 @@
 import pytest
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.contract import UNTRIED
 from tests.unit.worker.python_models import HEAD, serve, write  # noqa: F401
 
 
@@ -58,3 +59,10 @@ def test_an_example_finds_what_made_up_queries_cannot(serve, tmp_path):
         deploy("return [row['agee'] for row in batch]")
     # It also has the last word: this one would be refused for what it does with an empty row.
     assert deploy("return [row['age'] if row else nothing for row in batch]")({"age": 3}) == [3]
+
+
+def test_a_model_of_categories_counts_as_tried_by_its_example(serve, tmp_path):
+    code = "def predict(batch: list[str]): return [{'north': 1}[one] for one in batch]"
+    assert serve(code).contract.why.startswith(UNTRIED)
+    files = {"model.py": code, "model.toml": 'example = "one.json"', "one.json": '["north"]'}
+    assert "has answered its example" in serve(write(tmp_path / "given", files)).contract.why
