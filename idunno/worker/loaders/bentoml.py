@@ -2,20 +2,25 @@
 #
 # Rule 1: a query is what a client sends to the entry point: an object with its arguments. For an
 #         only argument the value will do. Services that it depends on run in the same process.
+# Rule 2: a table's row will do for an only array or DataFrame. An array gets its values in their
+#         order: as they are, and as a batch of one row if the entry point fails with that.
 from __future__ import annotations
 
 import inspect
+import math
 import os
 import shutil
 import tarfile
 import tempfile
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
 
 from idunno.base.errors import ModelFailed
+from idunno.models.columns import listed
 from idunno.models.contract import JSON, Port
 from idunno.models.kinds.bentoml import BUNDLE
 from idunno.models.kinds.interface import Form, Predictor, Setup
@@ -23,6 +28,7 @@ from idunno.worker.loaders import bentoml_bundles
 from idunno.worker.loaders.python import enter, waited
 
 ALONE: Final = "an entry point of BentoML gets each request alone"
+ARRAYS: Final = ("ndarray", "NDArray", "Tensor")
 ONE_EACH: Final[dict[str, Form]] = {"JSON": "values", "Text": "texts", "Image": "pictures"}
 """The inputs of BentoML 1.0 and 1.1 that hold one query."""
 
@@ -62,7 +68,8 @@ def _of_class(service: Any, name: str) -> Predictor:
     fields = api.input_spec.model_fields
     needed = [key for key, field in fields.items() if field.is_required()] or list(fields)[:1]
     context = {api.ctx_param: service.context} if api.ctx_param else {}
-    if len(needed) == 1 and getattr(fields[needed[0]].annotation, "__name__", "") == "Image":
+    takes = getattr(fields[needed[0]].annotation, "__name__", "") if len(needed) == 1 else ""
+    if takes == "Image":
         return _one_each(lambda picture: method(**{needed[0]: picture}, **context), "pictures")
 
     def answer(query: Any) -> Any:
@@ -79,7 +86,52 @@ def _of_class(service: Any, name: str) -> Predictor:
         return method(**arguments, **more, **context)
 
     port = Port("arguments", JSON, (None,), 0, "arguments")
-    return Predictor(lambda batch: list(map(answer, batch)), "values", [port], one_at_a_time=ALONE)
+    rows = TableRows(answer, takes, fields, is_batched=api.batchable)
+    return Predictor(lambda batch: list(map(rows.answer, batch)), "values", [port], one_at_a_time=ALONE, note=rows.note)
+
+
+class TableRows:
+    """`answer` takes other queries. `takes`: the name of the only argument's type. `is_batched`:
+    `answer` makes a batch of each query by itself."""
+
+    def __init__(
+        self, answer: Callable[[Any], Any], takes: str, arguments: Collection[str], *, is_batched: bool
+    ) -> None:
+        self._answer, self._arguments, self._is_batched = answer, frozenset(arguments), is_batched
+        self._takes_array, self._takes_frame = takes in ARRAYS, takes == "DataFrame"
+
+    def answer(self, query: Any) -> Any:
+        if self._takes_array and self._has_columns(query):
+            query = list(query.values())
+        if self._takes_frame and self._has_columns(query) and not self._is_batched:
+            return self._as_batch(query)
+        if not (self._takes_array and isinstance(query, list) and _are_cells(query)):
+            return self._answer(query)
+        row = [math.nan if cell is None else cell for cell in query]
+        try:
+            return self._answer(row)
+        except Exception:
+            with suppress(Exception):  # the first error is the one to tell
+                if not self._is_batched:
+                    return self._as_batch(row)
+            raise
+
+    def note(self, batch: Sequence[Any]) -> str:
+        orders = dict.fromkeys(tuple(query) for query in batch if self._takes_array and self._has_columns(query))
+        said = " and as ".join(map(listed, list(orders)[:2]))
+        return said and f"the entry point's array names no columns: it got them in the input's order, as {said}"
+
+    def _has_columns(self, query: Any) -> bool:
+        return isinstance(query, dict) and self._arguments.isdisjoint(query) and _are_cells(query.values())
+
+    def _as_batch(self, row: Any) -> Any:
+        result = self._answer([row])
+        has_rows = isinstance(result, list) or (bool(getattr(result, "shape", None)) and not hasattr(result, "iloc"))
+        return result[0] if has_rows and len(result) == 1 else result
+
+
+def _are_cells(values: Collection[Any]) -> bool:
+    return bool(values) and not any(isinstance(value, list | dict) for value in values)
 
 
 def _of_runners(service: Any, api: Any) -> Predictor:
