@@ -27,7 +27,7 @@ from idunno.gateway.neighbours import Neighbours
 from idunno.gateway.node_link import NodeLink, Passage
 from idunno.gateway.served import LONE, Served
 from idunno.gateway.ways import Door, RelayedPrediction, Way, end
-from idunno.scheduler.printed_lines import without_lines
+from idunno.scheduler.printed_lines import as_told_over_http
 from idunno.worker.packets import Packets
 
 log = logging.getLogger("idunno.gateway")
@@ -52,7 +52,7 @@ class Dispatcher:
         self._leaving: dict[int, Door] = {}  # doors that close when their question is answered
         self._batches: dict[str, int] = {}  # by model, of versions that nobody asks for any more
         self._slowest: defaultdict[tuple[str, int], Slowest] = defaultdict(Slowest)
-        self._deadly: dict[bytes, float] = {}  # contents that killed two processes, until when they are refused
+        self._deadly: dict[bytes, tuple[float, str]] = {}  # contents that killed two processes: refused until, how
         self._timer: asyncio.TimerHandle | None = None  # set while anything waits for an answer
         self._meter, self._demand_due = Meter(), 0.0
         self.guests = Guests(self.submit)
@@ -171,9 +171,10 @@ class Dispatcher:
             elif prediction.deaths == 1:
                 self.submit(prediction)
             else:
-                self._remember(prediction, way.key[1])
+                how = f": {as_told_over_http(way.key[0], way.death)}" if way.death else ""
+                self._remember(prediction, way.key[1], how)
                 said = f"a process of model {way.key[0]} died of this request, and a second one, too"
-                end(prediction, ModelFailed(f"{said}: {without_lines(way.death)}" if way.death else said))
+                end(prediction, ModelFailed(said + how))
 
     def is_to_ask(self, way: Way, asked: list[Prediction]) -> None:
         self._drop(way)
@@ -298,19 +299,18 @@ class Dispatcher:
         if served.stuck_doors() != served.said_stuck:
             self._tell_guests()
 
-    def _remember(self, prediction: Prediction, version: int) -> None:
+    def _remember(self, prediction: Prediction, version: int, how: str) -> None:
         log.warning("request refused from now on: it killed two processes", extra={"model": prediction.model})
         while len(self._deadly) >= DEADLY_MAX:
             del self._deadly[next(iter(self._deadly))]
         request = prediction.of if isinstance(prediction, Part) else prediction  # it comes again as a whole
-        self._deadly[digest(request, version)] = self._loop.time() + DEADLY_S
+        self._deadly[digest(request, version)] = self._loop.time() + DEADLY_S, how
 
     def _check(self, prediction: Prediction) -> None:
         """Raises ModelFailed for a request that killed two processes of this version."""
         route = self.routes.get(prediction.model)
         version = prediction.version or (route.version if route is not None else 0)
-        if self._deadly.get(digest(prediction, version), 0.0) > self._loop.time():
-            minutes = DEADLY_S / 60
-            raise ModelFailed(
-                f"this request killed two processes of model {prediction.model}: it is refused for {minutes:g} minutes"
-            )
+        until_s, how = self._deadly.get(digest(prediction, version), (0.0, ""))
+        if until_s > self._loop.time():
+            refused = f"this request is refused for {DEADLY_S / 60:g} minutes"
+            raise ModelFailed(f"{refused}, since it killed two processes of model {prediction.model}{how}")

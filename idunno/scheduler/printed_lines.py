@@ -19,3 +19,11 @@ def without_lines(error: str) -> str:
 def as_told_to(actor: Actor, owner: str, error: str) -> str:
     """`owner`: that of the model."""
     return error if actor.name == owner or actor.may(Role.ADMIN) else without_lines(error)
+
+
+def as_told_over_http(model: str, death: str) -> str:
+    """How a process has ended, and where its lines are to be seen."""
+    if LAST_LINES not in death:
+        return death
+    way = f"the model's owner sees what it printed by sending the same input with `idunno predict {model}`"
+    return f"{without_lines(death)}; {way}"

@@ -173,6 +173,7 @@ async def test_what_was_in_a_process_that_died_is_asked_again_alone_and_what_kil
             assert isinstance(question, Ask)
             assert question.rows == [1]  # alone
             if data == b"evil":
+                other.packets.send(encode(Answered(0, [], 0.0, died="exit status 3; last lines: a secret")), [])
                 other.die()
                 break
             other.packets.send(encode(Answered(question.id, [1], 0.001)), [b'"good"\n'])
@@ -183,7 +184,9 @@ async def test_what_was_in_a_process_that_died_is_asked_again_alone_and_what_kil
         Process(w)
         again = w.submit(content=b"evil")
         await again.ended()
-        assert "it is refused for 10 minutes" in str(again.error)
+        assert "is refused for 10 minutes" in str(again.error)
+        for error in map(str, (deadly.error, again.error)):
+            assert ("exit status 3" in error, "`idunno predict " in error, "secret" in error) == (True, True, False)
 
 
 def hang(w: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -240,7 +243,7 @@ async def test_what_killed_processes_is_refused_as_a_whole_and_by_that_version_a
         await request.ended()
         assert "died of this request" in str(request.error)
         request = w.submit(content=content)
-        assert "it is refused for 10 minutes" in str(request.error)
+        assert "is refused for 10 minutes" in str(request.error)
         w.dispatcher.change_routes([Route(model="m", version=2, state="deployed")], [])
         assert w.submit(content=content).error is None  # the new version may have mended that
 
