@@ -168,7 +168,9 @@ class WorkerCalls:
         self._leader_for(call, request.node)
         if self._is_known(request):
             return Empty()
-        command = ReportWorker(request.model, request.version, request.node, request.error, self._outage_ms(request))
+        is_final = request.is_final and self._cluster.machine.roster.machine_version >= 5
+        outage_ms = self._outage_ms(request)
+        command = ReportWorker(request.model, request.version, request.node, request.error, outage_ms, is_final)
         await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         return Empty()
 

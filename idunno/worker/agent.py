@@ -495,7 +495,9 @@ class Agent:
     async def _send(self, host: Host, error: str) -> None:
         model, version = host.key
         try:
-            await self.insist(WORKER_REPORT, WorkerReport(self._me, model, version, error, host.displaced_ms))
+            await self.insist(
+                WORKER_REPORT, WorkerReport(self._me, model, version, error, host.displaced_ms, host.is_final)
+            )
         except IdunnoError as refusal:
             log.info("report of a model not taken", extra={"model": model, "error": str(refusal)})
             return

@@ -6,8 +6,13 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 
+from idunno.base.errors import ModelFailed
 from idunno.coordinator.machine.records import ModelFile
 from idunno.scheduler.core.messages import Assignment
+
+
+class Unresolvable(ModelFailed):
+    """A model's requirements are at fault, not this worker."""
 
 
 class CodeOfModels:

@@ -28,7 +28,7 @@ from idunno.scheduler.core.messages import Assignment
 from idunno.scheduler.kinds import check_kind
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.cache import Cache, Part, Pin
-from idunno.worker.code_of_models import CodeOfModels
+from idunno.worker.code_of_models import CodeOfModels, Unresolvable
 from idunno.worker.contracts import Store, StoredContract
 from idunno.worker.core.cores import Cores
 from idunno.worker.model_loads import ModelLoads
@@ -84,7 +84,7 @@ class Host:
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self.cost = QueryCost()
-        self.displaced_ms = 0  # as in WorkerReport
+        self.displaced_ms, self.is_final = 0, False  # as in WorkerReport
         self._cache, self._runners, self._cores = cache, runners, cores
         self._first: Runner | None = None  # the process that may use all cores
         self._cores_used = 0.0  # by that one
@@ -337,7 +337,7 @@ class Host:
                 else:
                     await self._restart()
         except IdunnoError as error:
-            self.error = str(error)
+            self.error, self.is_final = str(error), isinstance(error, Unresolvable)
             log.warning("model not set up", extra={"model": model, "error": self.error})
             self._step("failed")
             await self._end_all()

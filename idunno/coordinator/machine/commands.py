@@ -286,6 +286,7 @@ class ReportWorker(Record, frozen=True, tag="report-worker"):
     node: NodeId
     error: str = ""  # "" means ready
     outage_ms: int = 0  # is added to that of the ModelRecord; only from machine version 5 on
+    is_final: bool = False  # other workers would fail alike; only from machine version 5 on
 
 
 class CountQueries(Record, frozen=True, tag="count-queries"):

@@ -196,6 +196,8 @@ class ModelRecord(Record, frozen=True):
     # For how long nobody could answer while it was set up, because the only worker of the version
     # that served had no room for both; written from machine version 5 on.
     outage_ms: int = 0
+    # Other workers would repeat the last of `failures`; written from machine version 5 on.
+    failure_is_final: bool = False
 
 
 class Output(Record, frozen=True):

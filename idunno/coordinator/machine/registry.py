@@ -448,6 +448,10 @@ class Registry:
         if error:
             line = f"{name_of(node)}: {error[:ERROR_MAX]}"
             record = msgspec.structs.replace(record, failures=(*record.failures, line)[-FAILURES_KEPT:])
+        is_final = command.is_final and record.before == NEVER_SERVED and all(w.state != "ready" for w in workers)
+        if is_final:  # the others need not try
+            record = msgspec.structs.replace(record, workers=tuple(w for w in workers if w.state == "failed"))
+        record = msgspec.structs.replace(record, failure_is_final=is_final)
         self._put(record, name_of, lost=f"{name_of(node)}: {error[:ERROR_MAX]}")
         now = self.version(model, version)
         return ModelResult(model, version, now.state if now is not None else "undeployed")
@@ -472,7 +476,8 @@ def judge(record: ModelRecord, name_of: NameOf, lost: str = "") -> ModelRecord:
     one ready worker less, if it has.
 
     deployed: a worker is ready; and no worker is still being set up, or the model served before.
-    failed: no worker is ready, and FAILURES_ALLOWED setups have failed since the model last served.
+    failed: no worker is ready, and FAILURES_ALLOWED setups have failed since the model last served,
+    or one that others would only repeat.
     undeployed: otherwise, and if somebody unloaded it. A worker that failed is not waited for any
     more; the scheduler replaces it.
     """
@@ -483,7 +488,7 @@ def judge(record: ModelRecord, name_of: NameOf, lost: str = "") -> ModelRecord:
     if ready and (not pending or record.state == "deployed"):
         return msgspec.structs.replace(record, state="deployed", reason="", failures=())
     failed = len(record.failures)
-    if not ready and failed >= FAILURES_ALLOWED:
+    if not ready and failed >= (1 if record.failure_is_final else FAILURES_ALLOWED):
         reason = f"{failed} workers could not set it up: {'; '.join(record.failures)}"
         return msgspec.structs.replace(record, state="failed", reason=reason)
     if record.unloaded_by:

@@ -153,6 +153,7 @@ class WorkerReport(msgspec.Struct, frozen=True):
     version: int
     error: str = ""  # "" means ready
     displaced_ms: int = 0  # for how long its set-up left no room for another version of the model
+    is_final: bool = False  # other workers would fail alike
 
 
 class Demand(msgspec.Struct, frozen=True):

@@ -2,6 +2,8 @@
 #
 # Rule 1: only wheels are taken, because to build a package is to run its code with a network.
 # Rule 2: if a model brings wheels, they are tried alone first, without any network.
+# Rule 3: if the index has answered and nothing fits, no other worker asks again. An index that is
+#         silent, or a full disk, may be this worker's own trouble.
 from __future__ import annotations
 
 import hashlib
@@ -11,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import ModelFailed
+from idunno.worker.code_of_models import Unresolvable
 from idunno.worker.environments.pip_settings import PipSettings, pip_settings
 from idunno.worker.environments.wheel_lists import Wheel
 from idunno.worker.helper_process import finished
@@ -22,6 +25,8 @@ from idunno.worker.stored_files import on_disk
 BROUGHT: Final = "brought"
 """The folder with the model's own wheels, below the one in which the resolver works."""
 OPTIONS: Final = ("--only-binary=:all:", "--no-cache-dir", "--disable-pip-version-check", "--progress-bar=off")
+NOTHING_FITS: Final = ("ERROR: only wheels for Python ", "ERROR: ResolutionImpossible")
+"""How the last line of pip_process.py begins then."""
 
 
 class Resolver:
@@ -46,9 +51,9 @@ class Resolver:
         try:
             return await self._download(folder, brought, settings, lines)
         except ModelFailed as error:
-            if not alone or alone.partition(" | ")[0] in str(error):
-                raise
-            raise ModelFailed(f"{error}; with wheels/ alone: {alone}") from error
+            more = f"; with wheels/ alone: {alone}" if alone.partition(" | ")[0] not in str(error) else ""
+            is_final = not pins and lines.newest().startswith(NOTHING_FITS)
+            raise (Unresolvable if is_final else ModelFailed)(f"{error}{more}") from error
 
     async def _download(self, folder: Path, brought: str, index: PipSettings | None, lines: LastLines) -> list[Wheel]:
         arguments = ["download", *OPTIONS, "--dest=wheels", f"-r{folder}/wanted.txt", f"-c{folder}/pins.txt"]

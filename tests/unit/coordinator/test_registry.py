@@ -72,6 +72,17 @@ def test_after_three_failed_workers_and_none_ready_it_failed_with_each_reason() 
     assert record(world).failures == ()
 
 
+def test_a_failure_that_others_would_repeat_ends_the_deploy_unless_a_worker_is_ready() -> None:
+    world = World.newest()
+    final = c.ReportWorker("digits", 1, N1, "no such package", is_final=True)
+    world.deploy(assign=(N1, N2, N3))
+    assert world.do(final, SYSTEM).state == "failed"
+    assert [worker.node for worker in record(world).workers] == [N1]
+    assert world.deploy(assign=(N1, N2)) == 2
+    report(world, N2, version=2)
+    assert world.do(msgspec.structs.replace(final, version=2), SYSTEM).state == "deployed"
+
+
 def test_one_failed_worker_is_not_waited_for() -> None:
     world = World()
     world.deploy(assign=(N1, N2))

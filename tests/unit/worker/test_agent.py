@@ -35,6 +35,7 @@ from idunno.scheduler.core.messages import (
 from idunno.wire.calls import Empty, Method
 from idunno.worker import agent, model_host
 from idunno.worker.agent import Agent, WorkerConfig
+from idunno.worker.code_of_models import Unresolvable
 from idunno.worker.model_process import ChildFactory, ModelDied, Runner, RunnerFactory
 from idunno.worker.protocol import Counted, Loaded, Ran
 from idunno.worker.sandboxes import Sandboxes
@@ -289,6 +290,14 @@ async def test_a_model_that_cannot_be_set_up_is_reported_and_tried_again_when_it
     async with world(tmp_path, processes) as w:
         await until(lambda: len(w.scheduler.reports) == 2)
         assert w.scheduler.reports == [WorkerReport(ME, "m", 1, "m.onnx cannot be loaded"), WorkerReport(ME, "m", 1)]
+
+
+async def test_a_failure_that_other_workers_would_repeat_is_reported_as_final(tmp_path: Path) -> None:
+    processes = Processes()
+    processes.load_errors = [Unresolvable("no such package")]
+    async with world(tmp_path, processes) as w:
+        await until(lambda: bool(w.scheduler.reports))
+        assert w.scheduler.reports[0] == WorkerReport(ME, "m", 1, "no such package", is_final=True)
 
 
 async def test_a_fault_of_idunno_itself_fails_the_set_up_instead_of_leaving_its_deployer_waiting(

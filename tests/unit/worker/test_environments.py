@@ -17,6 +17,7 @@ from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import Block, ModelFile
 from idunno.models.requirements import read_requirements
 from idunno.scheduler.core.messages import Assignment
+from idunno.worker.code_of_models import Unresolvable
 from idunno.worker.environments.environments import Environments, Progress
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.pip_settings import pip_settings
@@ -91,7 +92,9 @@ async def test_one_worker_resolves_and_others_install_the_same_without_an_index(
 @pytest.mark.slow
 async def test_a_failure_has_pips_last_lines_and_is_not_stored(tmp_path, index):
     store = Store()
-    with pytest.raises(ModelFailed, match=r"^pip cannot resolve requirements.txt: Could not find .* low==9 .*2.0, 3.0"):
+    with pytest.raises(
+        Unresolvable, match=r"^pip cannot resolve requirements.txt: Could not find .* low==9 .*2.0, 3.0"
+    ):
         await installed(worker(tmp_path, store, PIP_INDEX_URL=index), [store.file("requirements.txt", b"low==9")])
     assert not store.named
 
@@ -105,6 +108,7 @@ async def test_an_index_that_does_not_answer_is_named_without_its_password(tmp_p
         with pytest.raises(ModelFailed, match=f"the index does not answer at http://.*{place}") as caught:
             await installed(environments, [store.file("requirements.txt", b"low")])
     assert "hunter2" not in str(caught.value)
+    assert not isinstance(caught.value, Unresolvable)  # another worker may reach it
 
 
 @pytest.mark.slow
