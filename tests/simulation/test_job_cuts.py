@@ -1,5 +1,5 @@
-# A job whose queries get cheaper and dearer is cut anew while its schedulers die or freeze. The
-# jobs of the other worlds are too short for that.
+# A long job whose queries get cheaper and cheaper is cut anew twice, and each time its
+# scheduler dies or freezes.
 from __future__ import annotations
 
 import asyncio
@@ -11,7 +11,7 @@ from tests.seeds import cases
 from tests.simulation.scenario import make
 from tests.simulation.world import World
 
-QUERIES = 1_500
+QUERIES = 2_500
 
 
 @pytest.mark.parametrize("seed", cases([0], range(1, 12)))
@@ -25,7 +25,7 @@ def test_each_query_is_answered_once_and_in_order(seed: int) -> None:
         running = asyncio.ensure_future(client.inside(lambda: client.run_job("model", QUERIES, 0)))
         await world.until(lambda: cluster.promises.jobs, "the job is submitted")
         [job] = cluster.promises.jobs
-        for cuts, query_s in enumerate((0.06, 0.005)):
+        for cuts, query_s in enumerate((0.022, 0.002)):  # the tries have taken 0.1 s a query
             leader = await world.has_leader()
             ledger = leader.node.coordinator.machine.ledger
             await world.until(lambda ledger=ledger: ledger.job(job).state == "running", "the job is planned")
