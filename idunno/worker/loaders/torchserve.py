@@ -3,7 +3,7 @@
 #
 # Rule 1: a query is the body of a request: a JSON value if it is a list or an object, else bytes.
 #         TorchServe goes by the request's Content-Type, which a query does not have. So a handler
-#         that fails gets the same as bytes, and then as a text.
+#         that fails gets each alone: as before, as bytes, and then as a text.
 # Rule 2: a handler gets one request at a time, as by TorchServe's default, unless it is one of
 #         TorchServe's own or its configuration has a batchSize.
 from __future__ import annotations
@@ -79,6 +79,8 @@ def _answers(service: Any, batch: Sequence[bytes]) -> list[Any]:
         try:
             return list(map(_answer, _handled(service, bodies)))
         except Exception as error:  # noqa: BLE001 - the handler's own code
+            if len(batch) > 1:  # one body must not decide in which form the others come
+                return [answer for body in batch for answer in _answers(service, [body])]
             failures.append(error)
     raise failures[0]
 
