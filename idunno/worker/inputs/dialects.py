@@ -155,8 +155,9 @@ def _is_bare(records: Sequence[Sequence[str]]) -> bool:
 
 
 def _has_backslashes(lines: Sequence[str]) -> bool:
-    """Whether a backslash stands before quotes and other backslashes, and nowhere else."""
-    before_quotes = any('\\"' in line for line in lines)
+    """Whether a backslash stands before quotes and other backslashes, and nowhere else. Two of them
+    before a quote prove nothing: a text may end so."""
+    before_quotes = any('\\"' in line.replace("\\\\", "") for line in lines)
     return before_quotes and not any("\\" in re.sub(r'\\["\\]', "", line) for line in lines)
 
 

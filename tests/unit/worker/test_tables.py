@@ -115,6 +115,7 @@ TEXTS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0\
     st.sampled_from(WRITERS),
 )
 @example(["one\r\ntwo", '"', "'", "\\", " a", "#b"], WRITERS[0])
+@example(["\\\\"], {"quoting": csv.QUOTE_ALL})
 @settings(max_examples=80, deadline=None)
 def test_texts_read_back_as_they_were_written(texts: list[str], way: dict[str, Any]) -> None:
     assume(any(map(str.strip, texts)))
