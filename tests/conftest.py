@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import ctypes
 import gc
+import importlib.util
 import inspect
 import os
 import signal
@@ -23,6 +24,27 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # A shell has its background jobs ignore Ctrl-C, and processes inherit that. A test that interrupts
 # one would wait for ever.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def _seed_properties() -> None:
+    """Have Hypothesis draw the same examples in each run, however busy the machine is. Only
+    IDUNNO_LONG searches for new ones."""
+    from hypothesis import HealthCheck, settings
+    from hypothesis.internal.conjecture import providers
+
+    is_seeded = not os.environ.get("IDUNNO_LONG")
+    settings.register_profile(
+        "idunno", derandomize=is_seeded, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    )
+    settings.load_profile("idunno")
+    if is_seeded and hasattr(providers, "_get_local_constants"):
+        # It would also draw constants of the modules that earlier tests happen to have loaded. No
+        # setting turns that off.
+        providers._get_local_constants = lambda: providers._local_constants
+
+
+if importlib.util.find_spec("hypothesis") is not None:  # the environments of other clients lack it
+    _seed_properties()
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
 _mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
