@@ -15,7 +15,7 @@ import pytest
 
 from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import running_pid
-from tests.cluster.harness import DIGITS, Cluster, free_ports, until
+from tests.cluster.harness import DIGITS, Cluster, CommandFailed, free_ports, until
 
 pytestmark = pytest.mark.cluster
 
@@ -100,7 +100,8 @@ def test_top_runs_until_q_and_leaves_the_terminal_as_it_was(cluster):
 
 
 def test_the_last_lines_of_a_killed_node_are_found(cluster):
-    cluster.look("grep", "x", "--files", "last-words", where=str(cluster.directory / "n2"))  # n2 logs that
+    with pytest.raises(CommandFailed, match="no node has searched"):
+        cluster.look("grep", "x", "--files", "last-words", where=str(cluster.directory / "n2"))  # n2 logs that
     copies = "n?/log-copies/*.n2.jsonl"
     until(lambda: sum("last-words" in path.read_text() for path in cluster.directory.glob(copies)) == 2, "two copies")
     cluster.kill("n2")
