@@ -6,10 +6,11 @@ from typing import Final, NamedTuple
 TASK_US: Final = 250_000
 """A task should take about a quarter of a second. Then handing it out takes 0.4 % of it (1 ms). A
 lost worker loses no more than that, and another model waits no longer than that for its turn."""
-CHEAP_QUERIES: Final = 256
+CHEAP_QUERIES: Final = 64
 CHEAP_US: Final = 100_000
 """A task with more than CHEAP_QUERIES takes only so long. Shares are counted in queries, so a large
-task would put its model seconds ahead of one with dearer queries."""
+task would put its model seconds ahead of one with dearer queries. With 256, the rates of two
+models were up to 7 % apart instead of 2 %."""
 SHARE_US: Final = 25_000
 """A job that is less than a task for each worker is shared among those that have the model loaded,
 in tasks that take at least this. Shorter ones would cost more to hand out and store than they

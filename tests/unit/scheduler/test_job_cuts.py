@@ -64,11 +64,11 @@ async def test_tasks_shrink_if_later_queries_cost_more():
     async with World() as world:
         await begin(world, 8_000, query_us=1_000)
         outputs = await work(
-            world, lambda lease: (lease.last - lease.first) * (1_000 if lease.first < 2_000 else 5_000)
+            world, lambda lease: (lease.last - lease.first) * (1_000 if lease.first < 2_000 else 10_000)
         )
-        assert (sizes(outputs)[0], sizes(outputs)[-1]) == (250, 50)
+        assert (sizes(outputs)[0], sizes(outputs)[-1]) == (100, 25)
         said = " ".join(one.why for one in (await world.call(EXPLAIN, Explain("j1"))).decisions)
-        assert "are cut into tasks of 50: those of 250 take about 1250 ms" in said
+        assert "are cut into tasks of 25: those of 100 take about 1000 ms" in said
 
 
 @pytest.mark.parametrize(

@@ -68,7 +68,8 @@ def test_the_spread_is_over_models_that_had_work_all_the_time_by_weight() -> Non
         (7, 1_000, 1_000, 4, 7),  # chosen by a user
         (100_000, 1_000_000, 0, 4, QUERIES_MAX),
         (0, 1_000, 0, 4, QUERIES_UNMEASURED),
-        (0, 10_000, 1_000, 4, 250),  # 1 ms a query: a quarter of a second
+        (0, 10_000, 5_000, 4, 50),  # 5 ms a query: a quarter of a second
+        (0, 10_000, 1_000, 4, 100),  # 1 ms a query: a tenth
         (0, 100, 1_000_000, 4, 1),  # 1 s a query
         (0, 10_000_000, 1, 4, 65_360),  # tasks of one size, at most QUERIES_MAX
         (0, 20_000, 5, 4, 5_000),  # 0.1 s of work: one task for each worker
