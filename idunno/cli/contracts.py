@@ -9,7 +9,7 @@ import click
 
 from idunno.cli import quality, render
 from idunno.cli.running import result, work
-from idunno.models.contract import DEFAULT
+from idunno.models.contract import DEFAULT, UNTRIED, call_timeout_s
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -52,6 +52,8 @@ def _json(found: ModelContract) -> dict[str, Any]:
 
 
 def _page(found: ModelContract, days: Quality | None) -> Iterator[str]:
+    from idunno.client.contracts import HOW_TO_MERGE, could_merge
+
     yield f"{found.model} version {found.version} ({found.kind}) is {found.state}"
     if others := [str(version) for version in found.versions if version != found.version]:
         yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
@@ -78,7 +80,15 @@ def _page(found: ModelContract, days: Quality | None) -> Iterator[str]:
         False: "run one at a time",
         None: "the first real ones decide if they run together",
     }
-    yield f"  {together[found.batched]}{found.why and f': {found.why}'}"
+    why = "" if found.batched and found.why.startswith(UNTRIED) else found.why
+    yield f"  {together[found.batched]}{why and f': {why}'}"
+    if found.whole and not found.batched:
+        yield "  that is for jobs: each request is one call"
+    elif could_merge(found):
+        yield f"  each request gets a call of its own; {HOW_TO_MERGE}"
+    elif found.batched and found.merged:
+        yield "  different requests may share a call"
+    yield f"  a call may take {call_timeout_s(found):g} s"
     if found.batch:
         yield f"  a run takes exactly {render.counted(found.batch, 'query', 'queries')}"
     yield from quality.lines(days)

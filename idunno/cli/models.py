@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -16,8 +16,11 @@ from idunno.cli.wait_reason import WaitReason
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.scheduler.core.api import ModelInfo, WorkerRow
+    from idunno.scheduler.core.api import Explanation, ModelInfo, WorkerRow
     from idunno.scheduler.core.application_api import ModelSettings
+
+SLOW_S: Final = 10.0
+"""A deploy that has taken so long tells at once why a worker has given up."""
 
 
 @command("deploy", example="idunno deploy digits digits.onnx --workers 3")
@@ -74,7 +77,11 @@ def deploy(
         for worker in info.workers:
             if shown.get(worker.node) != worker.state:
                 shown[worker.node] = worker.state
-                note(f"{worker.node}: {worker.state}")  # the reason of a failure is reported once, at the end
+                note(f"{worker.node}: {worker.state}")
+        # A deploy that fails soon gives each reason once, in its error.
+        for failure in info.failures if info.state != "failed" and time.monotonic() - began > SLOW_S else ():
+            if failure not in said_lines:
+                told(failure)
 
     async def body(cluster: Cluster) -> ModelInfo:
         from idunno.models.contract import UNTRIED
@@ -312,7 +319,17 @@ def explain(what: str) -> None:
     waits for."""
     from idunno.cli.quorum import with_quorum
 
-    answer = work(lambda cluster: with_quorum(cluster, cluster.explain(what)))
+    async def body(cluster: Cluster) -> Explanation:
+        from idunno.client.contracts import HOW_TO_MERGE, could_merge
+
+        answer = await with_quorum(cluster, cluster.explain(what))
+        with suppress(IdunnoError):  # the explanation is complete without this advice
+            is_waiting = any(row.model == what and row.waiting for row in (await cluster.rates()).models)
+            if is_waiting and could_merge(await cluster.contract(what)):
+                note(f"rows are waiting for {what}, which gets each request in a call of its own; {HOW_TO_MERGE}")
+        return answer
+
+    answer = work(body)
 
     def show() -> None:
         click.echo(f"{render.printable(answer.what)}: {render.printable(answer.waits_for) or 'waits for nothing'}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Iterator
+from typing import Final
 
 import msgspec
 
@@ -15,6 +16,11 @@ from idunno.client.transfer import sink_of
 from idunno.models.contract import DEFAULT, Contract, contract_name, decode, fits_labels, takes_files, takes_whole
 from idunno.quality.api import QUALITY, Quality
 from idunno.scheduler.core.api import GET_MODEL, VERSIONS, ByModel, GetModel, ModelInfo
+
+HOW_TO_MERGE: Final = (
+    "if each row's output depends on that row alone, `batch = true` in its model.toml lets requests share a call, "
+    "which is faster under load"
+)
 
 
 class ModelContract(Contract, AsDataclass, frozen=True, kw_only=True, omit_defaults=False):
@@ -74,10 +80,19 @@ class Contracts(Folders):
         return info.runtime != "onnx" and takes_files(await self._stored_contract(info, deadline))
 
 
+def could_merge(contract: Contract) -> bool:
+    """Whether the model has passed the batch-invariance check, and only its owner's word is
+    missing."""
+    return bool(contract.batched) and contract.merged is False
+
+
 def to_know(model: str, contract: Contract) -> Iterator[str]:
     """What the user of a new model must know, in one line each."""
     if contract.batched is False and contract.batch != 1:
-        yield f"{model} answers one query at a time{contract.why and f': {contract.why}'}"
+        where = " in jobs, and each request whole" if contract.whole else ""
+        yield f"{model} answers one query at a time{where}{contract.why and f': {contract.why}'}"
+    if could_merge(contract):
+        yield f"{model} gets each request in a call of its own; {HOW_TO_MERGE}"
     if unknown := contract.sources.get("missing"):
         yield (
             f"{unknown}, so which one is a missing text is not known: it stays empty, unless the model's .toml says "

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, NotFound, TooLarge
 from idunno.base.structs import AsDataclass
@@ -16,6 +17,7 @@ from idunno.client.job_input import stored_name
 from idunno.client.python_input import open_path, open_value
 from idunno.models.contract import Contract
 from idunno.scheduler.core.api import GET_MODEL, PREDICT, GetModel, PredictFile
+from idunno.scheduler.core.api import Prediction as Predicted
 from idunno.wire.attempts import Attempts, may_pass
 from idunno.wire.calls import BODY_BYTES_MAX
 
@@ -56,7 +58,14 @@ class Predictions(Applications):
         content, kind = await self._content(model, data, deadline)
         if len(content) > BYTES_MAX:
             raise TooLarge(f"the input has {len(content)} bytes, and may have {BYTES_MAX}: use `infer` for it")
-        request = PredictFile(model, version, kind, os.environ.get("TRACEPARENT", "").strip())
+        request = PredictFile(model, version, kind, os.environ.get("TRACEPARENT", "").strip(), self._timeout_s is None)
+        done, lines = await self._insist(request, content, deadline)
+        if done.needs_s:
+            done, lines = await self._insist(replace(request, may_wait=False), content, self._deadline(done.needs_s))
+        outputs = [msgspec.json.decode(line) for line in lines.splitlines()]
+        return Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
+
+    async def _insist(self, request: PredictFile, content: bytes, deadline: Deadline) -> tuple[Predicted, bytearray]:
         attempts = Attempts(PREDICT.name, deadline.left_s, changes=False)
         async for left_s in attempts:
             try:
@@ -66,7 +75,7 @@ class Predictions(Applications):
                 attempts.failed(error, passes=may_pass(error) and not isinstance(error, DeadlineExceeded))
         raise attempts.late()
 
-    async def _predict(self, request: PredictFile, content: bytes, timeout_s: float) -> Prediction:
+    async def _predict(self, request: PredictFile, content: bytes, timeout_s: float) -> tuple[Predicted, bytearray]:
         view, answer = memoryview(content), bytearray()
         async with self.session.open(PREDICT, request, timeout_s=timeout_s) as stream:
             for at in range(0, len(view), BODY_BYTES_MAX):
@@ -74,9 +83,7 @@ class Predictions(Applications):
             await stream.end()
             while (item := await stream.receive()) is not None:
                 answer += item.body
-            done = await stream.answer()
-        outputs = [msgspec.json.decode(line) for line in answer.splitlines()]
-        return Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
+            return await stream.answer(), answer
 
     async def _content(self, model: str, data: Any, deadline: Deadline) -> tuple[bytes, str]:
         """`data` as a file, and its kind."""

@@ -16,7 +16,7 @@ from idunno.gateway import application_answers
 from idunno.gateway.answers import Answers
 from idunno.gateway.core.access import Key
 from idunno.gateway.core.history import NodeRequest
-from idunno.gateway.core.prediction import DEADLINE_S, Prediction, Relayed
+from idunno.gateway.core.prediction import DEADLINE_MAX_S, Prediction, Relayed
 from idunno.gateway.messages import (
     AskApplication,
     Called,
@@ -195,7 +195,7 @@ def take_question(
     except DecodeError as error:
         reply(Predicted(asked.id, code=error.code, text=str(error)), ())
         return
-    submit(FromElsewhere(asked, Relayed(question, data), client, now + min(question.left_s, 10 * DEADLINE_S), reply))
+    submit(FromElsewhere(asked, Relayed(question, data), client, now + min(question.left_s, DEADLINE_MAX_S), reply))
 
 
 class FromElsewhere(RelayedPrediction):

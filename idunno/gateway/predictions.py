@@ -27,6 +27,7 @@ from idunno.gateway.neighbours import Neighbours
 from idunno.gateway.node_link import NodeLink, Passage
 from idunno.gateway.served import LONE, Served
 from idunno.gateway.ways import Door, RelayedPrediction, Way, end
+from idunno.models.timeouts import TIMED_OUT
 from idunno.scheduler.printed_lines import as_told_over_http
 from idunno.worker.packets import Packets
 
@@ -95,7 +96,7 @@ class Dispatcher:
             self.routes.pop(model, None)
             self._batches.pop(model, None)
         for served in self._served.values():
-            served.holders = self._holders(served.key)
+            self._update(served)
         for model, version in list(self._slowest):
             if model not in self.routes or self.routes[model].of(version) is None:
                 del self._slowest[model, version]
@@ -168,6 +169,11 @@ class Dispatcher:
             if isinstance(prediction, RelayedPrediction):
                 prediction.over = True
                 prediction.died(way.death)
+            elif prediction.deaths == len(asked) == 1 and way.death.startswith(TIMED_OUT):  # it would again
+                end(
+                    prediction,
+                    ModelFailed(f"model {way.key[0]} was stopped: {as_told_over_http(way.key[0], way.death)}"),
+                )
             elif prediction.deaths == 1:
                 self.submit(prediction)
             else:
@@ -207,13 +213,14 @@ class Dispatcher:
         served = self._served.get(key)
         if served is None:
             served = self._served[key] = Served(key, self, self._link, self.neighbours)
-            served.holders = self._holders(key)
+            self._update(served)
         return served
 
-    def _holders(self, key: tuple[str, int]) -> tuple[str, ...]:
-        route = self.routes.get(key[0])
-        asked = None if route is None else route.of(key[1])
-        return () if asked is None else asked.holders
+    def _update(self, served: Served) -> None:
+        """Tell it what its route says now."""
+        route = self.routes.get(served.key[0])
+        asked = None if route is None else route.of(served.key[1])
+        served.holders, served.queue.contract = ((), None) if asked is None else (asked.holders, asked.contract)
 
     def _flush_planned(self, served: Served) -> None:
         served.planned = False
@@ -291,8 +298,11 @@ class Dispatcher:
     def _relieve(self, served: Served) -> None:
         """Give a second try to what is stuck. The nodes do that for what goes through them."""
         slowest, now = self._slowest[served.key], time.monotonic()
+        contract = served.queue.contract
+        # A call that model.toml allows is not stuck, and a second one would block another process.
+        allowed_s = 0.0 if contract is None else contract.timeout_s
         for way in list(served.busy_ways()):
-            if not isinstance(way, Passage) and way.is_overdue(slowest, now):
+            if not isinstance(way, Passage) and way.is_overdue(slowest, now - allowed_s):
                 for prediction in way.stick():
                     prediction.deaths += 1
                     self.submit(prediction)

@@ -13,7 +13,7 @@ import logging
 import math
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final, Protocol
 
@@ -259,20 +259,18 @@ def _question(number: int, batch: list[Prediction], now: float) -> tuple[Questio
     left_s = max(map(_DEADLINE, batch)) - now
     content = first.content
     if isinstance(content, Relayed):
-        question = content.question
-        if isinstance(question, Ask):
-            return Ask(number, question.rules, question.rows, question.sizes, question.tensors, left_s), [content.data]
-        return AskBody(number, question.kind, question.sizes, question.tensors, left_s), [content.data]
+        return msgspec.structs.replace(content.question, id=number, left_s=left_s), [content.data]
+    tensors = not first.values
     if isinstance(content, Body):
         files = list(map(_FILE, batch))
-        return AskBody(number, content.kind, list(map(len, files)), not first.values, left_s), files
+        return AskBody(number, content.kind, list(map(len, files)), tensors, left_s, True), files
     if len(batch) == 1:
-        sizes = list(map(len, content.inputs))
-        return Ask(number, content.digest, [content.rows], sizes, not first.values, left_s), content.inputs
+        return Ask(
+            number, content.digest, [content.rows], list(map(len, content.inputs)), tensors, left_s
+        ), content.inputs
     columns = list(zip(*map(_INPUTS, batch), strict=True))
     sizes = [sum(map(len, column)) for column in columns]
-    asked = Ask(number, content.digest, list(map(_ROWS, batch)), sizes, not first.values, left_s)
-    return asked, sum(columns, ())
+    return Ask(number, content.digest, list(map(_ROWS, batch)), sizes, tensors, left_s, True), sum(columns, ())
 
 
 def _outputs(answered: Answered, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:
@@ -283,7 +281,9 @@ def _outputs(answered: Answered, data: bytes, count: int, version: int) -> list[
         raise ValueError(f"{len(rows)} requests were answered, not {count}")
     found: list[Outputs | IdunnoError] = []
     first = 0
-    if answered.outputs:
+    if answered.apart:
+        found += _apart(answered, data, version)
+    elif answered.outputs:
         columns = []
         for output in answered.outputs:
             columns.append(_tensors(output, data[first : first + output.size], rows))
@@ -304,6 +304,20 @@ def _outputs(answered: Answered, data: bytes, count: int, version: int) -> list[
         code = refusal.code if refusal.code in REFUSALS else ModelFailed.code
         found[refusal.request] = from_code(code, refusal.text)
     return found
+
+
+def _apart(answered: Answered, data: bytes, version: int) -> Iterator[Outputs]:
+    """For each request its own outputs. Raises ValueError, LookupError."""
+    refused = {refusal.request for refusal in answered.refused}
+    each = len(answered.outputs) // max(1, len(answered.rows) - len(refused))
+    place = first = 0
+    for request, rows in enumerate(answered.rows):
+        tensors = []
+        for _ in range(0 if request in refused else each):
+            output = answered.outputs[place]
+            tensors += _tensors(output, data[first : first + output.size], [rows])
+            place, first = place + 1, first + output.size
+        yield Outputs(version, (), tuple(tensors))
 
 
 def _tensors(output: Output, data: bytes, rows: list[int]) -> list[Tensor]:

@@ -15,6 +15,7 @@ import msgspec
 
 from idunno.base.errors import DecodeError
 from idunno.base.structs import AsDataclass
+from idunno.models.timeouts import CALL_S
 
 CONTRACTS: Final = ".idunno/contracts/"
 RULES: Final = "2"
@@ -39,6 +40,10 @@ RESAMPLES: Final = ("nearest", "lanczos", "bilinear", "bicubic", "box", "hamming
 
 UNTRIED: Final = "made-up queries cannot be run"
 """How `why` begins if the model failed all of them when it was loaded. It may take others."""
+INTERACT: Final = "changes with the other queries of a run"
+"""How `why` ends if the rows of a call change each other's outputs."""
+ONE_BY_ONE: Final = "each row was run by itself, because rows in one call change each other's outputs or their order"
+"""The note for whoever sent several rows to such a model."""
 DEFAULT: Final = "default"
 """In `sources`: neither the model nor a file beside it says anything of this part."""
 
@@ -96,7 +101,7 @@ class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     inputs: tuple[Port, ...]
     outputs: tuple[Port, ...]
     batch: int = 0  # a run takes exactly so many rows; 0: any number
-    batched: bool | None = None  # whether queries run together; None: the first real ones decide
+    batched: bool | None = None  # whether one caller's queries run together; None: the first real ones decide
     why: str = ""  # why they do, or do not
     picture: PictureRule | None = None
     labels: tuple[str, ...] = ()  # the names of an output's values
@@ -105,6 +110,10 @@ class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     files: str = ""  # a digest of the model's files: another model may get the same name and version
     description: str = ""  # what the model's file says of it
     stated_version: str = ""  # what the model's file calls its version, as "1.0"
+    merged: bool | None = None  # whether different requests may share a call; None: stored by a release without it
+    whole: bool = False  # a request is one call whatever `batched` says, which is then only about jobs
+    timeout_s: float = 0.0  # for one call, from model.toml; 0: the default
+    load_timeout_s: float = 0.0  # likewise
 
 
 def contract_name(model: str, version: int) -> str:
@@ -125,9 +134,32 @@ def encode(contract: Contract) -> bytes:
 def decode(content: bytes | bytearray | memoryview) -> Contract:
     """Raises DecodeError."""
     try:
-        return msgspec.json.decode(content, type=Contract)
+        found = msgspec.json.decode(content, type=Contract)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise DecodeError(f"{len(content)} bytes are not a contract of a model: {error}") from error
+    if _is_outdated(found):
+        return msgspec.structs.replace(found, batched=None, why="an earlier release checked it less strictly")
+    return found
+
+
+def _is_outdated(contract: Contract) -> bool:
+    """Whether the verdict is that of a check which tried no other order and no missing values, and
+    which any random output passed."""
+    if contract.merged is not None or contract.batch or "batch" in contract.sources:
+        return False
+    if contract.kind == "onnx":
+        return contract.why == "answers are random"
+    return bool(contract.batched) or contract.why.endswith(INTERACT)
+
+
+def runs_one_by_one(contract: Contract) -> bool:
+    """Whether the check has found that rows must not meet, so that a job runs each by itself."""
+    return contract.batched is False and contract.why.endswith(INTERACT)
+
+
+def call_timeout_s(contract: Contract | None) -> float:
+    """After this time a call ends the model's process."""
+    return (contract is not None and contract.timeout_s) or CALL_S
 
 
 def row_size(port: Port) -> int | None:

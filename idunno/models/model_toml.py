@@ -11,6 +11,7 @@ import json
 import re
 import tomllib
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Annotated, Any, Final, TypeAlias, get_type_hints
 
 import msgspec
@@ -18,8 +19,12 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.models.contract import RESAMPLES, TEXT, Contract, PictureRule, Port
 from idunno.models.parts import Parts, PortParts
+from idunno.models.timeouts import CALL_S, LOAD_S, TIMEOUT_MAX_S, Timeouts
 
 NAME: Final = "model.toml"
+FILE_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Of this and other files beside the model that may say something about it. The largest tokenizers
+have more, and say nothing."""
 COLUMNS: Final = 100
 """The length of a written line, where its parts can be parted."""
 MEANINGS: Final = ("numbers", "text", "picture")
@@ -35,7 +40,9 @@ CHOICES: Final[dict[str, tuple[str, ...]]] = {
     "layout": ("CHW", "HWC", "HW", "flat"),
 }
 POSSIBLE: Final = {
-    "batch": "true or false: whether queries run together",
+    "batch": "true: rows are independent, so that requests may share a call; false: one row a call",
+    "timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long one call may take",
+    "load_timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long loading may take",
     "labels": 'a list of texts, or the name of a text file in the model\'s folder, such as "labels.txt"',
     "example": 'the name of an input in the model\'s folder, such as "rows.csv"',
     "top_k": "a whole number from 0: answer only so many labels; 0 answers all values",
@@ -79,15 +86,20 @@ USUAL: Final = {
     "topk": "top_k",
     "dtype": "type",
     "datatype": "type",
+    "response_timeout": "timeout",
+    "startup_timeout": "load_timeout",
 }
 """What others call these keys."""
 
 _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1_000_000)]
 _Length: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=1_000_000_000)]
+_Seconds: TypeAlias = Annotated[float, msgspec.Meta(gt=0, le=TIMEOUT_MAX_S)]
 _PICTURE: Final = PictureRule.__struct_fields__
 _PICTURE_TYPES: Final = get_type_hints(PictureRule)
 _TOP: Final = (
     "batch",
+    "timeout",
+    "load_timeout",
     "labels",
     "top_k",
     "example",
@@ -139,7 +151,21 @@ def read(content: bytes) -> Parts:
         top_k=_value(given, "top_k", _Natural, ""),
         batch=_value(given, "batch", bool, ""),
         missing=_value(given, "missing", str, ""),
+        timeout_s=_value(given, "timeout", _Seconds, ""),
+        load_timeout_s=_value(given, "load_timeout", _Seconds, ""),
     )
+
+
+def of_folder(folder: Path) -> Parts:
+    """What the model.toml in a model's folder says, if there is one. Raises InvalidArgument."""
+    path = folder / NAME
+    return read(path.read_bytes()) if path.is_file() and path.stat().st_size <= FILE_BYTES_MAX else Parts()
+
+
+def timeouts(folder: Path) -> Timeouts:
+    """Raises InvalidArgument."""
+    said = of_folder(folder)
+    return Timeouts(said.timeout_s or CALL_S, said.load_timeout_s or LOAD_S)
 
 
 def write(contract: Contract) -> str:
@@ -154,9 +180,14 @@ def write(contract: Contract) -> str:
     if contract.batched is False:
         lines.append(f"batch = false{why}")
     elif contract.sources.get("batch") == NAME:
-        lines.append("batch = true  # queries run together")
+        lines.append("batch = true  # rows are independent, so that requests may share a call")
     else:
-        lines.append("# batch = false  # answer one query at a time")
+        lines.append("# batch = true  # true: requests may share a call; false: one row a call")
+    for key, seconds, default_s, what in (
+        ("timeout", contract.timeout_s, CALL_S, "one call"),
+        ("load_timeout", contract.load_timeout_s, LOAD_S, "loading"),
+    ):
+        lines.append(f"{'' if seconds else '# '}{key} = {seconds or default_s:g}  # seconds that {what} may take")
     if contract.labels:
         lines.append(_texts("labels", contract.labels))
     else:

@@ -34,3 +34,5 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     top_k: int | None = None
     batch: bool | None = None  # whether queries run together
     missing: str | None = None  # the word for a missing text, for all inputs of text
+    timeout_s: float | None = None  # for one call
+    load_timeout_s: float | None = None

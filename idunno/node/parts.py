@@ -45,6 +45,7 @@ from idunno.node.services.backup import Backups
 from idunno.node.services.clock import ClockCalls
 from idunno.node.services.dump import Dumping, consensus_state, software, work_under_way
 from idunno.node.services.durable_requests import DurableRequests
+from idunno.node.services.model_setups import ModelSetups
 from idunno.node.services.serving import Serving
 from idunno.node.services.status import Seat
 from idunno.node.services.stop_call import stop_node
@@ -248,6 +249,7 @@ class Parts:
             available_memory=platform.available_memory,
             code=self.user_code.of_models,
         )
+        ModelSetups(config.name, self.machine, self.peers, self.server, self.agent.progress)
         self.requests: DurableRequests | None = None
         if platform.spawn_gateway is not None:
             self.requests = DurableRequests(me, self.coordinator, applier, self.peers.to(me), stored)

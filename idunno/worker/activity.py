@@ -22,7 +22,7 @@ class Activity:
         self._page = mmap.mmap(descriptor, SIZE)
 
     def begin(self, now_s: float) -> None:
-        """A request is at work from now on."""
+        """A request is at work from now on, or its next call of the model."""
         _FIELDS.pack_into(self._page, 0, now_s, self.requests_s, now_s)
 
     def end(self, took_s: float) -> None:
@@ -37,7 +37,7 @@ class Activity:
         return taken
 
     def request_since(self) -> float | None:
-        """When the request that is at work began; None if there is none."""
+        """When the request that is at work began, or its present call; None if there is none."""
         since_s: float = _FIELDS.unpack_from(self._page)[0]
         return since_s or None
 

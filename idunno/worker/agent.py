@@ -247,6 +247,11 @@ class Agent:
             raise NotReady(f"model {model} version {version} is not held here")
         await host.wake(timeout_s)
 
+    def progress(self, model: str, version: int) -> str:
+        """What this worker does to set the version up; "": nothing worth telling."""
+        host = self._hosts.get((model, version))
+        return "" if host is None else host.progress
+
     def heard(self, demands: list[Demand]) -> None:
         """This node's gateway has counted these requests."""
 

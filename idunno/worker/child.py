@@ -32,7 +32,7 @@ from idunno.base.malloc import give_back_free_memory
 from idunno.coordinator.machine.latency import TimingTotal
 from idunno.coordinator.machine.records import NOTE_CHARACTERS_MAX
 from idunno.models.contract import rules_of
-from idunno.worker import protocol
+from idunno.worker import merging, protocol
 from idunno.worker.activity import Activity
 from idunno.worker.agent_pipe import AgentPipe
 from idunno.worker.chunk_size import ChunkSize
@@ -58,11 +58,12 @@ from idunno.worker.protocol import (
     Stop,
     one_line,
 )
-from idunno.worker.runtimes import Answered, Model, Rejected, Watcher, load_model
+from idunno.worker.runtimes import Answered, Model, Rejected, Watcher, load_model, spread
 from idunno.worker.sample_page import SamplePage
 from idunno.worker.sampler import Sampler
 from idunno.worker.tally import Tally, are_good
 from idunno.worker.task_output import TaskOutput
+from idunno.worker.tensors.feeds import feeds
 from idunno.worker.turns import Turns
 
 NICE: Final = 5
@@ -70,7 +71,7 @@ NICE: Final = 5
 GARBAGE: Final = 200_000
 """New objects before the collector looks at them: it takes a fourth of the time otherwise."""
 FREE_S: Final = 10.0
-"""How long the process keeps the memory of ended tasks for the next ones."""
+"""How long a process without work keeps the memory of its last calls for the next ones."""
 SWITCH_S: Final = 0.001
 """How long a request may wait for a thread that reads an input (Work.aside)."""
 NEXT_S: Final = 0.001
@@ -106,6 +107,8 @@ class Child:
     ) -> None:
         self._pause, self._turns, self._aside = pause, turns or Turns(), aside
         self._model: Model | None = None
+        self._agents_verdict: bool | None = None  # Contract.batched, as the agent knows it
+        self._is_sampled = True  # whether the job that is being planned has been checked
         self.watcher: Watcher | None = None
         self._chunk_size = ChunkSize()
         self._sources: dict[tuple[str, str, str], Source] = {}
@@ -120,10 +123,12 @@ class Child:
                     )
                     model.watcher = self.watcher
                     self._model, self._chunk_size = model, ChunkSize()
+                    self._agents_verdict = (request.contract or model.contract).batched
                     return Loaded(model.signature, model.contract)
                 case Settle():
                     model = self.model()
-                    model.contract = request.contract
+                    model.settle(request.contract)
+                    self._agents_verdict = request.contract.batched
                     return Loaded(model.signature, model.contract)
                 case Count():
                     return self._count(request)
@@ -168,6 +173,7 @@ class Child:
         rules = rules_of(self.model().contract) if request.rules else ""
         source = self._source(request.path, request.kind, rules)
         queries: int = self._aside(source.count)
+        self._is_sampled = not rules  # the first release's readers give other rows
         if not rules or not queries:
             return Counted(queries, rules)
         model = self.model()
@@ -192,10 +198,11 @@ class Child:
     def _run(self, task: Run) -> Ran:
         model = self.model()
         self._check_rules(task.rules)
-        settled = model.contract.batched
         source = self._source(task.path, task.kind, task.rules)
         if not 0 <= task.first < task.last:
             raise InvalidArgument(f"a task has at least one query, not [{task.first}, {task.last})")
+        if task.only_timed and task.last > 1 and model.contract.batched is None and not self._is_sampled:
+            self._check_across(model, source)
         tally = Tally()
         budget, timing = Budget(), TimingTotal()
         with TaskOutput(task.out_path, task.inline) as out:
@@ -223,8 +230,19 @@ class Child:
                 if known is None:
                     self._chunk_size.took(len(answers), took_s)
         tally.check()
-        new = model.contract if model.contract.batched is not settled else None
+        new = model.contract if model.contract.batched is not self._agents_verdict else None
+        self._agents_verdict = model.contract.batched
         return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.short, out.content)
+
+    def _check_across(self, model: Model, source: Source) -> None:
+        """Let rows from across a new job's input decide whether queries run together."""
+        self._is_sampled, budget = True, Budget()
+        places = spread(source.count())[: model.rows_max]
+        found = self._aside(lambda: [feeds(source.read(at, at + 1, budget), model.contract)[0] for at in places])
+        for group, _ in merging.calls(
+            [[(group, group.places) for groups in found for group in groups]], model.contract
+        )[:1]:
+            model.check(group)
 
     def _predicted(self, model: Model, chunk: Chunk, task: Run) -> list[Answered | Bad]:
         model.watcher = None if task.only_timed else self.watcher
@@ -287,18 +305,15 @@ class Work:
     def requests(self) -> Iterator[Request]:
         """The agent's requests. Those of the gateway are answered in between.
 
-        Memory is freed FREE_S after the first request since the last time.
+        Memory is freed after FREE_S without work. A busy model would have to fault it all in again.
         """
-        free_at: float | None = None
+        has_worked = False
         while True:
-            left_ms = None if free_at is None else max(0.0, free_at - time.monotonic()) * 1000
-            arrived = self._arrivals.poll(left_ms)
-            if free_at is not None and time.monotonic() >= free_at:
-                free_at = None
-                self._free_memory()
+            arrived = self._arrivals.poll(FREE_S * 1000 if has_worked else None)
+            has_worked = bool(arrived)
             if not arrived:
+                self._free_memory()
                 continue
-            free_at = time.monotonic() + FREE_S if free_at is None else free_at
             is_agents = self._pipe.fileno() in dict(arrived)
             if self._door is not None and len(arrived) > is_agents:
                 self._answer(self._door)

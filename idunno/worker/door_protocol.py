@@ -35,6 +35,8 @@ class Ask(msgspec.Struct, frozen=True, gc=False, tag="rows"):
     """Whether the outputs come as tensors, not as JSON values."""
     left_s: float
     """After this time nobody waits for the answer any more."""
+    apart: bool = False
+    """Whether the asker can read an answer that is `apart`. Earlier releases cannot."""
 
 
 class AskBody(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
@@ -47,6 +49,7 @@ class AskBody(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
     """The bytes of each request's file."""
     tensors: bool
     left_s: float
+    apart: bool = False
 
 
 class Refusal(msgspec.Struct, frozen=True, gc=False):
@@ -83,6 +86,9 @@ class Answered(msgspec.Struct, frozen=True, gc=False):
     died: str = ""
     """No answer, but the agent's last word: how the process died of a request, with its last
     lines."""
+    apart: bool = False
+    """Each request that is not refused has `outputs` of its own, since their types or shapes
+    differ."""
 
 
 Question: TypeAlias = Ask | AskBody

@@ -21,9 +21,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Seque
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
-from idunno.base.errors import Exhausted, IdunnoError, ModelFailed, NotReady
+from idunno.base.errors import Exhausted, IdunnoError, NotReady
 from idunno.coordinator.machine.records import ModelFile
 from idunno.models.contract import Contract
+from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.messages import Assignment
 from idunno.scheduler.kinds import check_kind
 from idunno.sdfs.core.environment_names import is_wheel
@@ -32,14 +33,14 @@ from idunno.worker.code_of_models import CodeOfModels, Unresolvable
 from idunno.worker.contracts import Store, StoredContract
 from idunno.worker.core.cores import Cores
 from idunno.worker.model_loads import ModelLoads
-from idunno.worker.model_process import Runner
+from idunno.worker.model_process import ModelDied, Runner
 from idunno.worker.query_cost import QueryCost
 from idunno.worker.warm_runners import WarmRunners
 
 log = logging.getLogger("idunno.worker")
 
-LOAD_S: Final = 120.0
-"""For a model of a few GB from a slow disk."""
+SLOW_LOAD_MS: Final = 10_000
+"""From then on, whoever waits for a deploy is told that the model is being loaded."""
 LEARN_S: Final = 5.0
 """To ask what others have settled, while a task waits in its slot: without an answer it settles
 that itself."""
@@ -101,6 +102,7 @@ class Host:
         self._crashes = 0  # in a row, without a task done in between
         self._measured_ms = self._cores_ms = 0  # when the memory and the cores of a process were looked at
         self._load_ms = 0  # how long the last load took
+        self._load_began_ms = 0
         self._rests = 0  # how often in a row there was no memory for the model
         self._may_load, self._is_untried = asyncio.Event(), assignment.is_untried
         if assignment.load:
@@ -134,6 +136,18 @@ class Host:
             if not self._cores_used or now_ms >= self._cores_ms + MEASURE_MS:
                 self._cores_used, self._cores_ms = self._first.cores_used or self._cores_used, now_ms
         return self._cores.processes(self._cores_used)
+
+    @property
+    def contract(self) -> Contract | None:
+        return self._contract
+
+    @property
+    def progress(self) -> str:
+        """For whoever waits for the deploy; "": there is nothing to tell."""
+        is_slow = self.state == "loading" and self._count and self._loads.now_ms() >= self._load_began_ms + SLOW_LOAD_MS
+        if is_slow:
+            return f"still loading the model: that may take {LOAD_S:g} s, or the load_timeout in its model.toml"
+        return self._code.progress(*self.key)
 
     def may_load(self, *, is_untried: bool) -> None:
         """It is this worker's turn to load the version, or another worker has done that."""
@@ -456,9 +470,9 @@ class Host:
 
     async def _load_first(self) -> Runner:
         """Load the only process of the model, for which memory is reserved."""
-        began_ms = self._loads.now_ms()
+        self._load_began_ms = self._loads.now_ms()
         runner = await self._load()
-        self._load_ms = self._loads.now_ms() - began_ms
+        self._load_ms = self._loads.now_ms() - self._load_began_ms
         self._idle.append(runner)
         self._measure(runner)
         self._loads.memory.check(self.key)
@@ -505,8 +519,8 @@ class Host:
             runner = await self._runners.take(self._environment)
             try:
                 await self._load_into(runner, prove=True)
-            except ModelFailed:
-                if runner.alive or self._contract is not None:
+            except ModelDied:
+                if self._contract is not None:
                     raise
                 # Made-up queries may have killed the process: real ones may not.
                 await runner.close()

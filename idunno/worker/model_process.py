@@ -22,7 +22,9 @@ from typing import Final, NoReturn, Protocol, TypeVar
 import idunno
 from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, from_code
 from idunno.base.os_errors import reason
-from idunno.models.contract import Contract
+from idunno.models import model_toml
+from idunno.models.contract import Contract, call_timeout_s
+from idunno.models.timeouts import CALL_S, TIMED_OUT, how_to_raise
 from idunno.scheduler.printed_lines import LAST_LINES
 from idunno.worker import protocol
 from idunno.worker.core_use import CoreUse
@@ -57,16 +59,15 @@ LAST_LINES_S: Final = 0.1
 STOP_S: Final = 5.0
 """For a task that is not wanted any more. Chunks take a quarter of a second; only one that is much
 slower costs the process, and with it seconds without answers."""
-REQUEST_S: Final = 60.0
-"""For a question of the gateway. Its clients wait for 30 s, and the process looks at the clock
-between two chunks."""
 LOOK_S: Final = 5.0
-"""How often the process is looked at for that."""
+"""How often the process is looked at for a request that hangs in it."""
 GIVEN_BACK_S: Final = 0.01
 """A task that is late only because of requests gets the time that they took, if it is worth it."""
 GIVEN_BACK_MAX: Final = 10
 """Times its limit, because a task is owed a tenth of the time, and the process says itself what
 requests took."""
+
+LOAD: Final = "load"
 
 REFUSALS: Final = (InvalidArgument.code, ModelFailed.code, DiskFailed.code)
 """The errors with which a child may refuse a request.
@@ -133,8 +134,9 @@ class Runner(Protocol):
         ended: Callable[[bool], None] = lambda was_useful: None,
     ) -> Loaded:
         """Load the model from the absolute `folder`. Without a contract the process makes it, and
-        tries made-up queries for it if `prove`. `ended` is called when the process has ended, for
-        whatever reason, and hears whether it had taken requests of people."""
+        tries made-up queries for it if `prove`. `timeout_s` holds unless model.toml has another.
+        `ended` is called when the process has ended, for whatever reason, and hears whether it had
+        taken requests of people."""
         ...
 
     async def settle(self, contract: Contract, *, timeout_s: float) -> Loaded:
@@ -232,6 +234,7 @@ class ChildRunner:
         self._state = "starting"
         self._model = ""
         self._ended: Callable[[bool], None] = lambda was_useful: None
+        self._call_s = CALL_S
         self._hung: asyncio.TimerHandle | None = None
         self._head = b""  # of an answer whose rest has not been read yet
         self._lines = LastLines()
@@ -290,18 +293,19 @@ class ChildRunner:
         ended: Callable[[bool], None] = lambda was_useful: None,
     ) -> Loaded:
         self._model, self._ended = model, ended
+        timeout_s = (contract.load_timeout_s if contract else await _load_timeout_s(folder)) or timeout_s
         folder = await self._files.model(folder) if self.alive else folder
-        loaded = await self._ask(Load(folder, runtime, threads, contract, prove), Loaded, "load", timeout_s)
-        self._use = CoreUse(self.pid)
+        loaded = await self._ask(Load(folder, runtime, threads, contract, prove), Loaded, LOAD, timeout_s)
+        self._use, self._call_s = CoreUse(self.pid), call_timeout_s(loaded.contract)
         if self._door is not None:
             self._door.model, self._door.version = model, version
-            self._hung = asyncio.get_running_loop().call_later(LOOK_S, self._look)
+            self._hung = asyncio.get_running_loop().call_later(min(LOOK_S, self._call_s), self._look)
         self._opened(loaded.contract)
         return loaded
 
     async def settle(self, contract: Contract, *, timeout_s: float) -> Loaded:
         loaded = await self._ask(Settle(contract), Loaded, "take a contract", timeout_s)
-        self._opened(contract)
+        self._opened(loaded.contract)
         return loaded
 
     async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
@@ -381,7 +385,8 @@ class ChildRunner:
             if stoppable and await self._stops():
                 raise ModelFailed(f"{slow}stopped") from None
             await self._bury()
-            raise ModelFailed(f"{slow}killed{self._last()}") from None
+            hint = f"; {how_to_raise('load_timeout')}" if what == LOAD else ""
+            raise ModelFailed(f"{slow}killed{hint}{self._last()}") from None
         except DecodeError as error:
             await self._broken(str(error))
         except (asyncio.IncompleteReadError, ConnectionError):
@@ -490,12 +495,13 @@ class ChildRunner:
         since_s, is_idle = None, self._state == "idle"
         if door is not None:
             since_s = door.activity.request_since() or door.unread_since(loop.time(), is_idle=is_idle)
-        if since_s is not None and loop.time() - since_s > REQUEST_S:
-            log.warning("request hangs: model killed", extra={"model": self._model, "seconds": REQUEST_S})
-            self._sandbox.passed = f"it did not answer a request within {REQUEST_S:g} s"
+        left_s = self._call_s - (0 if since_s is None else loop.time() - since_s)
+        if left_s <= 0:
+            log.warning("request hangs: model killed", extra={"model": self._model, "seconds": self._call_s})
+            self._sandbox.passed = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout')}"
             self._kill()
         else:
-            self._hung = loop.call_later(LOOK_S, self._look)
+            self._hung = loop.call_later(min(LOOK_S, left_s), self._look)
 
     async def _bury(self) -> None:
         """Kill what is left of the group and wait until the process is reaped and its last lines
@@ -529,6 +535,13 @@ class ChildRunner:
             return NotReady(f"model {self._name} died of a request, not of this task: {how}")
         killed = self.returncode == -signal.SIGKILL and not self._sandbox.passed
         return ModelDied(f"model {self._name} died: {how}{self._last()}", how, killed=killed)
+
+
+async def _load_timeout_s(folder: str) -> float | None:
+    try:
+        return (await asyncio.to_thread(model_toml.of_folder, Path(folder))).load_timeout_s
+    except (InvalidArgument, OSError):  # the process reads the file too, and reports that
+        return None
 
 
 def ending(returncode: int | None) -> str:

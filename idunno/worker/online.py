@@ -1,17 +1,21 @@
 # idunno/worker/online.py: answers people's requests in the process that holds a model.
 #
-# Rule 1: a question holds the requests of several clients, which run together. What is wrong with
-#         one of them refuses only that one.
+# Rule 1: a question holds the requests of several clients, which may run together (merging.py). A
+#         response depends on its request alone: what is wrong with one refuses only that one.
 # Rule 2: files are read by the readers of jobs, and outputs are written as jobs write them. So the
 #         answer to a file is the same here as in `idunno infer`.
 # Rule 3: a file is never kept open beyond its answer: the next one gets the same path.
+# Rule 4: what requests show about batching holds for later requests in this process. Jobs go by
+#         their own rows, and only their verdict is stored.
 from __future__ import annotations
 
+import math
 import os
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from itertools import accumulate, pairwise
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -32,7 +36,8 @@ from idunno.base.errors import (
 )
 from idunno.base.memory_files import memory_file
 from idunno.coordinator.machine.records import NOTE_CHARACTERS_MAX
-from idunno.models.contract import TEXT, Contract, rules_of
+from idunno.models.contract import ONE_BY_ONE, TEXT, Contract, rules_of, runs_one_by_one
+from idunno.worker import merging
 from idunno.worker.activity import Activity
 from idunno.worker.chunk_size import ChunkSize
 from idunno.worker.door_protocol import (
@@ -48,8 +53,10 @@ from idunno.worker.door_protocol import (
 )
 from idunno.worker.inputs.opening import open_source
 from idunno.worker.inputs.rows import Array, Bad, Budget
+from idunno.worker.merging import Groups
 from idunno.worker.packets import Bytes, Packets, close_all
 from idunno.worker.protocol import one_line
+from idunno.worker.runtimes import Answered as RowOutput
 from idunno.worker.runtimes import Model, tensors
 from idunno.worker.tensors.feeds import Group, feeds
 from idunno.worker.turns import CHUNK_S
@@ -60,10 +67,9 @@ ANSWER_BYTES_MAX: Final = 4 * BYTES_MAX
 UNWRITABLE: Final = TypeError, ValueError, UnicodeEncodeError, RecursionError
 """What JSON raises for an output that it lacks."""
 MORE: Final = "send fewer, or use `idunno infer`, which is made for many"
-
-
-Groups: TypeAlias = list[tuple[Group, Sequence[int]]]
-"""Rows that can run together, with the place of each among all rows of the question."""
+PASSES: Final = 8
+"""After so many requests have passed the check, later ones are not checked. A slow one counts once
+for each second."""
 
 
 class Batch(msgspec.Struct, frozen=True):
@@ -88,6 +94,10 @@ class Batch(msgspec.Struct, frozen=True):
         row = place - sum(self.rows[:at])
         self.errors.setdefault(at, cls(_of_row(error, row, self.rows[at])))
 
+    def spans(self) -> Iterator[tuple[int, int]]:
+        """Where each request that is not refused begins and ends among the `good` rows."""
+        return pairwise(accumulate((rows for at, rows in enumerate(self.rows) if at not in self.errors), initial=0))
+
     def good(self) -> list[int]:
         """The rows of the requests that are not refused."""
         found: list[int] = []
@@ -106,6 +116,9 @@ class Online:
         self._packets, self._model, self._activity = packets, model, activity
         self._known: Contract | None = None  # the contract to which the next two belong
         self._rules, self._ports = "", list[tuple[str, np.dtype[Any], list[int]]]()
+        self._checked: tuple[Contract, Contract] | None = None  # a contract, and what requests made of it
+        self._passes = 0.0
+        self._ends_s = math.inf  # of the present question
         self._speed = ChunkSize()
         self._json = msgspec.json.Encoder()
 
@@ -132,25 +145,53 @@ class Online:
     # -- inside ------------------------------------------------------------------------------------
 
     def _answered(self, question: Question, data: memoryview, began_s: float) -> tuple[Answered, Sequence[Bytes]]:
-        model, ends_s = self._model(), began_s + question.left_s
-        contract = model.contract
-        outputs: list[Output] = []
+        model, self._ends_s = self._model(), began_s + question.left_s
+        stored, model.before_call = model.contract, self._before_call
+        before = model.contract = self._checked[1] if self._checked and self._checked[0] is stored else stored
         try:
             batch = self._unpacked(question, data, model) if isinstance(question, Ask) else _read(question, data, model)
-            if question.tensors:
-                outputs, parts = self._tensors(model, batch, ends_s)
-            else:
-                parts = [self._values(model, batch, ends_s)]
+            outputs, parts = self._outputs(question, model, batch)
+            if runs_one_by_one(model.contract) and not model.contract.whole:
+                for at in (at for at, rows in enumerate(batch.rows) if rows > 1):
+                    batch.notes[at] = "; ".join(filter(None, (batch.notes.get(at), ONE_BY_ONE)))
         finally:
-            if contract.batched is None:
-                # Only a task settles that, because it has the answer stored for all workers.
-                model.contract = contract
-        errors = batch.errors
+            if model.contract is not before:
+                self._keep(stored, model.contract, time.monotonic() - began_s)
+            model.contract, model.before_call = stored, None
+        errors, apart = batch.errors, len(outputs) > len(stored.outputs)
         if not errors:
-            return Answered(question.id, batch.rows, time.monotonic() - began_s, [], outputs, batch.notes), parts
+            return Answered(
+                question.id, batch.rows, time.monotonic() - began_s, [], outputs, batch.notes, "", apart
+            ), parts
         refused = [Refusal(at, error.code, one_line(str(error), characters_max=1000)) for at, error in errors.items()]
         rows = [0 if at in errors else rows for at, rows in enumerate(batch.rows)]
-        return Answered(question.id, rows, time.monotonic() - began_s, refused, outputs, batch.notes), parts
+        return Answered(question.id, rows, time.monotonic() - began_s, refused, outputs, batch.notes, "", apart), parts
+
+    def _keep(self, stored: Contract, checked: Contract, took_s: float) -> None:
+        """Remember what a check has shown. One request's few rows may pass by chance, so a pass
+        counts only for that request until several have passed."""
+        has_passed = checked.batched or checked.whole
+        self._passes += max(1.0, took_s) if has_passed else 0
+        if not has_passed or self._passes >= PASSES:
+            self._checked = stored, checked
+
+    def _before_call(self) -> None:
+        """Raises DeadlineExceeded."""
+        now_s = time.monotonic()
+        if now_s >= self._ends_s:
+            raise DeadlineExceeded("the time was over before the model had answered")
+        self._activity.begin(now_s)  # the model's timeout is for each call
+
+    def _outputs(self, question: Question, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
+        try:
+            return (
+                self._tensors(model, batch, question.apart) if question.tensors else ([], [self._values(model, batch)])
+            )
+        except (DeadlineExceeded, ModelFailed) as error:
+            # The deadline is that of the last request. A failure that comes here is no row's own.
+            for at in range(len(batch.rows)):
+                batch.errors.setdefault(at, from_code(error.code, str(error)))
+            return [], []
 
     def _unpacked(self, question: Ask, data: memoryview, model: Model) -> Batch:
         contract = model.contract
@@ -171,7 +212,10 @@ class Online:
             wrong = DecodeError(f"these bytes are no rows for the model: {error}")
             return Batch(question.rows, [], dict.fromkeys(range(len(question.rows)), wrong))
         places = range(sum(question.rows))
-        return Batch(question.rows, [(Group(places, found, {}), places)], {})
+        batch = Batch(question.rows, [(Group(places, found, {}), places)], {})
+        if not contract.merged and len(batch.rows) > 1:
+            batch.groups[:] = [merging.part(*batch.groups[0], first, last) for first, last in batch.spans()]
+        return batch
 
     def _arrays(self, question: Ask, data: memoryview) -> dict[str, Array]:
         """The values of each input. Raises ValueError."""
@@ -185,30 +229,27 @@ class Online:
             at += size
         return found
 
-    def _values(self, model: Model, batch: Batch, ends_s: float) -> bytes:
+    def _values(self, model: Model, batch: Batch) -> bytes:
         """A line of JSON for each row of the requests that are not refused."""
         values: list[object] = [None] * sum(batch.rows)
         sizes = [0] * len(batch.rows)
-        for group, places in self._parts(model, batch, ends_s):
-            try:
-                answers = model.answer(group)
-            except ModelFailed as error:
-                answers = [Bad(str(error))] * len(places)
-            for place, answer in zip(places, answers, strict=True):
+        for group, places in self._parts(model, batch):
+            for place, answer in zip(places, _answers(model, batch, group, places), strict=True):
                 if isinstance(answer, Bad):
                     batch.refuse(place, ModelFailed, answer.error)
                 else:
                     values[place] = answer.output
             if len(places) < len(values):  # else all is there already
                 self._weigh(batch, values, places, sizes)
-        if batch.errors:
-            values = [values[place] for place in batch.good()]
         try:
-            return self._json.encode_lines(values)
-        except UNWRITABLE as error:
-            failed = ModelFailed(f"an output cannot be written as JSON: {error}")
-            batch.errors.update(dict.fromkeys(range(len(batch.rows)), failed))
-            return b""
+            return self._json.encode_lines([values[place] for place in batch.good()] if batch.errors else values)
+        except UNWRITABLE:
+            for place in batch.good():
+                try:
+                    self._json.encode(values[place])
+                except UNWRITABLE as error:
+                    batch.refuse(place, ModelFailed, f"an output cannot be written as JSON: {error}")
+            return self._json.encode_lines([values[place] for place in batch.good()])
 
     def _weigh(self, batch: Batch, values: list[object], places: Sequence[int], sizes: list[int]) -> None:
         """Refuse requests whose answers become too large, and forget these."""
@@ -224,35 +265,38 @@ class Online:
                 values[first : first + batch.rows[request]] = [None] * batch.rows[request]
                 batch.errors[request] = TooLarge(f"the answer is larger than {ANSWER_BYTES_MAX >> 20} MiB: {MORE}")
 
-    def _tensors(self, model: Model, batch: Batch, ends_s: float) -> tuple[list[Output], list[bytes]]:
+    def _tensors(self, model: Model, batch: Batch, may_be_apart: bool) -> tuple[list[Output], list[bytes]]:
         """The outputs of the requests that are not refused."""
         try:
-            columns = self._columns(model, batch, ends_s)
+            columns = self._columns(model, batch)
         except ModelFailed:
-            self._values(model, batch, ends_s)  # tells which requests are to blame
+            self._values(model, batch)  # tells which requests are to blame
             good = batch.good()
             if not good:
                 return [], []
-            columns = self._columns(model, _only(batch, good), ends_s)
+            columns = self._columns(model, _only(batch, good))
         else:
             if batch.errors:
                 good = batch.good()
                 columns = [[column[place] for place in good] for column in columns]
-        outputs, contents = [], []
-        for port, column in zip(model.contract.outputs, columns, strict=True):
-            output, content = tensors.written(port.name, column)
-            outputs.append(output)
-            contents.append(content)
-        return outputs, contents
+        named = list(zip((port.name for port in model.contract.outputs), columns, strict=True))
+        written = [tensors.written(name, column) for name, column in named]
+        if may_be_apart and len(batch.rows) > 1 and any(map(_is_ragged, written, columns)):
+            written = [
+                tensors.of_one_request(name, column[first:last])
+                for first, last in batch.spans()
+                for name, column in named
+            ]
+        return [output for output, _ in written], [content for _, content in written]
 
-    def _columns(self, model: Model, batch: Batch, ends_s: float) -> list[Array | list[Any]]:
+    def _columns(self, model: Model, batch: Batch) -> list[Array | list[Any]]:
         """For each output its part for each row. Raises ModelFailed if the model rejects any
         row."""
         count = sum(batch.rows)
         if len(batch.groups) == 1 == count and not batch.errors:  # nothing is to cut or to put together
             return model.tensors(batch.groups[0][0])
         found: list[list[Any]] = [[None] * count for _ in model.contract.outputs]
-        for group, places in self._parts(model, batch, ends_s):
+        for group, places in self._parts(model, batch):
             columns = model.tensors(group)
             if len(places) == len(found[0]) and isinstance(places, range):  # the usual case
                 return columns
@@ -261,35 +305,45 @@ class Online:
                     whole[place] = value
         return list(found)
 
-    def _parts(self, model: Model, batch: Batch, ends_s: float) -> Iterator[tuple[Group, Sequence[int]]]:
-        """Groups that take about CHUNK_S each. When the time is over, the rest is refused."""
+    def _parts(self, model: Model, batch: Batch) -> Iterator[tuple[Group, Sequence[int]]]:
+        """Groups that take about CHUNK_S each, as far as they may be cut."""
         size = model.contract.batch or 1
         for group, places in batch.groups:
             first = 0
             while first < len(places):
                 began_s = time.monotonic()
-                if began_s >= ends_s:
-                    for place in places[first:]:
-                        batch.refuse(place, DeadlineExceeded, "the time was over before the model had answered")
-                    break
                 if batch.errors and batch.request(places[first]) in batch.errors:
                     first += 1
                     continue
                 last = first + min(model.rows_max, -(-self._speed.rows(CHUNK_S) // size) * size)
-                if first == 0 and last >= len(places):
+                if first == 0 and (last >= len(places) or not merging.may_cut(group, model.contract)):
+                    last = len(places)
                     yield group, places
                 else:
-                    rows = {name: array[first:last] for name, array in group.rows.items()}
-                    part = places[first:last]
-                    yield Group(range(len(part)), rows, group.whole), part
+                    yield merging.part(group, places, first, last)
                 last = min(last, len(places))
                 self._speed.took(last - first, time.monotonic() - began_s)
                 first = last
 
 
+def _answers(model: Model, batch: Batch, group: Group, places: Sequence[int]) -> Sequence[RowOutput | Bad]:
+    try:
+        return model.answer(group)
+    except ModelFailed as error:  # it seems to reject all rows, but these may be mostly one request's
+        each = list(merging.apart(group, places, list(map(batch.request, places))))
+        if len(each) == 1:
+            return [Bad(str(error))] * len(places)
+    return [answer for one in each for answer in _answers(model, batch, *one)]
+
+
+def _is_ragged(written: tuple[Output, bytes], column: Array | list[Any]) -> bool:
+    """Whether an output became JSON although each request's part of it might be a tensor."""
+    return written[0].type == "json" and not all(isinstance(part, dict) for part in column)
+
+
 def _read(question: AskBody, data: memoryview, model: Model) -> Batch:
     rows: list[int] = []
-    found: list[tuple[Group, Sequence[int]]] = []
+    found: list[Groups] = []
     errors: dict[int, IdunnoError] = {}
     notes: dict[int, str] = {}
     at = 0
@@ -299,13 +353,13 @@ def _read(question: AskBody, data: memoryview, model: Model) -> Batch:
             count, groups, note = _opened(data[at : at + size], question.kind, model)
             if note:
                 notes[request] = one_line(note, characters_max=NOTE_CHARACTERS_MAX)
-            found += [(group, [first + place for place in group.places]) for group in groups]
+            found.append([(group, [first + place for place in group.places]) for group in groups])
             rows.append(count)
         except Exception as error:  # noqa: BLE001 - a mistake in a reader must not end the others' requests
             rows.append(0)
             errors[request] = _reason(error)
         at += size
-    return Batch(rows, _together(found), errors, notes)
+    return Batch(rows, merging.calls(found, model.contract), errors, notes)
 
 
 def _reason(error: Exception) -> IdunnoError:
@@ -349,24 +403,6 @@ def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Gro
             source.close()
     finally:
         os.close(file)
-
-
-def _together(groups: Groups) -> Groups:
-    """The same rows in as few groups as possible."""
-    alike: dict[object, Groups] = {}
-    for group, places in groups:
-        whole = tuple((array.shape, tuple(array.reshape(-1).tolist())) for array in group.whole.values())
-        alike.setdefault((*(array.shape[1:] for array in group.rows.values()), whole), []).append((group, places))
-    found: Groups = []
-    for members in alike.values():
-        if len(members) == 1:
-            found += members
-            continue
-        first = members[0][0]
-        rows = {name: np.concatenate([group.rows[name] for group, _ in members]) for name in first.rows}
-        places = [place for _, part in members for place in part]
-        found.append((Group(range(len(places)), rows, first.whole), places))
-    return found
 
 
 def _only(batch: Batch, good: Sequence[int]) -> Batch:

@@ -24,7 +24,8 @@ from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import DiskFailed, Exhausted, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotReady
 from idunno.base.ids import NodeId
 from idunno.coordinator.machine.names import output_name
-from idunno.coordinator.machine.records import SMALL_BYTES_MAX, Timing
+from idunno.coordinator.machine.records import NOTE_CHARACTERS_MAX, SMALL_BYTES_MAX, Timing
+from idunno.models.contract import ONE_BY_ONE, runs_one_by_one
 from idunno.scheduler.core.messages import (
     ATTEMPT_FAILED,
     PLAN_DONE,
@@ -214,6 +215,10 @@ class Work:
         host = self._place.host(self.model)
         return host if host is not None and host.serves else None
 
+    def _limit_s(self, host: Host) -> float:
+        """A task has time for at least one call as long as the model allows."""
+        return self._place.task_limit_s + (0 if host.contract is None else host.contract.timeout_s)
+
     def _awake(self) -> AbstractAsyncContextManager[None]:
         host = self._host()
         if host is None:
@@ -229,14 +234,13 @@ class Work:
 
     async def _compute(self, path: str) -> Ran | Counted:
         """Return the child's account of the input for PLAN, otherwise of the task."""
-        lease, limit_s = self.lease, self._place.task_limit_s
-        host = self._host()
+        lease, host = self.lease, self._host()
         if host is None:
             raise NotReady(f"model {lease.model} version {lease.model_version} is not held here any more")
         if self._answered is not None:
             host.cost.timed(self._answered.timing)
             return self._answered
-        runner = await host.acquire()
+        runner, limit_s = await host.acquire(), self._limit_s(host)
         self._computing_from_s = asyncio.get_running_loop().time()
         processes = Processes(host, runner, self._runner_of(path), asyncio.get_running_loop().time, limit_s)
         done = False
@@ -244,6 +248,9 @@ class Work:
             if lease.task == PLAN:
                 counted = await runner.count(path, lease.input_kind, timeout_s=limit_s, rules=lease.rules)
                 await self._time_queries(host, runner, path, counted)
+                if counted.queries > 1 and host.contract is not None and runs_one_by_one(host.contract):
+                    note = "; ".join(filter(None, (ONE_BY_ONE, counted.note)))
+                    counted = msgspec.structs.replace(counted, note=one_line(note, characters_max=NOTE_CHARACTERS_MAX))
                 outcome: Ran | Counted = counted
             else:
                 outcome = await self._answer(host, processes)
@@ -289,7 +296,7 @@ class Work:
             self._answered = ran
 
     async def _time_queries(self, host: Host, runner: Runner, path: str, counted: Counted) -> None:
-        lease, out, limit_s = self.lease, self._place.disk.local_path(self._out), self._place.task_limit_s
+        lease, out, limit_s = self.lease, self._place.disk.local_path(self._out), self._limit_s(host)
 
         async def run(queries: int, *, is_again: bool = False) -> Timing:
             ran = await runner.run(

@@ -17,7 +17,7 @@ from idunno.gateway.api.models import KEY, HttpPrediction, wants_no_wait
 from idunno.gateway.api.people import Connect, People
 from idunno.gateway.api.router import Route
 from idunno.gateway.core.application_runs import LATE, Answer
-from idunno.gateway.core.prediction import DEADLINE_S, Body
+from idunno.gateway.core.prediction import Body
 from idunno.gateway.http.request import Request
 from idunno.scheduler.core.api import JOB_ID_CHARS, JobInfo
 
@@ -64,7 +64,7 @@ class Durable:
                 headers = location(info.job) + b"preference-applied: respond-async\r\n"
                 return request.answer(msgspec.json.encode(_state(info)), 202, headers=headers)
             try:
-                async with asyncio.timeout(DEADLINE_S):
+                async with asyncio.timeout(prediction.known.deadline_s):
                     found = await stored_answer(cluster, info)
             except (TimeoutError, IdunnoError) as error:
                 why = f" ({error})" if str(error) else ""

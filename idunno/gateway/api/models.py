@@ -20,7 +20,7 @@ from idunno.gateway.core.figures import APPLICATION, Counts, Figures
 from idunno.gateway.core.history import ERROR_CHARACTERS_MAX, History, NodeRequest
 from idunno.gateway.core.oip_answers import Writer
 from idunno.gateway.core.packing import packer
-from idunno.gateway.core.prediction import DEADLINE_S, Body, Outputs, Packed, Prediction, Predictions, Route
+from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Predictions, Route, deadline_s
 from idunno.gateway.http.request import Handler, Request
 
 CONTRACT_S: Final = 0.01
@@ -35,13 +35,13 @@ log = logging.getLogger("idunno.gateway")
 class Known:
     """What the routes make of a model's contract, once."""
 
-    __slots__ = ("breaker", "figures", "name", "others", "packer", "plan", "reader", "route", "writer")
+    __slots__ = ("breaker", "deadline_s", "figures", "name", "others", "packer", "plan", "reader", "route", "writer")
 
     def __init__(self, route: Route, figures: Figures, breaker: Breaker, plan: Plan | None = None) -> None:
         """`plan`: of the application that has this name, or of the model's trial."""
         self.route, self.figures, self.breaker = route, figures, breaker
         self.name = msgspec.json.encode(route.model)
-        self.plan = plan
+        self.plan, self.deadline_s = plan, deadline_s([route])
         self.packer = packer(route) if plan is None else None  # each version packs by its own contract
         self.reader, self.writer = oip.Reader(route), Writer(route)
         self.others = {other.version: Known(other, figures, Breaker()) for other in route.others}
@@ -86,6 +86,8 @@ class Models:
             )
             for gone in self._known_applications.keys() - self.applications.plans.keys():
                 del self._known_applications[gone]
+        # Its models change without it.
+        known.deadline_s = deadline_s(self.predictions.routes.get(one.model) for one in plan.application.variants())
         return known
 
     def route(self, model: str) -> Route:
@@ -167,13 +169,12 @@ class HttpPrediction(Prediction):
         *,
         version: int = 0,
         values: bool = True,
-        within_s: float = DEADLINE_S,
     ) -> None:
         now = self._started = models.clock()
         self._models, self.known, self.request = models, known, request
         # Not by Prediction.__init__: that call would be a twentieth of a small request's time.
         self.model, self.content, self.version, self.values = known.route.model, content, version, values
-        self.client, self.deadline = request.connection, now + within_s
+        self.client, self.deadline = request.connection, now + known.deadline_s
         self.deaths, self.over, self.trip = 0, False, None
 
     def submit(self) -> None:

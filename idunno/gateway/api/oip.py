@@ -28,8 +28,6 @@ EXTENSIONS: Final = ["binary_tensor_data", "model_repository", "parameters", "st
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 """Numbers in JSON take up to twenty times their size while they are read."""
 _JSON_SIZE: Final = b"inference-header-content-length"
-TIMEOUT_US_MAX: Final = 3_600_000_000
-"""An hour. What takes longer is work for a job."""
 _NS: Final = 1_000_000_000
 _UNREAD: Final = Body(b"")
 
@@ -176,7 +174,7 @@ class _Tensors(HttpPrediction):
     def _take_timeout(self, parameters: dict[str, Any]) -> None:
         timeout_us = parameters.get("timeout")
         if isinstance(timeout_us, int) and timeout_us > 0:
-            self.deadline = self._started + min(timeout_us, TIMEOUT_US_MAX) / 1e6
+            self.deadline = self._started + min(timeout_us, prediction.DEADLINE_MAX_S * 1e6) / 1e6
 
     def answer(self, answer: Outputs) -> None:
         try:

@@ -16,6 +16,7 @@ from idunno.gateway.core import metrics, prediction
 from idunno.gateway.core.application_runs import Answer
 from idunno.gateway.core.prediction import Body, Outputs, Packed
 from idunno.gateway.http.request import Request
+from idunno.models.contract import call_timeout_s
 from idunno.wire.calls import Role
 
 PACKED_BYTES_MAX: Final = 100 * 1024
@@ -68,6 +69,8 @@ class Plain:
                 "outputs": [msgspec.structs.asdict(port) for port in contract.outputs],
                 "batched": contract.batched,
                 "why": contract.why,
+                "merged": contract.merged,
+                "timeout_s": call_timeout_s(contract),
             }
         return _answer(request, _summary(route) | said)
 

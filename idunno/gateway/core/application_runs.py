@@ -30,7 +30,7 @@ from idunno.base.errors import (
 from idunno.gateway.core import stage_rows
 from idunno.gateway.core.application_plans import Plan, PlannedStage, PlannedVariant, next_of
 from idunno.gateway.core.cache import Cache
-from idunno.gateway.core.prediction import DEADLINE_S, Body, Outputs, Packed, Prediction, Predictions, Relayed, Route
+from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Predictions, Relayed, Route, deadline_s
 from idunno.scheduler.core.application_api import Application, VariantFigures, trial_of
 
 SHADOWS_MAX: Final = 256
@@ -400,7 +400,7 @@ class _Shadow(Prediction):
             variant.model,
             given,
             client="shadows",
-            deadline=self._began + DEADLINE_S,
+            deadline=self._began + deadline_s([applications.route(variant.model, variant.version)]),
             version=variant.version,
             values=not answer.tensors,
         )

@@ -27,7 +27,8 @@ from idunno.gateway.core.oip import (
     takes_requests,
 )
 from idunno.gateway.core.prediction import Outputs, Route, Tensor
-from idunno.models.contract import TEXT
+from idunno.models.contract import TEXT, call_timeout_s
+from idunno.models.timeouts import how_to_raise
 
 NO_CLASSES: Final = (
     "the parameter classification (class_count) is not supported: leave it out, or ask /models/NAME, which answers "
@@ -46,6 +47,10 @@ class Writer:
         self._one = route.contract is not None and answers_one(route.contract)
         self._whole_of = route.model if takes_requests(route.contract) else ""
         self._start = b'{"model_name":%b,"model_version":"' % _encode(route.model)
+        call_s = call_timeout_s(route.contract)
+        self._call_us = math.inf if route.contract is None else call_s * 1e6
+        warning = f"a call of this model is ended after {call_s:g} s, before this request's timeout; {how_to_raise('timeout')}"
+        self._warning = b'"parameters":%b,' % _encode({"warning": warning})
         self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
 
     def write(self, request: Asked, outputs: Outputs) -> tuple[bytes, int | None]:
@@ -76,6 +81,9 @@ class Writer:
             else:
                 listed.append(b'%b"data":%b}' % (head, _encode(items(tensor.data))))
         id_ = b"" if request.id is None else b'"id":%b,' % _encode(request.id)
+        timeout_us = request.parameters.get("timeout") if request.parameters else None
+        if isinstance(timeout_us, int) and timeout_us > self._call_us:
+            id_ += self._warning
         json = b'%b%d",%b"outputs":[%b]}' % (self._start, outputs.version, id_, b",".join(listed))
         return (b"".join([json, *parts]), len(json)) if parts else (json, None)
 

@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
 from idunno.base.errors import IdunnoError
 from idunno.models.contract import Contract
+from idunno.models.timeouts import TIMEOUT_MAX_S
 from idunno.worker.door_protocol import Question
 
 ROWS_MAX: Final = 4_096
@@ -25,7 +26,8 @@ BYTES_MAX: Final = 64 * 1024 * 1024
 """Of one request, unpacked."""
 ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
 DEADLINE_S: Final = 30.0
-"""For a request that names none."""
+"""For a request that names none, unless its model has a timeout: see `deadline_s`."""
+DEADLINE_MAX_S: Final = DEADLINE_S + TIMEOUT_MAX_S
 WAITED: Final = "the request waited {:.1f} s for the model to be loaded"
 """The end of a note."""
 _WAITED: Final = re.compile(f"(; )?{WAITED.replace('{:.1f}', '[0-9.]+')}$")
@@ -158,6 +160,17 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
         if version in (0, self.version):
             return self
         return next((other for other in self.others if other.version == version), None)
+
+    @property
+    def timeout_s(self) -> float:
+        """The longest that the model.toml of a version allows for a call; 0: none says it."""
+        return max(one.contract.timeout_s if one.contract is not None else 0.0 for one in (self, *self.others))
+
+
+def deadline_s(routes: Iterable[Route | None]) -> float:
+    """For a request to these models that names none: it may wait as long as any other, and then
+    have each call that model.toml allows."""
+    return min(DEADLINE_S + sum(route.timeout_s for route in routes if route is not None), DEADLINE_MAX_S)
 
 
 def parts_of(content: Packed | Body) -> tuple[bytes | memoryview, ...]:

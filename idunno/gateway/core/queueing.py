@@ -8,6 +8,8 @@
 #         kind, with answers of one form.
 # Rule 4: what comes from another node is a batch already, and is asked here as it is.
 # Rule 5: what was in a process that died or hangs goes first, and alone.
+# Rule 6: requests that may not share a call are asked one by one. Nothing is gained by waiting for
+#         each other, and an idle process can take the next.
 from __future__ import annotations
 
 from collections import OrderedDict, deque
@@ -17,6 +19,7 @@ from typing import Final, TypeAlias
 from idunno.base.errors import Exhausted
 from idunno.gateway.core.parts import Part, Whole
 from idunno.gateway.core.prediction import Body, Packed, Prediction, Relayed
+from idunno.models.contract import Contract
 from idunno.worker.chunk_size import ChunkSize
 
 WAITING_MAX: Final = 65_536
@@ -52,6 +55,7 @@ class Queue:
         self._lines: OrderedDict[Key, Line] = OrderedDict()  # the one whose turn it is comes first
         self._alone: deque[Prediction] = deque()
         self._rows = 0
+        self.contract: Contract | None = None  # None: not known here, and left to the process
 
     def __bool__(self) -> bool:
         return self._rows > 0
@@ -78,7 +82,8 @@ class Queue:
         line = self._lines.get(key)
         if line is None:
             line = self._add(key)
-        if rows > 1 and isinstance(content, Packed) and rows > (most := line.most_rows()):
+        is_whole = self.contract is not None and self.contract.whole
+        if rows > 1 and isinstance(content, Packed) and not is_whole and rows > (most := line.most_rows()):
             parts: deque[Prediction] = deque(Whole(prediction, content, most).parts)
         else:
             parts = deque((prediction,))
@@ -130,7 +135,7 @@ class Queue:
 
     def _batch(self, line: Line, idle: int) -> list[Prediction]:
         clients, batch = line.clients, list[Prediction]()
-        most = line.most_rows()
+        most = 1 if self.contract is not None and self.contract.merged is False else line.most_rows()
         if idle > 1:
             most = min(most, max(line.speed.rows(SHARED_S), -(-self._rows // idle)))
         rows = size = 0

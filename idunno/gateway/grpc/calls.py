@@ -59,6 +59,9 @@ class Call(NamedTuple):
             said = {"models": said}
         elif self.answer == "Loaded":
             said = {"is_done": True}
+        elif self.answer == "Inferred":
+            texts = {key: value for key, value in (said.get("parameters") or {}).items() if isinstance(value, str)}
+            said["parameters"] = [{"key": key, "value": {"string_param": value}} for key, value in texts.items()]
         message = json_format.ParseDict(said, MESSAGES[self.answer](), ignore_unknown_fields=True)
         if json_size is not None:
             at = json_size

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, TypeAlias
@@ -54,6 +55,8 @@ class Setup:
     contract: Contract | None = None
     """What an earlier load has settled. A Predictor need not look at it, nor at `prove`."""
     prove: bool = True
+    watchdog: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Around each call with synthetic inputs. It ends the process if the call takes too long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +79,12 @@ class Predictor:
     new."""
     stated_version: str = ""
     """What the model's file calls its version. Clients of TorchServe ask by it."""
+    independent: str = ""
+    """Why each row's output is known to depend on that row alone, so that different requests may
+    share a call. "": it is not known, and each request gets calls of its own."""
+    is_graph: bool = False
+    """The model is a graph of a library's operators. For it, passing the batch-invariance check
+    counts as knowing that."""
 
 
 @dataclass(frozen=True, slots=True)

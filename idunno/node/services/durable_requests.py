@@ -106,9 +106,9 @@ class DurableRequests:
                 return _refusal(DeadlineExceeded(f"{job.model} has not answered for an hour: {error}"))
             raise
 
-    async def _ask(self, job: JobRecord) -> StoredAnswer:
-        lines = bytearray()
-        async with self._here.open(PREDICT, PredictFile(job.model, 0, job.input_kind), timeout_s=DEADLINE_S) as stream:
+    async def _ask(self, job: JobRecord, needs_s: float = 0.0) -> StoredAnswer:
+        lines, request = bytearray(), PredictFile(job.model, 0, job.input_kind, may_wait=not needs_s)
+        async with self._here.open(PREDICT, request, timeout_s=needs_s or DEADLINE_S) as stream:
 
             async def send(offset: int, piece: Buffer) -> None:
                 view = memoryview(piece)
@@ -122,6 +122,8 @@ class DurableRequests:
                 if len(lines) > ANSWER_BYTES_MAX:
                     raise TooLarge(f"the answer has more than {ANSWER_BYTES_MAX} bytes: use `idunno infer`")
             done = await stream.answer()
+        if done.needs_s:
+            return await self._ask(job, done.needs_s)
         variants = done.variants or ([] if done.default else [f"{done.model}@{done.version}"])
         rows = [msgspec.Raw(line) for line in bytes(lines).splitlines()]
         return StoredAnswer(0, rows, done.version, variants, done.note, done.default, job.number)

@@ -27,6 +27,7 @@ from idunno.base.tasks import Tasks
 from idunno.coordinator.machine.effects import ApplicationChanged, Effect, ModelChanged, RosterChanged
 from idunno.coordinator.machine.machine import Machine
 from idunno.gateway.answers import Answers
+from idunno.gateway.core.prediction import Route
 from idunno.gateway.messages import (
     ApplicationAnswered,
     AskApplication,
@@ -170,6 +171,9 @@ class GatewayProcess:
     def has(self, model: str, version: int) -> bool:
         """Whether a process of this node can answer."""
         return self._packets is not None and any((door.model, door.version) == (model, version) for door in self._doors)
+
+    def route(self, model: str) -> Route | None:
+        return self._models.of(model)
 
     async def ask(
         self, model: str, version: int, question: bytes, data: bytes, timeout_s: float

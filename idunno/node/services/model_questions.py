@@ -33,12 +33,14 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
+from idunno.coordinator.machine.applications import variants
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.records import ModelRecord
 from idunno.coordinator.machine.registry import reason_of
 from idunno.gateway.core.history import NodeRequest
-from idunno.gateway.core.prediction import BYTES_MAX, DEADLINE_S, WAITED
+from idunno.gateway.core.prediction import BYTES_MAX, DEADLINE_MAX_S, DEADLINE_S, WAITED, Route, deadline_s
 from idunno.gateway.messages import Predict, Predicted
+from idunno.models.timeouts import TIMED_OUT
 from idunno.node.services.application_questions import ApplicationQuestions
 from idunno.node.services.request_records import RequestRecord
 from idunno.scheduler.core.api import PREDICT, PredictFile, Prediction
@@ -74,6 +76,8 @@ class Here(Protocol):
     def has(self, model: str, version: int) -> bool:
         """Whether a process of this node can answer."""
         ...
+
+    def route(self, model: str) -> Route | None: ...
 
     async def ask(
         self, model: str, version: int, question: bytes, data: bytes, timeout_s: float
@@ -143,6 +147,9 @@ class ModelQuestions:
         self._here.answer(msgspec.structs.replace(answer, id=asked.id), data)
 
     async def _predict(self, call: Call[PredictFile]) -> Prediction:
+        if call.request.may_wait and (needs_s := self._deadline_s(call.request.model)) > DEADLINE_S:
+            await _all(call.receive)
+            return Prediction(call.request.model, 0, 0, needs_s=needs_s)
         record = RequestRecord(call, self._rng)
         # A durable request is asked by a node, and has been counted where it came in.
         ended = _nowhere if call.actor.role is Role.NODE else self.ended
@@ -154,13 +161,17 @@ class ModelQuestions:
         ended(record.answered(found))
         return msgspec.structs.replace(found, request=record.id)
 
+    def _deadline_s(self, name: str) -> float:
+        models = [variant.model for variant in variants(self._machine.applications.find(name))] or [name]
+        return deadline_s(map(self._here.route, models))
+
     async def _prediction(self, call: Call[PredictFile], times: RequestRecord) -> Prediction:
         request = call.request
         content = await _all(call.receive)
         times.read()
-        ends_s = asyncio.get_running_loop().time() + min(left_s(call), 10 * DEADLINE_S)
+        ends_s = asyncio.get_running_loop().time() + min(left_s(call), DEADLINE_MAX_S)
         if self.applications is not None and self.applications.takes(request):
-            found, data = await self.applications.predict(request, content, min(left_s(call), 10 * DEADLINE_S))
+            found, data = await self.applications.predict(request, content, min(left_s(call), DEADLINE_MAX_S))
             await _send(call.send, data)
             return found
         version = request.version
@@ -178,12 +189,14 @@ class ModelQuestions:
             question = AskBody(0, request.kind, [len(content)], False, ends_s - asyncio.get_running_loop().time())
             asked = Predict(0, request.model, request.version, encode(question))
             answer, data = await self._anywhere(asked, content, ends_s, serves)
-            if not answer.died or last_try:
+            if not answer.died or last_try or answer.text.startswith(TIMED_OUT):
                 break
         if answer.died:
             owner = self._machine.registry.get(request.model).owner
             how = f": {as_told_to(call.actor, owner, answer.text)}" if answer.text else ""
-            raise from_code("model-failed", f"a process of model {request.model} died of this request, twice{how}")
+            raise from_code(
+                "model-failed", f"a process of model {request.model} died of this request{', twice' * last_try}{how}"
+            )
         if answer.code:
             raise from_code(answer.code, answer.text)
         answered = decode_answer(answer.answer)

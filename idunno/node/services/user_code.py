@@ -9,7 +9,6 @@ from idunno.base.ids import Index, NodeId
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.machine.effects import Effect, RosterChanged, VersionMade
 from idunno.node.directory.config import NodeConfig, parse_size
-from idunno.node.services.model_setups import ModelSetups
 from idunno.node.services.trainings import TrainingCalls
 from idunno.scheduler.core.model_placement import eligible
 from idunno.sdfs.client.file_client import FileClient
@@ -75,7 +74,6 @@ class UserCode:
             )
             TrainingCalls(cluster, records, peers, server, self._trainer.printout)
             applier.subscribe(self._follow, VersionMade, RosterChanged)
-        ModelSetups(config.name, machine, peers, server, self.of_models.progress)
 
     def start(self) -> None:
         if self._trainer is not None:

@@ -125,6 +125,7 @@ class PredictFile(msgspec.Struct, frozen=True):
     version: int = 0  # 0: the one that serves
     kind: str = ""  # as of job inputs: a hint, because the first bytes decide
     traceparent: str = ""  # of W3C Trace Context
+    may_wait: bool = False  # the caller's timeout is only a default: see Prediction.needs_s
 
 
 class Prediction(msgspec.Struct, frozen=True):
@@ -137,6 +138,7 @@ class Prediction(msgspec.Struct, frozen=True):
     variants: list[str] = []  # of an application: the models that have answered
     default: str = ""  # why the answers are an application's default; "": they are not
     request: str = ""  # its id, for a trace
+    needs_s: float = 0.0  # nothing was asked, since the model may take longer: send it again with this timeout
 
 
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")

@@ -75,9 +75,11 @@ def _predictor(method: Any) -> Predictor:
             batch = list(map(io.BytesIO, batch))
         return method(list(batch)) if method.batch or adapter.startswith("Clipper") else list(map(method, batch))
 
+    known = "its entry point has batch=True" if method.batch else ""
     if adapter in NUMBERS:
-        return Predictor(predict, "array", [Port("input", NUMBERS[adapter], (None, None), 0, loose=True)])
-    return Predictor(predict, OTHERS[adapter])
+        port = Port("input", NUMBERS[adapter], (None, None), 0, loose=True)
+        return Predictor(predict, "array", [port], independent=known)
+    return Predictor(predict, OTHERS[adapter], independent=known)
 
 
 def _artifact(declared: _Declared, folder: Path) -> Any:

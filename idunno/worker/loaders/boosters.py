@@ -18,6 +18,7 @@ from idunno.base.errors import ModelFailed
 from idunno.models.contract import TEXT, Port
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.worker.loaders.categories import Categories
+from idunno.worker.loaders.row_wise import why_independent
 from idunno.worker.loaders.tables import answers_of, labels_of, number_column, numbers
 
 
@@ -75,11 +76,11 @@ def with_inputs(booster: Any, answer: Callable[[Any], Any]) -> Predictor:
         names, width = booster.feature_names or [], booster.num_features()
         categories = _of_xgboost(booster)
     if not categories:
-        return numbers(answer, width, names)
+        return replace(numbers(answer, width, names), independent=why_independent(booster))
     texts = {name for name, known in categories.items() if any(isinstance(one, str) for one in known)}
     ports = [Port(name, TEXT, (None,), 0, "text") if name in texts else number_column(name) for name in names]
     predict = partial(_with_categories, answer, categories, not _is_lightgbm(booster))
-    return Predictor(predict, "frame", ports, note=Categories(categories).note)
+    return Predictor(predict, "frame", ports, note=Categories(categories).note, independent=why_independent(booster))
 
 
 def _with_categories(

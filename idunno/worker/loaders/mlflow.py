@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from idunno.models.contract import TEXT, Port
 from idunno.models.kinds.interface import Predictor, Setup
+from idunno.worker.loaders.row_wise import why_independent
 from idunno.worker.loaders.sklearn import of_estimator
 
 TYPES: Final = {
@@ -25,6 +26,8 @@ TYPES: Final = {
     "string": TEXT,
 }
 """Of columns. A model with others (dates, lists, objects) gets its cells as they come."""
+WRAPPED: Final = {"mlflow.sklearn": "sklearn_model", "mlflow.xgboost": "xgb_model", "mlflow.lightgbm": "lgb_model"}
+"""By flavour: the attribute of MLflow's wrapper that holds the library's model."""
 
 
 def load(setup: Setup) -> Predictor:
@@ -40,6 +43,19 @@ def of_folder(folder: Path, *, is_new: bool) -> Predictor:
         # MLflow's own refusal says only that the example has lost its types in its file.
         with suppress(mlflow.MlflowException):
             model.predict(model.input_example)
+    return replace(_predictor(model, folder), independent=why_independent(_library_model(model)))
+
+
+def _library_model(model: Any) -> Any:
+    """What MLflow's own wrapper calls; None for other flavours. Older releases have no
+    `get_raw_model`, and no wrapper for scikit-learn."""
+    wrapper, name = model._model_impl, WRAPPED.get(model.metadata.flavors["python_function"].get("loader_module"))
+    return None if name is None else getattr(wrapper, name, wrapper)
+
+
+def _predictor(model: Any, folder: Path) -> Predictor:
+    import mlflow
+
     schema = model.metadata.get_input_schema()
     if schema is None:
         if "sklearn" in model.metadata.flavors:

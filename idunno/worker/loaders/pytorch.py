@@ -75,4 +75,4 @@ def _predictor(call: Callable[[Sequence[Any]], Any], ports: Sequence[Port], dtyp
             return tuple(result) if len(result) > 1 else result[0]
         return result
 
-    return Predictor(predict, "arrays", ports)
+    return Predictor(predict, "arrays", ports, is_graph=True)

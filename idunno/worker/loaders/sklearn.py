@@ -22,6 +22,7 @@ from idunno.models.kinds.interface import Predictor, Setup
 from idunno.worker.loaders import boosters
 from idunno.worker.loaders.categories import Categories
 from idunno.worker.loaders.python import enter
+from idunno.worker.loaders.row_wise import why_independent
 from idunno.worker.loaders.tables import answers_of, labels_of, number_column, numbers
 
 _NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "Imputer")
@@ -61,7 +62,7 @@ def of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
         # KMeans takes only the type that it was trained with.
         inputs = [structs.replace(one, type="float32") if one.type == "float64" else one for one in predictor.inputs]
         predictor = replace(predictor, inputs=inputs)
-    return replace(predictor, labels=labels_of(model))
+    return replace(predictor, labels=labels_of(model), independent=why_independent(model))
 
 
 def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:

@@ -33,7 +33,8 @@ def load_saved_model(setup: Setup) -> Predictor:
         return outputs if len(outputs) > 1 else outputs.popitem()[1]
 
     shapes = {key: None if spec.shape.rank is None else spec.shape.as_list() for key, spec in inputs.items()}
-    return Predictor(predict, "arrays", [_port(key, spec.dtype.name, shapes[key]) for key, spec in inputs.items()])
+    ports = [_port(key, spec.dtype.name, shapes[key]) for key, spec in inputs.items()]
+    return Predictor(predict, "arrays", ports, is_graph=True)
 
 
 def _array(tensor: Any) -> Any:
@@ -68,7 +69,7 @@ def load_keras(setup: Setup) -> Predictor:
         _port(name, getattr(one.dtype, "name", one.dtype), list(one.shape))
         for name, one in zip(names, flat, strict=True)
     ]
-    return Predictor(predict, "arrays", ports)
+    return Predictor(predict, "arrays", ports, is_graph=True)
 
 
 def _port(name: str, type_: str, shape: list[int | None] | None) -> Port:

@@ -53,9 +53,15 @@ def load(setup: Setup) -> Predictor:
         step = len(batch) if model["handler"] in OWN_HANDLERS else size
         return [answer for at in range(0, len(batch), step) for answer in _answers(service, batch[at : at + step])]
 
-    alone = size == 1 and model["handler"] not in OWN_HANDLERS
-    why = "its handler has no batchSize" if alone else ""
-    return Predictor(predict, "bytes", one_at_a_time=why, stated_version=str(model.get("modelVersion", "")))
+    is_own = model["handler"] in OWN_HANDLERS
+    return Predictor(
+        predict,
+        "bytes",
+        one_at_a_time="its handler has no batchSize" if size == 1 and not is_own else "",
+        stated_version=str(model.get("modelVersion", "")),
+        independent="its configuration has a batchSize" if size > 1 else "",
+        is_graph=is_own,
+    )
 
 
 def _batch_size(config: Path) -> int:

@@ -60,6 +60,16 @@ class Model(Protocol):
     contract: Contract
     """What the model takes and gives. Real queries may settle whether they run together."""
     watcher: Watcher | None
+    before_call: Callable[[], None] | None
+    """Called before each call of the model. It may raise to end the work."""
+
+    def settle(self, contract: Contract) -> None:
+        """Go on with a stored contract."""
+        ...
+
+    def check(self, group: Group) -> None:
+        """Let these rows decide whether queries run together, if that is still open."""
+        ...
 
     @property
     def signature(self) -> str:
@@ -98,6 +108,14 @@ class Model(Protocol):
 CHUNK_BYTES: Final = 128 * 1024 * 1024
 """Of input tensors in one run of the model: 200 images of 3x224x224; larger batches are run in
 parts."""
+DECIDING: Final = 16
+"""The most real rows in one batch-invariance check."""
+
+
+def spread(count: int) -> range:
+    """The rows for a check, from across so many. Neighbours often share the key that a model sorts
+    by."""
+    return range(0, count, -(-count // DECIDING))
 
 
 def load_model(

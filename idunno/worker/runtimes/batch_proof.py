@@ -1,41 +1,41 @@
-# idunno/worker/runtimes/batch_proof.py: finds out whether the neighbours of a query change its
-# answer, and which axis of the outputs is the queries.
+# idunno/worker/runtimes/batch_proof.py: the batch-invariance check. It finds out whether the other
+# rows of a call change a row's outputs, and which axis of the outputs is the rows.
 #
-# Rule 1: each query is run alone, then with the others, then with much larger ones. Equal answers
-#         prove that queries may run together. Answers that differ as much when a query is run alone
-#         again are random, and nobody can tell the difference.
-# Rule 2: made-up queries are tried when a model is loaded. If they cannot be run, or have all the
-#         same answer, they prove nothing, and the first real queries decide before they are
-#         answered.
+# Rule 1: each row is run alone, then with the others, then in reverse order beside much larger
+#         ones. Only fields that are not random are compared, and they must tell the rows apart.
+# Rule 2: synthetic rows are tried when a model is loaded. If they cannot be run, or all have the
+#         same outputs, real rows decide later (batched_model.py).
 # Rule 3: where a run takes a fixed number of rows, they are queries unless they hang together.
-# Rule 4: the proof never fails a deployment, and takes at most PROOF_S.
+# Rule 4: the check never fails a deployment, and never interrupts a model. With synthetic rows it
+#         starts no call after PROOF_S.
+# Rule 5: it can show that rows interact, but not that they never do. So it only ever takes away the
+#         permission to merge requests (Contract.merged).
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Any, Final, TypeAlias
 
 import msgspec
 import numpy as np
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.models.contract import TEXT, UNTRIED, Contract, Port
+from idunno.models.contract import INTERACT, TEXT, UNTRIED, Contract, Port
 from idunno.worker.inputs.rows import Array
 from idunno.worker.runtimes import CHUNK_BYTES
+from idunno.worker.runtimes.comparison import TOLERANCE, TOLERANCE_HALF, Baseline
+from idunno.worker.runtimes.missing_values import with_missing_values
 from idunno.worker.runtimes.outputs import parts
+from idunno.worker.runtimes.rejections import lacks_memory
 from idunno.worker.tensors.values import type_of
 
 PROOF_S: Final = 2.0
+SOLO_SHARE: Final = 0.25
+"""Of PROOF_S, for running rows alone. They are run up to three times more."""
 QUERIES: Final = 8
-TOLERANCE: Final = 1e-3
-"""Of an output's largest value. Rows of one matrix are summed in another order than a single
-one."""
-TOLERANCE_HALF: Final = 1e-2
-"""For float16."""
-ALIKE: Final = 1e-5
-"""Of the largest value, too. Answers that differ by less decide nothing."""
+INCONCLUSIVE: Final = "the check was inconclusive"
+"""How `why` begins if rows were compared without a verdict. The outputs' axes are known then."""
 TRIALS: Final = 6
 """Of fixed numbers of rows with other neighbours. Whole numbers are often alike by chance."""
 LENGTHS: Final = (4, 32, 224, 1)
@@ -47,39 +47,8 @@ Run: TypeAlias = Callable[[Arrays, Arrays, int], list[Any]]
 ModelFailed."""
 
 
-class OutOfTime(BaseException):
-    """A run was stopped because the time for the proof is over. A model's own `except Exception`
-    lets it pass."""
-
-
-@dataclass(frozen=True)
-class _Seen:
-    """An output of the same queries, alone and in runs with others."""
-
-    port: Port
-    alone: list[Any]
-    together: list[list[Any]]
-
-    @property
-    def alike(self) -> bool:
-        return all(_same(self.alone[0], one, ALIKE * self._largest) for one in self.alone[1:])
-
-    @property
-    def moved(self) -> bool:
-        """Whether a neighbour changes an answer."""
-        return not all(map(self.is_alone, self.together))
-
-    def is_alone(self, run: Sequence[Any]) -> bool:
-        """Whether the first answers of a run are those of the queries alone."""
-        return all(map(self._same, self.alone, run))
-
-    def _same(self, one: Any, other: Any) -> bool:
-        part = TOLERANCE_HALF if self.port.type == "float16" else TOLERANCE
-        return _same(one, other, part * self._largest)
-
-    @cached_property
-    def _largest(self) -> float:
-        return max(map(_largest, self.alone))
+class OutOfTime(Exception):
+    """The time for synthetic rows is over."""
 
 
 def compare(
@@ -87,55 +56,105 @@ def compare(
     run: Run,
     rows: Arrays,
     whole: Arrays,
+    clock: Callable[[], float],
     crowd: Arrays | None = None,
     measured: Collection[str] = (),
 ) -> Contract:
-    """The contract with what some queries decide.
+    """The contract with what some rows decide.
 
-    `rows`: the queries, two or more; `crowd`: larger ones; `measured`: the outputs whose batch axis
-    the model's signature does not show. Raises ModelFailed if the queries cannot be run alone.
+    `rows`: two or more; `crowd`: larger ones; `measured`: the outputs whose batch axis the model's
+    signature does not show. Raises ModelFailed if the model takes none of the rows alone.
     """
-    count = len(next(iter(rows.values())))
-    singles = [{name: array[at : at + 1] for name, array in rows.items()} for at in range(count)]
-    alone = [run(one, whole, 1) for one in singles]
-    extra = [run({name: array[:1] for name, array in crowd.items()}, whole, 1)] if crowd else []
+    rows, alone = _alone(run, rows if contract.merged else with_missing_values(rows), whole, clock)
+    count = len(alone)
+    extra = [run(take(crowd, [0]), whole, 1)] if crowd else []
+    backwards = take(rows, range(count)[::-1])
+    if crowd:
+        backwards = {name: np.concatenate([array, crowd[name]]) for name, array in backwards.items()}
     runs: list[tuple[list[Any], int]] = []
     failure = ""
     try:
-        runs.append((run(rows, whole, count), count))
-        if crowd:
-            both = {name: np.concatenate([array, crowd[name]]) for name, array in rows.items()}
-            size = len(next(iter(both.values())))
-            runs.append((run(both, whole, size), size))
+        for batch in (rows, backwards):
+            size = len(next(iter(batch.values())))
+            runs.append((run(batch, whole, size), size))
     except ModelFailed as error:
         failure = str(error)
     sizes = [*((results, 1) for results in (*alone, *extra)), *runs]
-    seen = []
-    for at, port in enumerate(contract.outputs):
-        axis = _axis(port, [(results[at], size) for results, size in sizes], measure=port.name in measured)
-        port = msgspec.structs.replace(port, batch_axis=axis)
-        ones = [parts(results[at], port, 1)[0] for results in alone]
-        seen.append(_Seen(port, ones, [parts(results[at], port, size) for results, size in runs]))
-    contract = msgspec.structs.replace(contract, outputs=tuple(one.port for one in seen))
+    ports = tuple(
+        msgspec.structs.replace(
+            port,
+            batch_axis=_axis(port, [(results[at], size) for results, size in sizes], measure=port.name in measured),
+        )
+        for at, port in enumerate(contract.outputs)
+    )
+    contract = msgspec.structs.replace(contract, outputs=ports)
+    if lacks_memory(failure):
+        return _decided(contract, None, f"{INCONCLUSIVE}: there was no memory for a batch")
     if failure:
-        return _decided(contract, False, failure)
+        # Every user can read the verdict, and only rows with a crowd are sure to be synthetic.
+        return _decided(contract, False, failure if crowd else "the model fails on a batch of rows that it takes alone")
+    baselines = [_baseline(port, _ones(alone, at, port)) for at, port in enumerate(ports)]
     again: list[list[Any]] = []
-    for at, one in enumerate(seen):
-        if not one.moved:
+    changed, keeps_order = "", True
+    for at, (port, baseline) in enumerate(zip(ports, baselines, strict=True)):
+        forwards, reverse = (parts(results[at], port, size)[:count] for results, size in runs)
+        if not (baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1])):
             continue
-        if one.port.batch_axis is None:
-            return _decided(contract, False, f"{one.port.name} belongs to the whole run, not to a query")
-        again = again or [run(single, whole, 1) for single in singles]
-        if one.is_alone([parts(results[at], one.port, 1)[0] for results in again]):
-            return _decided(contract, False, f"{one.port.name} of a query changes with the other queries of a run")
+        if port.batch_axis is None:
+            return _decided(contract, False, f"{port.name} belongs to the whole run, not to a query")
+        again = again or [run(take(rows, [row]), whole, 1) for row in range(count)]
+        baseline.ignore_random(_ones(again, at, port))
+        if baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1]):
+            changed = changed or port.name
+            keeps_order = keeps_order and not baseline.is_reordered(forwards, reverse)
+    if changed:
+        decided = _decided(contract, False, f"{changed} of a query {INTERACT}")
+        return msgspec.structs.replace(decided, whole=contract.whole and keeps_order)
+    if all(baseline.is_all_random for baseline in baselines):
+        return _decided(contract, False, "its outputs are random, so they cannot be checked")
     if again:
-        return _decided(contract, True, "answers are random")
-    if all(one.alike for one in seen):
-        return _decided(contract, None, "all answers so far are alike")
-    return _decided(contract, True, "queries have the same answers alone and together")
+        contract = msgspec.structs.replace(contract, merged=False)
+    if not any(baseline.tells_rows_apart for baseline in baselines):
+        return _decided(contract, None, f"{INCONCLUSIVE}: all answers so far are alike")
+    but = ", apart from random fields" if again else ""
+    return _decided(contract, True, f"queries have the same answers alone and together{but}")
+
+
+def take(rows: Arrays, places: Sequence[int]) -> dict[str, Array]:
+    return {name: array[list(places)] for name, array in rows.items()}
+
+
+def _alone(run: Run, rows: Arrays, whole: Arrays, clock: Callable[[], float]) -> tuple[Arrays, list[list[Any]]]:
+    """The rows that the model takes alone, as many as there is time for, and their outputs. Raises
+    ModelFailed if there is none."""
+    ends_s = clock() + SOLO_SHARE * PROOF_S
+    found: dict[int, list[Any]] = {}
+    failures: list[ModelFailed] = []
+    for at in range(len(next(iter(rows.values())))):
+        if at >= 2 and found and clock() >= ends_s:
+            break
+        try:
+            found[at] = run(take(rows, [at]), whole, 1)
+        except ModelFailed as error:
+            failures.append(error)
+    if not found:
+        raise failures[0]
+    places = list(found) * (2 if len(found) == 1 else 1)  # a second one of the same shows the outputs' axes
+    return take(rows, places), [found[at] for at in places]
+
+
+def _ones(alone: Sequence[list[Any]], at: int, port: Port) -> list[Any]:
+    """One output of runs with a single row."""
+    return [parts(results[at], port, 1)[0] for results in alone]
+
+
+def _baseline(port: Port, alone: Sequence[Any]) -> Baseline:
+    return Baseline(alone, TOLERANCE_HALF if port.type == "float16" else TOLERANCE)
 
 
 def _decided(contract: Contract, batched: bool | None, why: str) -> Contract:
+    if batched is False:
+        contract = msgspec.structs.replace(contract, merged=False, whole=False)
     return msgspec.structs.replace(contract, batched=batched, why=why)
 
 
@@ -153,43 +172,6 @@ def _shape(result: Any) -> tuple[int, ...]:
     return np.shape(result) if isinstance(result, np.ndarray) else (len(result),) if isinstance(result, list) else ()
 
 
-# -- comparing answers -----------------------------------------------------------------------------
-
-
-def _same(one: Any, other: Any, tolerance: float) -> bool:
-    if isinstance(one, dict):
-        return (
-            isinstance(other, dict)
-            and one.keys() == other.keys()
-            and all(_same(one[k], other[k], tolerance) for k in one)
-        )
-    if isinstance(one, list):
-        return (
-            isinstance(other, list)
-            and len(one) == len(other)
-            and all(_same(a, b, tolerance) for a, b in zip(one, other, strict=True))
-        )
-    if isinstance(other, dict | list):
-        return False
-    first, second = np.asarray(one), np.asarray(other)
-    if first.shape != second.shape:
-        return False
-    if first.dtype.kind != "f" or second.dtype.kind != "f":
-        return bool(np.all(first == second))
-    return bool(np.allclose(first, second, rtol=0, atol=tolerance, equal_nan=True))
-
-
-def _largest(value: Any) -> float:
-    """The largest finite number in a part of an output."""
-    if isinstance(value, dict | list):
-        return max(map(_largest, value.values() if isinstance(value, dict) else value), default=0.0)
-    array = np.asarray(value)
-    if array.dtype.kind != "f":
-        return 0.0
-    finite = np.abs(array[np.isfinite(array)])
-    return float(finite.max()) if finite.size else 0.0
-
-
 # -- made-up queries -------------------------------------------------------------------------------
 
 
@@ -197,15 +179,28 @@ def prove(contract: Contract, run: Run, measured: Collection[str], clock: Callab
     """The contract with what made-up queries decide. Raises nothing that they may cause."""
     if all(port.batch_axis is None for port in contract.inputs):
         return unproved(contract)
-    ends, failure = clock() + PROOF_S, ""
+    ends_s, failure, has_answered = clock() + PROOF_S, "", False
+
+    def in_time(rows: Arrays, whole: Arrays, count: int) -> list[Any]:
+        nonlocal has_answered
+        if clock() >= ends_s:
+            raise OutOfTime
+        results = run(rows, whole, count)
+        has_answered = True
+        return results
+
     for made in _guesses(contract):
         try:
-            run(made.queries(1), made.shared(), 1)
-            started = clock()  # the first run of a session takes longer
-            run(made.queries(1), made.shared(), 1)
-            return _proved(contract, run, made, measured, (ends - clock()) / max(clock() - started, 1e-6))
+            in_time(made.queries(1), made.shared(), 1)
+            started_s = clock()  # the first run of a session takes longer
+            in_time(made.queries(1), made.shared(), 1)
+            return _proved(
+                contract, in_time, made, measured, clock, (ends_s - clock()) / max(clock() - started_s, 1e-6)
+            )
         except OutOfTime:
-            failure = "they take too long"
+            if has_answered:
+                return unproved(contract, "it is too slow to be checked while it is loaded")
+            failure = failure or "they take too long"
             break
         except ModelFailed as error:
             failure = failure or str(error)
@@ -214,7 +209,7 @@ def prove(contract: Contract, run: Run, measured: Collection[str], clock: Callab
 
 def after_a_death(contract: Contract) -> Contract:
     """The contract of a load without made-up queries, because these may have killed a process."""
-    return unproved(contract, f"{UNTRIED}: the first process that loaded the model died")
+    return as_said(contract, unproved(contract, f"{UNTRIED}: the first process that loaded the model died"))
 
 
 def unproved(contract: Contract, why: str = "no queries were made up") -> Contract:
@@ -222,13 +217,14 @@ def unproved(contract: Contract, why: str = "no queries were made up") -> Contra
     if all(port.batch_axis is None for port in contract.inputs):
         return _decided(contract, False, "the inputs have no axis for queries: a run answers one")
     if contract.batch:
-        return _decided(contract, True, f"a run takes exactly {contract.batch}")
+        unchecked = msgspec.structs.replace(contract, merged=contract.merged and contract.batch == 1)
+        return _decided(unchecked, True, f"a run takes exactly {contract.batch}")
     return _decided(contract, None, why)
 
 
 def as_said(made: Contract, proved: Contract) -> Contract:
-    """`proved`, unless model.toml has said in `made` whether queries run together. Raises
-    InvalidArgument if it says what cannot be."""
+    """`proved`, unless `made` knows whether queries run together, from model.toml or the library.
+    Raises InvalidArgument if model.toml says what cannot be."""
     if made.batched is None:
         return proved
     if made.batched and (lost := [port.name for port in proved.outputs if port.batch_axis is None]):
@@ -236,19 +232,23 @@ def as_said(made: Contract, proved: Contract) -> Contract:
             f"model.toml: batch is true, but {', '.join(lost)} has no axis for queries: name it (batch_axis), or "
             "leave batch out"
         )
-    return msgspec.structs.replace(proved, batched=made.batched, why=made.why)
+    is_untried = proved.why.startswith(UNTRIED) and "batch" not in made.sources  # its deployer hears of that
+    why = proved.why if is_untried else made.why
+    return msgspec.structs.replace(proved, batched=made.batched, merged=made.merged, whole=made.whole, why=why)
 
 
-def _proved(contract: Contract, run: Run, made: _Made, measured: Collection[str], affordable: float) -> Contract:
+def _proved(
+    contract: Contract, run: Run, made: _Made, measured: Collection[str], clock: Callable[[], float], affordable: float
+) -> Contract:
     """`affordable`: so many runs of one query are possible in the time left."""
     if contract.batch:
         return _fixed(contract, run, made, measured)
     size = sum(array.nbytes for array in made.queries(1).values())
-    for count, crowded, cost in ((QUERIES, True, 5), (QUERIES // 2, True, 5), (2, True, 5), (2, False, 2)):
+    for count, crowded, cost in ((QUERIES, True, 5), (QUERIES // 2, True, 5), (2, True, 5), (2, False, 3)):
         if count * cost < affordable and 2 * count * size <= CHUNK_BYTES:
             rows, whole = made.queries(count), made.shared()
             crowd = made.queries(count, scale=100) if crowded else None
-            return compare(contract, run, rows, whole, crowd, measured)
+            return compare(contract, run, rows, whole, clock, crowd, measured)
     return _decided(contract, None, "a run is too large to be tried")
 
 
@@ -264,14 +264,11 @@ def _fixed(contract: Contract, run: Run, made: _Made, measured: Collection[str])
             for at, port in enumerate(ports)
         )
     contract = msgspec.structs.replace(contract, outputs=ports)
-    if contract.batch > 1 and (name := _hangs_together(contract, run, made)):
-        return _decided(contract, False, f"{name} of a row changes with the other rows of a run, or with its place")
-    return unproved(contract)
+    return _moved(contract, run, made) if contract.batch > 1 else unproved(contract)
 
 
-def _hangs_together(contract: Contract, run: Run, made: _Made) -> str:
-    """The first output in which a row changes if it gets other neighbours and another place. "":
-    there is none."""
+def _moved(contract: Contract, run: Run, made: _Made) -> Contract:
+    """The contract with whether a row changes if it gets other neighbours and another place."""
     count, whole = contract.batch, made.shared()
     trials = TRIALS if made.size * count * TRIALS <= CHUNK_BYTES else 2
     rows, others = made.queries(count), made.queries(count * trials, scale=100)
@@ -284,13 +281,17 @@ def _hangs_together(contract: Contract, run: Run, made: _Made) -> str:
         moved = run({name: np.roll(array, 1, axis=0) for name, array in mixed.items()}, whole, count)
         for at, port in enumerate(contract.outputs):
             before, after = parts(first[at], port, count), parts(moved[at], port, count)
-            seen = _Seen(port, [before[place] for place in kept], [])
-            if seen.is_alone([after[(place + 1) % count] for place in kept]):
+            baseline = _baseline(port, [before[place] for place in kept])
+            outputs = [after[(place + 1) % count] for place in kept]
+            if not baseline.differs_from(outputs):
                 continue
             again = parts(run(rows, whole, count)[at], port, count)
-            if seen.is_alone([again[place] for place in kept]):  # else answers are random
-                return port.name
-    return ""
+            baseline.ignore_random([again[place] for place in kept])
+            if baseline.differs_from(outputs):
+                why = f"{port.name} of a row changes with the other rows of a run, or with its place"
+                return _decided(contract, False, why)
+            contract = msgspec.structs.replace(contract, merged=False)
+    return _decided(contract, True, f"a run takes exactly {count}")
 
 
 @dataclass(frozen=True, slots=True)

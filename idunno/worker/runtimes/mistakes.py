@@ -63,32 +63,32 @@ def _is_written(name: str, error: BaseException) -> bool:
 
 def comes_unasked(error: BaseException, predict: Callable[[Any], Any]) -> bool:
     """Whether `predict` raises `error` before it has looked at its batch."""
+    looks: list[None] = []
     try:
-        predict(_Sealed())
-    except _Opened:
-        return False
+        predict(_sealed(looks))
     except (Exception, SystemExit) as again:  # noqa: BLE001 - the model's own code
-        # type(batch) and a bare `except` get past the seal.
-        return repr(again) == repr(error) and again.__context__ is None and not _is_written("type", again)
+        # type(batch) gets past the seal.
+        return not looks and repr(again) == repr(error) and again.__context__ is None and not _is_written("type", again)
     return False
 
 
-class _Opened(BaseException):
-    """A model's own `except Exception` lets it pass."""
+def _sealed(looks: list[None]) -> object:
+    """A batch that records each look at it. The model gets an ordinary exception then, as for any
+    bad input: another kind would skip its `except Exception`, and might leave it half
+    initialized."""
 
+    class Sealed:
+        def _open(self, *_: object) -> NoReturn:
+            looks.append(None)
+            raise TypeError("this batch cannot be read")
 
-class _Sealed:
-    """A batch that cannot be looked at."""
+        __getattribute__ = __bool__ = __len__ = __iter__ = __getitem__ = __eq__ = __hash__ = __repr__ = _open
 
-    def _open(self, *_: object) -> NoReturn:
-        raise _Opened
-
-    __getattribute__ = __bool__ = __len__ = __iter__ = __getitem__ = __eq__ = __hash__ = __repr__ = _open
+    return Sealed()
 
 
 def example_of(folder: Path) -> Path | None:
-    toml = folder / model_toml.NAME
-    name = model_toml.read(toml.read_bytes()).example if toml.is_file() else ""
+    name = model_toml.of_folder(folder).example
     return folder / name if name else None
 
 

@@ -11,7 +11,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from copy import copy
 from functools import cached_property
 from typing import Any, Final
@@ -47,7 +47,7 @@ _QUIET.log_severity_level = 4
 
 
 def load(setup: Setup) -> OnnxModel:
-    return OnnxModel(str(setup.folder), setup.threads, setup.contract, prove=setup.prove)
+    return OnnxModel(str(setup.folder), setup.threads, setup.contract, prove=setup.prove, watchdog=setup.watchdog)
 
 
 class OnnxModel(BatchedModel):
@@ -56,8 +56,16 @@ class OnnxModel(BatchedModel):
     `contract`: what an earlier load of this version has settled. Without one it is made here.
     """
 
-    def __init__(self, folder: str, threads: int, contract: Contract | None = None, *, prove: bool = True) -> None:
-        self._folder, self._path = folder, _model_file(folder)
+    def __init__(
+        self,
+        folder: str,
+        threads: int,
+        contract: Contract | None = None,
+        *,
+        prove: bool = True,
+        watchdog: Callable[[], AbstractContextManager[None]] = nullcontext,
+    ) -> None:
+        self._folder, self._path, self._watchdog = folder, _model_file(folder), watchdog
         path = self._path
         name = os.path.basename(path)
         options = onnx_memory.session_options()
@@ -84,17 +92,17 @@ class OnnxModel(BatchedModel):
                 if contract.batch > 1 and made.batched is None:
                     if _scales_together(path):
                         why = "numbers are scaled by the largest of a run, so neighbours would change answers"
-                        contract = msgspec.structs.replace(contract, batched=False, why=why)
+                        contract = msgspec.structs.replace(contract, batched=False, merged=False, why=why)
                     elif contract.batched is False:
                         one, _ = contract_of(*arguments, whole=True)
                         if not one.batch:
                             why = f"a run answers one query: {contract.why}"
-                            contract = msgspec.structs.replace(one, batched=False, why=why)
+                            contract = msgspec.structs.replace(one, batched=False, merged=False, why=why)
                 contract = with_right_labels(contract)
                 with _mapped(path) as view:
                     said = description(view)[:DESCRIPTION_CHARACTERS_MAX]
                 contract = msgspec.structs.replace(contract, description=said)
-        self.contract = contract
+        self.settle(contract)
         self._rows_max = rows_max(contract)
 
     def predict(self, chunk: Chunk, rules: str) -> list[Answered | Bad]:
@@ -157,11 +165,13 @@ class OnnxModel(BatchedModel):
         self.contract = made  # for `_run`
         options = ort.RunOptions()
         options.log_severity_level = 4  # that made-up queries fail is no error
+        # A session keeps nothing from run to run, so unlike code it can be stopped without harm.
         timer = threading.Timer(batch_proof.PROOF_S, setattr, (options, "terminate", True))
 
         def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
             try:
-                return self._run(rows, whole, count, options)
+                with self._watchdog():
+                    return self._run(rows, whole, count, options)
             except ModelFailed:
                 if options.terminate:
                     raise batch_proof.OutOfTime from None

@@ -122,6 +122,9 @@ def contract_of(
         batch=batch,
         batched=said.batch,
         why=f"{model_toml.NAME} says so" if said.batch is not None else "",
+        merged=said.batch is not False,
+        timeout_s=said.timeout_s or 0.0,
+        load_timeout_s=said.load_timeout_s or 0.0,
     )
     names, measured, ports = batch_axes.batch_names(shapes, axes), set[str](), []
     said_axes = _said_axes(by_output)

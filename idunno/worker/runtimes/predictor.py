@@ -3,28 +3,26 @@
 #
 # Rule 1: what the model's code raises is told in one line, with the place in the model's own files.
 #         It ends neither the process nor the answers to other queries.
-# Rule 2: made-up queries prove something only for inputs of numbers and text. An alarm ends them
-#         when their time is over, but never within an import, which would stay half done.
+# Rule 2: made-up queries prove something only for inputs of numbers and text. A call is never
+#         interrupted: one that takes too long ends the process (watchdog.py).
 # Rule 3: a new model is refused if it fails its example. Without one, it is refused if it answers
 #         no made-up query, because of a mistake in its code (mistakes.py).
 from __future__ import annotations
 
+import dataclasses
 import io
 import os
-import signal
-import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from types import FrameType
 from typing import Any, Final
 
 import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.models import model_toml
 from idunno.models.contract import JSON, UNTRIED, Contract, takes_whole
 from idunno.models.kinds import named
 from idunno.models.kinds.interface import Kind, Predictor, Setup
@@ -42,6 +40,7 @@ from idunno.worker.runtimes.predictor_batches import (
     port_of,
 )
 from idunno.worker.runtimes.predictor_contract import ANY_OUTPUT, contract_for
+from idunno.worker.runtimes.watchdog import Watchdog
 from idunno.worker.tensors.feeds import Group, feeds
 
 FILES_AT_ONCE: Final = 16
@@ -59,6 +58,8 @@ HINTS: Final[dict[type, str]] = {
 
 def load(kind: Kind, setup: Setup) -> Model:
     """Raises ModelFailed, and InvalidArgument for a mistake in model.toml."""
+    if setup.contract is None:
+        setup = dataclasses.replace(setup, watchdog=Watchdog(model_toml.timeouts(setup.folder)).call)
     if not kind.runs_code:
         loaded = named(kind.load)(setup)
     else:
@@ -94,11 +95,10 @@ class PredictorModel(BatchedModel):
     """Implements runtimes.Model."""
 
     def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
-        self._predictor, self._folder = predictor, setup.folder
-        self._verdict: Contract | None = None  # of real queries in this process
+        self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
         contract = setup.contract
         if contract is None:
-            contract = contract_for(kind, predictor, small_files(str(setup.folder)))
+            contract = self._with_merging(contract_for(kind, predictor, small_files(str(setup.folder))))
             if setup.prove and not takes_whole(contract):
                 contract = self._proved(contract)
             elif contract.batched is None:
@@ -106,7 +106,7 @@ class PredictorModel(BatchedModel):
             if setup.prove and takes_whole(contract) and kind == "python":
                 self._try_whole(contract)
             contract = with_right_labels(contract)
-        self.contract = contract
+        self.settle(contract)
         self._rows_max = FILES_AT_ONCE if predictor.form in ("pictures", "bytes") else rows_max(contract)
 
     @property
@@ -129,10 +129,20 @@ class PredictorModel(BatchedModel):
     def free_memory(self) -> None:
         """A function keeps what it wants."""
 
+    def _with_merging(self, contract: Contract) -> Contract:
+        known = self._predictor.independent
+        if contract.batched is None and known:
+            contract = replace(contract, batched=True, why=known)
+        is_known = bool(known) or self._predictor.is_graph or "batch" in contract.sources
+        if contract.batched is False:
+            return replace(contract, merged=False)
+        return replace(contract, merged=is_known, whole=not is_known and self._predictor.form == "frame")
+
     def _call(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> Columns:
         """Raises BatchRejected."""
+        given = self._given(rows, whole, count)
         try:
-            batch = batch_of(self._predictor.form, self.contract.inputs, self._given(rows, whole, count))
+            batch = batch_of(self._predictor.form, self.contract.inputs, given)
             result = self._predictor.predict(batch)
             if all(port.batch_axis is None for port in self.contract.inputs):
                 result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
@@ -163,14 +173,6 @@ class PredictorModel(BatchedModel):
             return outputs.best(list(tensor), port_of("", tensor, fixed=True), self.contract)
         return column.tolist() if isinstance(column, np.ndarray) else list(map(outputs.plain, column))
 
-    def _decide(self, rows: Mapping[str, Array], whole: Mapping[str, Array]) -> None:
-        """A process decides once. The door forgets the contract after each request (online.py)."""
-        if self._verdict is not None:
-            self.contract = replace(self.contract, batched=self._verdict.batched, why=self._verdict.why)
-        elif max(map(len, rows.values())) > 1:
-            super()._decide(rows, whole)
-            self._verdict = None if self.contract.batched is None else self.contract
-
     def _proved(self, made: Contract) -> Contract:
         """The contract after made-up queries were tried, with the outputs that they showed."""
         self.contract = made
@@ -179,18 +181,15 @@ class PredictorModel(BatchedModel):
 
         def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
             try:
-                columns = self._call(rows, whole, count)
+                with self._watchdog():
+                    columns = self._call(rows, whole, count)
             except BatchRejected as error:
                 failures.append(error)
                 raise
             seen.update(columns)
             return [_by_query(columns)]
 
-        try:
-            with _alarm(batch_proof.PROOF_S):
-                proved = batch_proof.prove(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
-        except batch_proof.OutOfTime:
-            proved = batch_proof.unproved(made, f"{UNTRIED}: they take too long")
+        proved = batch_proof.prove(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
         if not seen:
             self._refuse_mistakes(failures)
         if proved.why.startswith(UNTRIED) and any(port.loose for port in made.inputs):
@@ -216,7 +215,7 @@ class PredictorModel(BatchedModel):
         rows = np.empty(1, object)
         rows[0] = query
         try:
-            with suppress(batch_proof.OutOfTime), _alarm(batch_proof.PROOF_S):
+            with self._watchdog():
                 self._call({self.contract.inputs[0].name: rows}, {}, 1)
         except BatchRejected as error:
             return error
@@ -228,7 +227,7 @@ class PredictorModel(BatchedModel):
         if not causes or mistakes.example_of(self._folder) is not None:
             return
         mistake = next((cause for cause in causes if mistakes.is_mistake(cause, self.contract)), None)
-        with suppress(batch_proof.OutOfTime), _alarm(batch_proof.PROOF_S):
+        with self._watchdog():
             if mistake is None and mistakes.comes_unasked(causes[0], self._predictor.predict):
                 mistake = causes[0]
         if mistake is not None:
@@ -248,24 +247,3 @@ def _by_query(columns: Columns) -> Column:
     if "" in columns and len(columns) == 1:
         return columns[""]
     return [dict(zip(columns, parts, strict=True)) for parts in zip(*columns.values(), strict=True)]
-
-
-@contextmanager
-def _alarm(seconds: float) -> Iterator[None]:
-    """Raise OutOfTime in the code within, once its time is over."""
-
-    def ring(number: int, frame: FrameType | None) -> None:
-        if not any(one.f_code.co_name == "_find_and_load" for one, _ in traceback.walk_stack(frame)):
-            signal.setitimer(signal.ITIMER_REAL, 0)
-            raise batch_proof.OutOfTime
-
-    if threading.current_thread() is not threading.main_thread():  # only that one hears signals
-        yield
-        return
-    before = signal.signal(signal.SIGALRM, ring)
-    signal.setitimer(signal.ITIMER_REAL, seconds, 0.1)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)

@@ -63,6 +63,9 @@ def _is_rejected(answer: Callable[[int, int], Sequence[object]], at: int) -> boo
     return False
 
 
+def lacks_memory(reason: str) -> bool:
+    return any(word in reason for word in MEMORY)
+
+
 def _alone(error: BatchRejected) -> Rejected:
-    lacks_memory = any(word in error.reason for word in MEMORY)
-    return Rejected(one_line(f"the model rejects this query: {error.reason}"), error.reason, lacks_memory)
+    return Rejected(one_line(f"the model rejects this query: {error.reason}"), error.reason, lacks_memory(error.reason))

@@ -10,6 +10,7 @@ import numpy as np
 from idunno.worker.door_protocol import Output
 from idunno.worker.inputs.rows import Array
 from idunno.worker.runtimes.outputs import plain
+from idunno.worker.runtimes.predictor_batches import as_tensor
 
 _lines = msgspec.json.Encoder().encode_lines
 
@@ -25,6 +26,11 @@ def _kind(part: Any) -> object:
 def _sent_as(kind: np.dtype[Any]) -> tuple[str, np.dtype[Any]]:
     """The name and the little-endian form of a type. numpy takes microseconds for each."""
     return kind.name, kind.newbyteorder("<")
+
+
+def of_one_request(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
+    """Numbers that were no tensor beside the outputs of other requests may be one alone."""
+    return written(name, as_tensor(column) if len(column) else [])
 
 
 def written(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:

@@ -44,7 +44,18 @@ def read(chunk: Chunk, contract: Contract) -> tuple[list[int], Array, dict[int, 
             good[place] = reader(row.tolist() if isinstance(row, np.ndarray | np.generic) else row)
         except RowError as error:
             bad[place] = Bad(str(error))
-    return list(good), np.fromiter(good.values(), object, len(good)), bad
+    rows = _with_all_columns(list(good.values())) if contract.inputs[0].meaning == "columns" else good.values()
+    return list(good), np.fromiter(rows, object, len(good)), bad
+
+
+def _with_all_columns(rows: list[object]) -> list[object]:
+    """A column that only some rows leave out has missing values there, also if each is run
+    alone."""
+    headers = dict.fromkeys(tuple(row) for row in rows if isinstance(row, dict))
+    if len(headers) < 2:
+        return rows
+    empty = dict.fromkeys(name for header in headers for name in header)
+    return [empty | row if isinstance(row, dict) else row for row in rows]
 
 
 def _value(row: object) -> object:

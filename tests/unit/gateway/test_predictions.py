@@ -17,6 +17,7 @@ from idunno.gateway.messages import DoorFree, Predict, Predicted, encode, from_g
 from idunno.gateway.node_link import NodeLink
 from idunno.gateway.predictions import Dispatcher
 from idunno.gateway.served import LONE
+from idunno.models.timeouts import TIMED_OUT
 from idunno.worker.chunk_size import FIRST
 from idunno.worker.door_protocol import Answered, Ask, AskBody, Output, Refusal, decode_question
 from idunno.worker.packets import Ended, Packet, Packets, pair
@@ -187,6 +188,18 @@ async def test_what_was_in_a_process_that_died_is_asked_again_alone_and_what_kil
         assert "is refused for 10 minutes" in str(again.error)
         for error in map(str, (deadly.error, again.error)):
             assert ("exit status 3" in error, "`idunno predict " in error, "secret" in error) == (True, True, False)
+
+
+async def test_a_request_that_ran_into_the_models_timeout_costs_no_second_process() -> None:
+    async with world() as w:
+        first, request = Process(w), w.submit()
+        await first.question()
+        second = Process(w)
+        first.packets.send(encode(Answered(0, [], 0.0, died=f"{TIMED_OUT} 60 s")), [])
+        first.die()
+        await request.ended()
+        assert "60 s" in str(request.error)
+        assert second.packets.receive() is None
 
 
 def hang(w: World, monkeypatch: pytest.MonkeyPatch) -> None:

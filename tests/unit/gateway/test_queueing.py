@@ -8,6 +8,7 @@ from idunno.gateway.core import queueing
 from idunno.gateway.core.parts import Whole
 from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Tensor
 from idunno.gateway.core.queueing import Queue
+from idunno.models.contract import Contract
 
 
 def rows(client: str, count: int = 1, digest: str = "d", *, values: bool = True, deadline: float = 30.0) -> Prediction:
@@ -33,6 +34,22 @@ def test_the_queue_goes_round_by_client(monkeypatch: pytest.MonkeyPatch) -> None
     for prediction in (many := [rows("a") for _ in range(4)]) + (few := [rows("b"), rows("c")]):
         queue.put(prediction)
     assert drained(queue) == [[many[0], few[0]], [few[1], many[1]], many[2:]]
+
+
+@pytest.mark.parametrize(("merged", "sizes"), [(True, [3]), (None, [3]), (False, [1, 1, 1])])
+def test_requests_that_may_not_share_a_call_are_asked_one_by_one(merged: bool | None, sizes: list[int]) -> None:
+    queue = Queue()
+    queue.contract = Contract("python", (), (), merged=merged)
+    for client in "abc":
+        queue.put(rows(client))
+    assert list(map(len, drained(queue))) == sizes
+
+
+def test_a_request_for_table_code_is_not_cut() -> None:
+    queue, request = Queue(), rows("a", 1000)
+    queue.contract = Contract("python", (), (), merged=False, whole=True)
+    queue.put(request)
+    assert drained(queue) == [[request]]
 
 
 def test_only_what_is_read_and_answered_alike_is_asked_together() -> None:

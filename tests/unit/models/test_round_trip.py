@@ -48,6 +48,8 @@ TOP = {
     "batch": ["true", "false"],
     "labels": ['["x", "y", "z"]', '"l.txt"'],
     "top_k": ["0", "2"],
+    "timeout": ["60", "0.5"],
+    "load_timeout": ["3600"],
     "missing": ['""', '"nan"'],
 }
 PORT = {

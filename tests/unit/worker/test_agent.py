@@ -142,7 +142,7 @@ class FakeRunner:
         self.ended: Callable[[bool], None] = more["ended"]
         if more["prove"] and self.world.made_up_kills:
             self.alive = False
-            raise ModelFailed("model m died: signal 8 (floating point exception)")
+            raise ModelDied("model m died: signal 8 (floating point exception)", "signal 8", killed=False)
         if self.world.load_errors:
             raise self.world.load_errors.pop(0)
         return Loaded("x -> y", more["contract"] or self.world.contract)

@@ -83,8 +83,10 @@ def test_made_up_queries_prove_it_when_a_model_is_loaded(
     assert contract.why
 
 
-def test_random_answers_do_not_keep_queries_apart(tmp_path: Path) -> None:
-    assert made(tmp_path, MODELS["random"]).contract.batched is True
+def test_a_graph_with_random_outputs_is_never_merged(tmp_path: Path) -> None:
+    partly = "g (float[N,4] x) => (float[N,4] y, float[N,4] r) { y = Relu(x) r = RandomNormalLike(x) }"
+    found = [made(tmp_path, text).contract for text in (MODELS["rows"], partly, MODELS["random"])]
+    assert [(one.batched, one.merged) for one in found] == [(True, True), (True, False), (False, False)]
 
 
 ROWS = [[0, 0, 0, 0], [5, 0, 0, 0], [1, 2, 3, 400], [0, 7, 0, 8]]
@@ -182,7 +184,7 @@ def test_a_model_that_never_returns_is_loaded(tmp_path: Path, monkeypatch: pytes
 
 def test_a_model_goes_on_by_the_contract_that_is_stored(tmp_path: Path) -> None:
     first = made(tmp_path, MODELS["rows"]).contract
-    other = Contract("onnx", first.inputs, first.outputs, batched=False, why="another worker found so")
+    other = Contract("onnx", first.inputs, first.outputs, batched=False, merged=False, why="another worker found so")
     assert load_model("onnx", str(tmp_path), 1, other).contract == other
 
 

@@ -432,6 +432,17 @@ def test_every_state_of_a_runner_can_die() -> None:
     assert all(events["died"] == "dead" for events in RUNNER.values())
 
 
+def test_memory_is_not_freed_while_tasks_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("idunno.worker.child.FREE_S", 0.0)  # each task takes longer than that
+    reading, writing = os.pipe()
+    os.write(writing, protocol.encode(Count("/x", "npy")) * 3)
+    os.close(writing)
+    freed: list[int] = []
+    assert len(list(Work(AgentPipe(reading), lambda: freed.append(1)).requests())) == 3
+    os.close(reading)
+    assert freed == []
+
+
 def test_memory_is_freed_once_when_no_request_comes_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.worker.child.FREE_S", 0.01)
     reading, writing = os.pipe()

@@ -22,6 +22,21 @@ def file(content: str) -> ModelFile:
     return ModelFile("m.onnx", "m", 1, 1, (Block(content * 64, 1),))  # type: ignore[arg-type]
 
 
+@pytest.mark.parametrize(
+    ("stored", "batched"),
+    [
+        ({"kind": "python"}, None),
+        ({"kind": "onnx", "why": "answers are random"}, None),
+        ({"kind": "onnx"}, True),
+        ({"kind": "python", "sources": {"batch": "model.toml"}}, True),
+        ({"kind": "python", "batched": False}, False),
+        ({"kind": "python", "merged": False}, True),
+    ],
+)
+def test_a_pass_that_an_earlier_release_stored_for_code_or_random_outputs_is_open_again(stored, batched) -> None:
+    assert decode(msgspec.json.encode({"inputs": [], "outputs": [], "batched": True} | stored)).batched is batched
+
+
 async def test_the_first_one_that_is_written_counts_for_all() -> None:
     files = MemoryFiles()
     one, two = (StoredContract(files, "m", 1, [file("a")]) for _ in range(2))

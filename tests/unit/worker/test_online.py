@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import sys
-import time
 import weakref
 from types import SimpleNamespace
 from typing import Any, cast
@@ -31,7 +30,7 @@ def test_an_answer_that_grows_too_large_is_refused_before_all_is_computed(monkey
     groups = [(Group(range(12), {"x": np.arange(12)}, {}), range(12))]
     batch = Batch([10, 2], groups, {})
     made = Online(cast(Any, None), cast(Any, lambda: model), cast(Any, None))
-    assert made._values(cast(Any, model), batch, time.monotonic() + 60) == b'"%b"\n' % (b"x" * 98) * 2
+    assert made._values(cast(Any, model), batch) == b'"%b"\n' % (b"x" * 98) * 2
     assert asked == [0, 1, 2, 10, 11]
     assert {at: error.code for at, error in batch.errors.items()} == {0: "too-large"}
 

@@ -174,20 +174,38 @@ def test_what_is_no_model_is_refused_before_it_is_sent(tmp_path):
     assert json.loads(find_model(tmp_path / "b.py", "run").files[-1].content) == {"entry": "b.py", "api": "run"}
 
 
-def test_a_proof_that_never_returns_does_not_fail_the_deploy(serve, monkeypatch):
-    monkeypatch.setattr(batch_proof, "PROOF_S", 0.05)
+def test_a_slow_first_call_is_not_interrupted_and_no_other_begins_after_the_time(serve, monkeypatch):
+    monkeypatch.setattr(batch_proof, "PROOF_S", 0.02)
     code = """
+        import time
+        PRICES, CALLS = {}, []
         def predict(batch):
-            while batch[0, 0] != 7:
-                try:
-                    batch.sum()
-                except Exception:
-                    pass
-            return batch
+            CALLS.append(1)
+            if not PRICES:
+                for item in range(10):
+                    time.sleep(0.005)
+                    PRICES[item] = 10 * item + 5
+            return [[PRICES.get(int(row[0]), 0), len(CALLS)] for row in batch]
     """
     model = serve(code, "shape = [1]")
-    assert "take too long" in model.contract.why
-    assert model([7]) == [[7]]
+    assert model.contract.batched is None
+    assert model([9]) == [[95, 2]]
+
+
+def test_the_search_for_mistakes_lets_a_model_clean_up(serve):
+    code = """
+        STATE = {}
+        def predict(batch: list[dict]):
+            if not STATE:
+                try:
+                    STATE["factor"] = 2
+                    STATE["columns"] = [name for name in ("x",) if batch[0][name]]
+                except Exception:
+                    STATE.clear()
+                    raise
+            return [STATE["factor"] * row[STATE["columns"][0]] for row in batch]
+    """
+    assert serve(code)([{"x": 4}]) == [8]
 
 
 def test_a_pickle_finds_the_classes_of_a_module_that_ran_as_a_script(serve):

@@ -1,0 +1,88 @@
+# Which models of real libraries may merge requests.
+# ruff: noqa: F811
+from __future__ import annotations
+
+import joblib
+import numpy as np
+import pytest
+from sklearn.base import clone
+from sklearn.calibration import CalibratedClassifierCV
+from sklearn.compose import TransformedTargetRegressor, make_column_transformer
+from sklearn.ensemble import GradientBoostingRegressor, HistGradientBoostingClassifier, StackingClassifier
+from sklearn.impute import SimpleImputer
+from sklearn.linear_model import LogisticRegression, Ridge
+from sklearn.model_selection import GridSearchCV
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import FunctionTransformer, OneHotEncoder, StandardScaler
+from sklearn.svm import SVC
+
+from idunno.worker.loaders import row_wise
+from tests.models.samples import pandas
+from tests.unit.worker.python_models import serve  # noqa: F401
+from tests.unit.worker.test_isolation import Process
+
+RNG = np.random.default_rng(0)
+X, Y = RNG.normal(size=(60, 3)), np.arange(60) % 2
+
+
+class Own(StandardScaler):
+    pass
+
+
+def models():
+    from lightgbm import LGBMClassifier
+    from xgboost import XGBClassifier
+
+    return [
+        (True, make_pipeline(make_column_transformer((SimpleImputer(), [0]), remainder="passthrough"), Ridge())),
+        (True, GridSearchCV(make_pipeline(StandardScaler(), XGBClassifier(n_estimators=2)), {}, cv=2)),
+        (True, StackingClassifier([("a", LGBMClassifier(verbose=-1)), ("b", HistGradientBoostingClassifier())], cv=2)),
+        (True, CalibratedClassifierCV(SVC(), cv=2)),
+        (True, GradientBoostingRegressor(n_estimators=2)),
+        (False, make_pipeline(FunctionTransformer(np.tanh), Ridge())),
+        (False, make_pipeline(make_column_transformer((make_pipeline(Own()), [0])), Ridge())),
+        (False, CalibratedClassifierCV(make_pipeline(Own(), SVC()), cv=2)),
+        (False, TransformedTargetRegressor(Ridge(), func=np.log1p, inverse_func=np.expm1)),
+        (False, SVC(kernel=np.inner)),
+    ]
+
+
+@pytest.mark.parametrize(("merged", "model"), models())
+def test_only_listed_classes_are_merged(merged, model):
+    assert bool(row_wise.why_independent(clone(model).fit(X, Y))) is merged
+
+
+def test_every_listed_class_exists():
+    import lightgbm
+    import xgboost
+    from sklearn import calibration
+    from sklearn.experimental import enable_halving_search_cv  # noqa: F401
+    from sklearn.utils import all_estimators
+
+    names = {
+        "sklearn": [*dict(all_estimators()), *dir(calibration)],
+        "xgboost": dir(xgboost),
+        "lightgbm": dir(lightgbm),
+    }
+    assert [name for library, name in row_wise._LISTED if name not in names[library]] == []
+
+
+@pytest.mark.parametrize("packed", ["joblib", "mlflow"])
+def test_merged_requests_with_missing_values_get_the_librarys_answers(tmp_path, serve, packed):
+    table = pandas.DataFrame({"plan": ["a", "b", None] * 20, "x": X[:, 0]})
+    steps = make_column_transformer((OneHotEncoder(), ["plan"]), (SimpleImputer(), ["x"]))
+    model = make_pipeline(steps, LogisticRegression()).fit(table, X[:, 0] > 0)
+    if packed == "mlflow":
+        import mlflow.sklearn
+
+        mlflow.sklearn.save_model(
+            model, path := tmp_path / "m", pip_requirements=[], serialization_format="cloudpickle"
+        )
+    else:
+        joblib.dump(model, path := tmp_path / "m.joblib")
+    served = serve(path)
+    assert (served.contract.batched, served.contract.merged) == (True, True)
+    table.loc[::4, "x"] = np.nan
+    rows = table.astype(object).where(table.notna(), None).to_dict("records")
+    found = [output for (output,) in Process(served.child.model())(*rows)]
+    assert [one if packed == "mlflow" else one["label"] for one in found] == model.predict(table).tolist()
