@@ -97,6 +97,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, Cluster(1) as cluster:
         for name, source in MODELS.items():
             (path := Path(folder) / f"{name}.py").write_text(source)
+            path.with_suffix(".toml").write_text("batch = true")
             cluster.look("deploy", name, str(path))
         for name, words in APPLICATIONS.items():
             cluster.look("app", "set", name, *words)

@@ -177,7 +177,7 @@ def write(contract: Contract) -> str:
         "",
     ]
     why = f"  # {_comment(contract.why)}" if contract.why else ""
-    if contract.batched is False:
+    if contract.batched is False and not contract.whole:
         lines.append(f"batch = false{why}")
     elif contract.sources.get("batch") == NAME:
         lines.append("batch = true  # rows are independent, so that requests may share a call")

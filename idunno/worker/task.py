@@ -249,7 +249,7 @@ class Work:
                 counted = await runner.count(path, lease.input_kind, timeout_s=limit_s, rules=lease.rules)
                 await self._time_queries(host, runner, path, counted)
                 if counted.queries > 1 and host.contract is not None and runs_one_by_one(host.contract):
-                    note = "; ".join(filter(None, (ONE_BY_ONE, counted.note)))
+                    note = "; ".join(filter(None, (f"{ONE_BY_ONE}; see `idunno models {lease.model}`", counted.note)))
                     counted = msgspec.structs.replace(counted, note=one_line(note, characters_max=NOTE_CHARACTERS_MAX))
                 outcome: Ran | Counted = counted
             else:
