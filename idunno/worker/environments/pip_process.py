@@ -1,21 +1,32 @@
 # idunno/worker/environments/pip_process.py: the confined process in which pip resolves
 # requirements, and downloads their wheels. Its arguments are those of pip, and then the wheels that
 # the model brings.
+#
+# Rule 1: an index page that fails ends the process. pip would skip the page, and take the package
+#         from another index or go back to an older release, and that choice would be stored.
 from __future__ import annotations
 
+import importlib
 import logging
 import os
 import re
 import runpy
 import sys
 import zipfile
-from typing import Final
+from functools import partialmethod
+from typing import Any, Final
+from urllib.parse import urlsplit
 
 NICE: Final = 10
 ONLY_WHEELS: Final = (
     f"only wheels for Python {sys.version_info.major}.{sys.version_info.minor} are installed: name a version that has "
     "one, or make one by `pip wheel -w wheels NAME` beside requirements.txt"
 )
+SKIPPED: Final = re.compile(
+    r"Could not fetch URL (http\S+): (.*) - skipping|Skipping page (http\S+) because the GET request got (.*?)\. ",
+    re.DOTALL,
+)
+"""The messages of pip's collector for a failed request, and for a response that is no index page."""
 
 
 def main() -> None:
@@ -24,26 +35,49 @@ def main() -> None:
     brought = sys.argv.pop()
     for name in sorted(os.listdir(brought)) if brought else ():
         _check(os.path.join(brought, name))
-    silent: list[str] = []
     lacks_wheel: list[bool] = []
 
     def listen(record: logging.LogRecord) -> bool:
-        # pip says only in its log that an index did not answer, and then that the package does not
-        # exist.
-        said = re.match(r"Could not fetch URL (http\S+): (?!404)(.*) - skipping", record.getMessage())
-        silent.extend([f"the index does not answer at {said[1]} ({said[2][-100:]})"] if said else [])
+        if failure := _failed_page(record):
+            print(f"ERROR: {failure}", file=sys.stderr, flush=True)  # noqa: T201
+            os._exit(1)  # pip would catch an exception, and print its traceback
         lacks_wheel.append("(from versions: " in record.getMessage())
         return True
 
     logging.getLogger("pip._internal.index.collector").setLevel(logging.DEBUG)
     for name in ("index.collector", "resolution.resolvelib.factory"):
         logging.getLogger(f"pip._internal.{name}").addFilter(listen)
+    _refuse_truncated_responses()
     try:
         runpy.run_module("pip", run_name="__main__", alter_sys=True)
     except SystemExit as end:
-        if end.code and (silent or any(lacks_wheel)):
-            sys.exit(f"ERROR: {silent[-1] if silent else ONLY_WHEELS}")
+        if end.code and any(lacks_wheel):
+            sys.exit(f"ERROR: {ONLY_WHEELS}")
         raise
+
+
+def _failed_page(record: logging.LogRecord) -> str:
+    """Why pip skips an index page, which it reports only in its log; "" for other records."""
+    said = SKIPPED.match(record.getMessage())
+    responses = (getattr(argument, "response", None) for argument in record.args or ())
+    if said is None or any(response is not None and is_absent(response) for response in responses):
+        return ""
+    url, why = filter(None, said.groups())
+    return f"the index does not answer at {url} ({why.partition(' for url: ')[0][-100:]})"
+
+
+def is_absent(response: Any) -> bool:
+    """Whether the response says that the index has no such package, which is normal with several
+    indexes. PyTorch's index says it with 403, and so does any S3 bucket that may not be listed."""
+    hides = response.headers.get("Server") == "AmazonS3" or urlsplit(response.url).hostname == "download.pytorch.org"
+    return response.status_code in ((403, 404) if hides else (404,))
+
+
+def _refuse_truncated_responses() -> None:
+    """urllib3 1, which older releases of pip contain, accepts a body that is shorter than its
+    Content-Length. A truncated index page lacks the newest releases."""
+    response = importlib.import_module("pip._vendor.urllib3.response").HTTPResponse
+    response.__init__ = partialmethod(response.__init__, enforce_content_length=True)
 
 
 def _check(wheel: str) -> None:
