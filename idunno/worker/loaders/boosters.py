@@ -1,7 +1,7 @@
 # idunno/worker/loaders/boosters.py: models of XGBoost and LightGBM.
 #
 # Rule 1: a model answers as the class that saved it: an XGBClassifier stops at its best iteration
-#         and has labels, a Booster does neither.
+#         and has labels, an XGBRegressor or XGBRanker only stops there, a Booster does neither.
 # Rule 2: a column of categories is read by the names that the model has stored. Without them, it
 #         takes their numbers: names in another order would be other categories.
 from __future__ import annotations
@@ -25,9 +25,11 @@ from idunno.worker.loaders.tables import answers_of, labels_of, number_column, n
 def load_xgboost(setup: Setup) -> Predictor:
     model = xgboost_model(setup.entry)
     if (booster := inside(model)) is None and not setup.api:
-        return of_booster(model)
+        return of_booster(model, as_estimator=model.attr("scikit_learn") is not None)
     if booster is None:
-        raise ModelFailed(f"{setup.entry.name} was saved by a Booster, which has only predict: leave --api out")
+        raise ModelFailed(
+            f"{setup.entry.name} was saved by a Booster or ranker, which has only predict: leave --api out"
+        )
     return replace(with_inputs(booster, answers_of(model, setup.api)), labels=labels_of(model))
 
 
@@ -57,12 +59,21 @@ def inside(model: Any) -> Any:
     return getattr(model, "booster_", None) if type(model).__module__.startswith("lightgbm.") else None
 
 
-def of_booster(booster: Any) -> Predictor:
+def of_booster(booster: Any, *, as_estimator: bool = False) -> Predictor:
+    """`as_estimator`: predict as XGBoost's estimators do. Those need scikit-learn, which a model's
+    own requirements may lack."""
     if _is_lightgbm(booster):
         return with_inputs(booster, booster.predict)
     import xgboost
 
-    return with_inputs(booster, lambda batch: booster.predict(xgboost.DMatrix(batch, enable_categorical=True)))
+    predict = partial(booster.predict, iteration_range=(0, _best_rounds(booster) if as_estimator else 0))
+    return with_inputs(booster, lambda batch: predict(xgboost.DMatrix(batch, enable_categorical=True)))
+
+
+def _best_rounds(booster: Any) -> int:
+    """The boosting rounds up to the best iteration; 0 for all. A linear model keeps only its last."""
+    is_linear = json.loads(booster.save_config())["learner"]["gradient_booster"]["name"] == "gblinear"
+    return 0 if is_linear else int(booster.attr("best_iteration") or -1) + 1
 
 
 def with_inputs(booster: Any, answer: Callable[[Any], Any]) -> Predictor:

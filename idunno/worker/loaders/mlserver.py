@@ -43,8 +43,8 @@ def load(setup: Setup) -> Predictor:
             return mlflow.of_folder(settings.model.parent, is_new=setup.contract is None)
         case _:
             return _of_runtime(setup.entry)
-    if type(model).__name__ == "Booster":
-        return _as_predict(boosters.of_booster(model))
+    if type(model).__name__ == "Booster":  # whose file MLServer loads as an XGBRegressor
+        return _as_predict(boosters.of_booster(model, as_estimator=settings.package == "mlserver_xgboost"))
     names = [settings.extra.get("predict_fn", "predict")]
     if names == ["predict"] and hasattr(model, "predict_proba") and labels_of(model):
         names.append("predict_proba")
