@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,7 +13,7 @@ import click
 from idunno.cli import render
 from idunno.cli.models import say_deployed
 from idunno.cli.options import LOCAL, MODEL, TEXT, Duration, command, group, settings
-from idunno.cli.running import agree, can_ask, note, result, usage, work
+from idunno.cli.running import agree, can_ask, note, protect_inputs, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -176,6 +177,8 @@ def export(file: str | None, models: str | None) -> None:
 
     from idunno.client.declarations import RENUMBERED
 
+    if file is not None:
+        protect_inputs(Path(file))
     text = work(lambda cluster: cluster.export(file, models=models))
     if RENUMBERED in text:
         note("applications that name versions by number are only comments: see the end of the file")

@@ -13,7 +13,7 @@ from idunno.base.malloc import give_back_large_blocks
 from idunno.base.os_errors import naming
 from idunno.cli import render
 from idunno.cli.options import FILE, LOCAL, NODE, PREFIX, Count, Moment, command, settings
-from idunno.cli.running import agree, can_ask, note, result, seconds_since, usage, work
+from idunno.cli.running import agree, can_ask, note, protect_inputs, result, seconds_since, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -189,7 +189,7 @@ def get(name: str, local: str, version: int | None, as_of: int | None) -> None:
             raise usage(f"{name} is a folder: leave out --version and --as-of, and give a local folder")
         _get_folder(name, local)
         return
-    _refuse_json_stream(local)
+    _check_output(name, local)
     began = time.monotonic()
     from idunno.base.errors import NotFound
 
@@ -222,8 +222,12 @@ async def _is_folder(cluster: Cluster, name: str) -> bool:
     return bool((await cluster.file_client.ls_page(f"{name.rstrip('/')}/", limit=1)).files)
 
 
-def _refuse_json_stream(local: str) -> None:
-    if local == STREAM and settings().json:
+def _check_output(name: str, local: str) -> None:
+    from idunno.client.local_files import target_path
+
+    if local != STREAM:
+        protect_inputs(target_path(name, local))
+    elif settings().json:
         raise usage("with --json, standard output carries only the JSON document: give a path instead of -")
 
 
@@ -249,7 +253,7 @@ def get_versions(name: str, count: int, local: str) -> None:
     """Write the last K versions of NAME into one file LOCAL, newest first, each after a line that
     names it."""
     give_back_large_blocks()
-    _refuse_json_stream(local)
+    _check_output(name, local)
     began = time.monotonic()
 
     async def body(cluster: Cluster) -> Any:

@@ -16,7 +16,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import naming
 from idunno.cli import render
 from idunno.cli.options import BATCH, JOB, LOCAL, MODEL, command, settings
-from idunno.cli.running import note, result, seconds_since, usage, work
+from idunno.cli.running import STDOUT, note, protect_inputs, result, seconds_since, usage, work
 from idunno.cli.trainings import cancel_training, refuse_training, trainings_as_jobs
 from idunno.cli.wait_reason import WaitReason
 
@@ -47,10 +47,8 @@ def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str
         raise usage("--output needs the results: leave out --no-wait, or fetch them later with `idunno results`")
     if output == STREAM and settings().json:
         raise usage("--output - and --json both write to standard output: `idunno results JOB --json` prints an array")
-    if output is not None and output != STREAM:
-        from idunno.client.local_files import check_place
-
-        check_place(Path(output))
+    if output is not None:
+        _check_output(output, data)
     given = _input(data)
     began = time.monotonic()
 
@@ -78,6 +76,16 @@ def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str
         document["answer"] = msgspec.Raw(answer.rstrip()) if answer else None
     result(document, lambda: _show_job(info, output, answer))
     _check(info, whole=True)
+
+
+def _check_output(output: str, data: tuple[str, ...] = ()) -> None:
+    """Raises UsageError if `output` is one of the inputs, OSError if it cannot be written."""
+    from idunno.client.job_input import files_read
+    from idunno.client.local_files import check_place
+
+    protect_inputs(STDOUT if output == STREAM else Path(output), files_read(data))
+    if output != STREAM:
+        check_place(Path(output))
 
 
 def _input(data: tuple[str, ...]) -> str | list[str]:
@@ -284,9 +292,12 @@ def results(job: str, output: str | None, listed: bool) -> None:
         with naming("standard output"):
             _check(work(lambda cluster: _print_results(cluster, job, as_array=settings().json)), whole=False)
         return
+    _check_output(output)
     began = time.monotonic()
 
     async def body(cluster: Cluster) -> FinishedJob:
+        if await cluster._is_input_of(job, Path(output)):
+            raise usage(f"writing to {output} would overwrite the input of job {job}: name another file")
         info = await _wait(cluster, job)
         await _write_results(cluster, job, output)
         return info

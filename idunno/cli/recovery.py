@@ -13,7 +13,7 @@ import click
 
 from idunno.cli import render
 from idunno.cli.options import LOCAL, TEXT, command, settings
-from idunno.cli.running import can_ask, decline, note, result, usage, work
+from idunno.cli.running import can_ask, decline, note, protect_inputs, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.node.directory.config import NodeConfig
@@ -143,7 +143,7 @@ def _done(answer: dict[str, Any], paths: list[Path]) -> None:
 def snapshot(file: str, with_keys: bool, passphrase_file: str | None) -> None:
     """Write the cluster's metadata, as it is now, into FILE: names, versions, models, jobs, and
     small files' contents."""
-    _refuse_stream(file)
+    _check_output(file, passphrase_file)
     passphrase = _passphrase(with_keys, passphrase_file, confirm=True)
     answer = work(lambda cluster: cluster.snapshot(file, passphrase=passphrase))
 
@@ -157,9 +157,10 @@ def snapshot(file: str, with_keys: bool, passphrase_file: str | None) -> None:
     result(answer, show)
 
 
-def _refuse_stream(file: str) -> None:
+def _check_output(file: str, passphrase_file: str | None = None) -> None:
     if file == "-":
         raise usage("FILE is written whole or not at all, so standard output cannot take its place: name a file")
+    protect_inputs(Path(file), [] if passphrase_file is None else [Path(passphrase_file)])
 
 
 @command("restore", example="idunno restore monday.backup --dir /var/lib/idunno --listen 192.168.1.10:7400")
@@ -266,7 +267,7 @@ def _restored(answer: dict[str, Any]) -> None:
 def dump(file: str) -> None:
     """Write the state of all nodes that answer into FILE, a zip for a bug report. It contains
     names, but no contents and no keys."""
-    _refuse_stream(file)
+    _check_output(file)
     answer = work(lambda cluster: cluster.dump(file))
 
     def show() -> None:

@@ -16,7 +16,8 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import click
@@ -28,9 +29,12 @@ from idunno.cli import render
 from idunno.cli.options import settings
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from idunno.client.api import Cluster
 
 DONE, FAILED, USAGE, UNKNOWN, INTERRUPTED = 0, 1, 2, 3, 130  # 130: what shells use for Ctrl-C
+STDIN, STDOUT = 0, 1
 
 LOOK_FIRST: Final = "it may have happened: look before trying again"
 
@@ -186,6 +190,18 @@ def printing() -> Iterator[None]:
     except OSError as error:
         done = f"{error.strerror}: the command was carried out, but its result could not be written"
         raise OSError(error.errno, done, "standard output") from None
+
+
+def protect_inputs(output: Path | int, inputs: Iterable[Path] = ()) -> None:
+    """Raises UsageError if writing to `output`, a path or a file descriptor, would change one of
+    `inputs` or the file on standard input, such as the script of a shell."""
+    from idunno.client.local_files import find_same_file
+
+    read = find_same_file(output, chain([STDIN], inputs))
+    if read is not None:
+        written = "standard output" if output == STDOUT else output
+        overwritten = "the file on standard input" if read == STDIN else f"the input {read}"
+        raise usage(f"writing to {written} would overwrite {overwritten}: name another file")
 
 
 def can_ask() -> bool:

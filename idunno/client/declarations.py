@@ -23,6 +23,7 @@ from idunno.base.structs import AsDataclass
 from idunno.client import cluster_file
 from idunno.client.applications import Applications
 from idunno.client.cluster_file import ClusterFile, ModelEntry
+from idunno.client.local_files import in_thread, replacing_aside
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, entry_of, find_model, kind
 from idunno.scheduler.core.application_api import (
@@ -118,7 +119,8 @@ class Declarations(Applications):
             lines = cluster_file.write(ClusterFile({}, renumbered)).split("\n")[:-1]
             text += "\n" + "".join(f"# {line}".rstrip() + "\n" for line in (RENUMBERED, *lines))
         if path is not None:
-            await asyncio.to_thread(Path(path).write_text, text, encoding="utf-8")
+            async with replacing_aside(Path(path)) as file:
+                await in_thread(file.write, text.encode())
         return text
 
     async def _fetch_model(self, stored: StoredModel, folder: Path) -> None:

@@ -11,7 +11,7 @@ import os
 import shutil
 import tempfile
 import zipfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 from typing import IO, Any, Final
@@ -71,19 +71,25 @@ def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:
     queries.
     Raises InvalidArgument when there is no picture (unless `any_files`), OSError.
     """
-    members = []
-    for root, directories, names in os.walk(folder, onerror=_raise):
-        directories[:] = [name for name in directories if not name.startswith(".")]
-        for name in names:
-            path = Path(root, name)
-            if not name.startswith(".") and path.is_file():
-                members.append((path.relative_to(folder).as_posix(), path))
+    members = [(path.relative_to(folder).as_posix(), path) for path in _files_below(folder)]
     if not members:
         raise InvalidArgument(f"{folder} contains no files: give a folder of images")
     members.sort()
     if not any_files:
         _check_pictures(folder, [path for _, path in members])
     return _zip(members)
+
+
+def _files_below(folder: Path) -> Iterator[Path]:
+    for root, directories, names in os.walk(folder, onerror=_raise):
+        directories[:] = [name for name in directories if not name.startswith(".")]
+        yield from filter(Path.is_file, (Path(root, name) for name in names if not name.startswith(".")))
+
+
+def files_read(inputs: Sequence[str]) -> Iterator[Path]:
+    """The local files that a job with these inputs reads. Raises OSError."""
+    for path in (Path(one) for one in inputs if stored_name(one) is None):
+        yield from _files_below(path) if path.is_dir() else [path]
 
 
 def _check_pictures(folder: Path, paths: Sequence[Path]) -> None:

@@ -50,7 +50,8 @@ from idunno.scheduler.core.api import (
     OutputInfo,
     Submit,
 )
-from idunno.sdfs.core.api import STAT, Stat
+from idunno.sdfs.core.api import STAT, FileInfo, Stat
+from idunno.sdfs.core.block_id import block_id
 
 A_TEXT_IN_A_LIST: Final = "a str is taken as a local path; to ask about the text itself, give it in a list"
 FINISHED: Final = frozenset({"success", "failed", "cancelled"})
@@ -86,6 +87,19 @@ class HasId(Protocol):
 
 def _id_of(job: str | HasId) -> str:
     return job if isinstance(job, str) else job.id
+
+
+def _input_name(job: str) -> str:
+    return f".idunno/jobs/{job}/input"
+
+
+def _has_content(path: Path, stored: FileInfo) -> bool:
+    if path.stat().st_size != stored.size:
+        return False
+    with path.open("rb") as file:
+        if stored.content is not None:
+            return file.read() == stored.content
+        return all(block_id(file.read(block.size)) == block.block for block in stored.blocks)
 
 
 class Job:
@@ -204,7 +218,7 @@ class Jobs(Models):
             else:
                 contract = await self._stored_contract(serving, deadline)
                 file, kind = await asyncio.to_thread(open_value, data, contract)
-            name = f".idunno/jobs/{job}/input"
+            name = _input_name(job)
             with file:
                 put = await self._put_file(file, name, deadline=deadline, system=True, progress=sent)
             version = put.version
@@ -271,6 +285,17 @@ class Jobs(Models):
         """The full id that begins with `job`, so that a repeated change is about the same job."""
         begun = _id_of(job)
         return begun if len(begun) >= JOB_ID_CHARS else (await self.job(begun)).job
+
+    async def _is_input_of(self, job: str, path: Path) -> bool:
+        """Whether the local file has the content that was uploaded as the job's input."""
+        if not await asyncio.to_thread(path.is_file):
+            return False
+        name = _input_name(await self._whole(job))
+        try:
+            stored = (await self._ask(STAT, Stat(name))).versions[0]
+        except NotFound:  # the job was given a stored file
+            return False
+        return await asyncio.to_thread(_has_content, path, stored)
 
     async def outputs(self, job: str | HasId) -> list[OutputInfo]:
         """List the stored files with the results, one for each finished task, in input order.

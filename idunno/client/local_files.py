@@ -7,6 +7,7 @@
 #         replaced.
 # Rule 3: a regular file that changes while it is read is refused. A mix of old and new bytes was
 #         never its content.
+# Rule 4: an output never replaces an input. Files are compared by device and inode, not by name.
 from __future__ import annotations
 
 import asyncio
@@ -16,7 +17,7 @@ import os
 import secrets
 import shutil
 import stat
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import IO, Final, ParamSpec, TypeVar
@@ -137,6 +138,23 @@ def check_place(path: Path) -> None:
     # A pipe must not be opened twice: its reader would take the first close for the end.
     if path.is_file() or not path.exists():
         _Place(path).discard()
+
+
+def find_same_file(output: Path | int, inputs: Iterable[Path | int]) -> Path | int | None:
+    """The first of `inputs` that is the regular file which writing to `output` would change. A
+    number is a file descriptor. Raises OSError."""
+    # The path is resolved as `replacing` does it, for which missing/../name is name.
+    written = _regular_file(output if isinstance(output, int) else Path(os.path.realpath(output)))
+    return None if written is None else next((one for one in inputs if _regular_file(one) == written), None)
+
+
+def _regular_file(file: Path | int) -> tuple[int, int] | None:
+    """Its device and inode; None if it does not exist, or is something else."""
+    try:
+        found = os.stat(file)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return (found.st_dev, found.st_ino) if stat.S_ISREG(found.st_mode) else None
 
 
 class _Place:

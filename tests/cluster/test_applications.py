@@ -1,9 +1,11 @@
 # Applications, trials and the file that declares them, on two real nodes.
 from __future__ import annotations
 
+import errno
 import http.client
 import json
 from collections import Counter
+from unittest.mock import patch
 
 import pytest
 
@@ -75,6 +77,10 @@ def test_a_file_makes_a_pipeline_and_a_canary_is_compared_promoted_and_kept(tmp_
         assert (canary["answered"], canary["different"]) == (12, 10)
         assert "deviating" in cluster.look("app", "show", "total")
         run("export", tmp_path / "all.toml", "--models", tmp_path / "fetched")
+        before = file.read_text()
+        with patch("os.fsync", side_effect=OSError(errno.ENOSPC, "full")), pytest.raises(CommandFailed, match="full"):
+            cluster.look("export", str(file))
+        assert file.read_text() == before
         assert changes(tmp_path / "all.toml", "--prune") == []
 
         assert run("promote", "total")["version"] == 2

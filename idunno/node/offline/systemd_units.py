@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.client.local_files import replacing
 from idunno.node.directory.config import load_config
 from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import load_identity
@@ -76,7 +77,8 @@ def install(directory: Path, folder: Path, *, system: bool) -> list[Unit]:
     try:
         wanted.mkdir(parents=True, exist_ok=True)
         for node, unit in units.items():
-            Path(unit.file).write_text(texts[node], encoding="utf-8")
+            with replacing(Path(unit.file)) as file:
+                file.write(texts[node].encode())
             (wanted / unit.unit).unlink(missing_ok=True)
             (wanted / unit.unit).symlink_to(Path("..") / unit.unit)
     except PermissionError:
