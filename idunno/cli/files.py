@@ -302,6 +302,7 @@ def ls(prefix: str, system: bool, long: bool) -> None:
             lambda: render.table(
                 ["name", "version", "size", "created", "versions", "logical", "stored"],
                 [(r.name, r.version, r.size, r.created, r.versions, r.logical, r.stored) for r in rows],
+                spare=("created", "version"),
             ),
         )
         return

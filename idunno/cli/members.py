@@ -51,7 +51,7 @@ def members(only_self: bool, events: bool) -> None:
     rows = work(body)
     columns = ["name", "id", "address", "state", "role", "version", "slots"]  # --json shows all columns
     columns += [extra for extra in ("zone", "problem", "paused") if any(getattr(row, extra) for row in rows)]
-    spare = ("slots", "version", "id", "zone", "role")
+    spare = ("paused", "slots", "version", "id", "zone", "role")
     cells = [[getattr(row, column) for column in columns] for row in rows]
     result(rows, lambda: render.table(columns, cells, spare=spare, reason="paused"))
 

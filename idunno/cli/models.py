@@ -303,7 +303,8 @@ def assignments() -> None:
     # Of interest only where a worker has not loaded all that it holds.
     columns[4:4] = ["loaded", "memory"] if any(row.memory and len(row.loaded) < len(row.models) for row in rows) else []
     cells = [[_cell(row, column) for column in columns] for row in rows]
-    result(rows, lambda: render.table(columns, cells, ids=("task",), spare=("since", "state"), reason="paused"))
+    spare = ("paused", "memory", "loaded", "since", "state")
+    result(rows, lambda: render.table(columns, cells, ids=("task",), spare=spare, reason="paused"))
 
 
 def _cell(row: WorkerRow, column: str) -> object:

@@ -42,7 +42,7 @@ def table(
 
     On a terminal, jobs' ids in the columns `ids` are shortened. If it is too narrow, the columns
     `spare` are left out one by one. `reason` is the column of long texts. When its turn comes, it
-    is written below the table.
+    is written below the table. All three may name columns that the table does not have.
     """
     texts = [[cell(value) for value in row] for row in rows]
     if sys.stdout.isatty() and _on_terminal(_Table(columns, rows, texts), ids, spare, reason):
@@ -79,10 +79,10 @@ def _on_terminal(whole: _Table, ids: Collection[str], spare: Sequence[str], reas
     ]
     shown = whole._replace(texts=texts)
     reasons: dict[str, list[str]] = {}
-    if reason:
+    if reason in whole.columns:
         place = whole.columns.index(reason)
-        for row in texts:
-            if row[place]:
+        for values, row in zip(whole.values, texts, strict=True):
+            if values[place]:
                 reasons.setdefault(row[place], []).append(row[0])
     kept = [title for title in whole.columns if title != reason or reasons]
     for leaves in ("", *spare):

@@ -56,7 +56,8 @@ def token_ls() -> None:
     """List the tokens and keys, without their secrets."""
     rows = work(lambda cluster: cluster.tokens())
     columns = ["id", "role", "expires", "created_by", "state", "user"]
-    result(rows, lambda: render.table(columns, [[getattr(row, column) for column in columns] for row in rows]))
+    cells = [[getattr(row, column) for column in columns] for row in rows]
+    result(rows, lambda: render.table(columns, cells, spare=("created_by",)))
 
 
 @command("revoke", example="idunno token revoke 5f3a9c")

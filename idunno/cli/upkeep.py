@@ -70,6 +70,7 @@ def trash_ls(prefix: str) -> None:
                 (row.name, row.versions, row.size, row.deleted, "retention" if row.expired else row.by, row.purged)
                 for row in rows
             ],
+            spare=("deleted", "by", "versions"),
         ),
     )
 

@@ -10,13 +10,14 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
-from idunno.base.ids import check_label
+from idunno.base.ids import begun_by, check_label
 from idunno.client.base import TRANSFER_S, new_request
 from idunno.client.model_files import ModelFiles
 from idunno.models import requirements as requirements_txt
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import files_in, model_file
 from idunno.models.kinds.interface import ModelFile
+from idunno.scheduler.core.api import JOB_ID_CHARS
 from idunno.scheduler.core.training_api import (
     CANCEL_TRAINING,
     ENDED,
@@ -82,8 +83,9 @@ class Trainings(ModelFiles):
         Raises ModelFailed (with the script's last lines), Cancelled, NotFound, DeadlineExceeded (it
         goes on).
 
-        >>> (await cluster.follow_training("train-3f0c", lines=print)).version
+        >>> (await cluster.follow_training("train-3f0c2a9e", lines=print)).version
         """
+        training = await self._whole_training(training)
         deadline, reader = self._deadline(PATIENCE_S), _Lines(lines or log.info)
         while True:
             answer = await self._poll(
@@ -104,9 +106,9 @@ class Trainings(ModelFiles):
     async def training(self, training: str) -> TrainingInfo:
         """Tell the state of a training. Raises NotFound.
 
-        >>> (await cluster.training("train-3f0c")).state
+        >>> (await cluster.training("train-3f0c2a9e")).state
         """
-        return (await self._ask(GET_TRAINING, GetTraining(training))).info
+        return (await self._ask(GET_TRAINING, GetTraining(await self._whole_training(training)))).info
 
     async def trainings(self, *, own: bool = False) -> list[TrainingInfo]:
         """List your trainings, the oldest first. Admins and readers see all, unless `own`.
@@ -118,9 +120,17 @@ class Trainings(ModelFiles):
     async def cancel_training(self, training: str) -> TrainingInfo:
         """Stop a training. Raises NotFound, Conflict (its model is being deployed).
 
-        >>> await cluster.cancel_training("train-3f0c")
+        >>> await cluster.cancel_training("train-3f0c2a9e")
         """
-        return await self._ask(CANCEL_TRAINING, CancelTraining(training))
+        return await self._ask(CANCEL_TRAINING, CancelTraining(await self._whole_training(training)))
+
+    async def _whole_training(self, training: str) -> str:
+        """The id that begins with `training`, because `idunno jobs` shortens ids on a terminal."""
+        if not training.startswith(PREFIX) or len(training) >= len(PREFIX) + JOB_ID_CHARS:
+            return training
+        known = [one.training.removeprefix(PREFIX) for one in await self.trainings()]
+        found = begun_by(training.removeprefix(PREFIX), known, "training")
+        return training if found is None else PREFIX + found
 
 
 class _Lines:

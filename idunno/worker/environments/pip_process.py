@@ -26,7 +26,7 @@ SKIPPED: Final = re.compile(
     r"Could not fetch URL (http\S+): (.*) - skipping|Skipping page (http\S+) because the GET request got (.*?)\. ",
     re.DOTALL,
 )
-"""The messages of pip's collector for a failed request, and for a response that is no index page."""
+"""What pip logs for a failed request, and for a response that is no index page."""
 
 
 def main() -> None:

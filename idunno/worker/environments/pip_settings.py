@@ -18,7 +18,7 @@ INDEXES: Final = ("index-url", "extra-index-url")
 WITH_FILES: Final = (*INDEXES, "find-links", "cert", "client-cert", "constraint")
 TAKEN: Final = (*WITH_FILES, "no-index", "trusted-host", "proxy", "timeout", "retries", "pre")
 DEFAULTS: Final = {"timeout": "10", "retries": "3"}
-"""Less than pip's own 15 s and 5, because somebody waits for a deploy, and other workers try again."""
+"""Less than pip's 15 s and 5: somebody waits for a deploy, and other workers try again."""
 PROXIES: Final = ("http_proxy", "https_proxy", "all_proxy", "no_proxy")
 FILE_VARIABLES: Final = ("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NETRC")
 NAME_SERVICE: Final = ("/etc/resolv.conf", "/etc/hosts", "/etc/host.conf", "/etc/nsswitch.conf", "/etc/gai.conf")

@@ -71,7 +71,7 @@ def of_booster(booster: Any, *, as_estimator: bool = False) -> Predictor:
 
 
 def _best_rounds(booster: Any) -> int:
-    """The boosting rounds up to the best iteration; 0 for all. A linear model keeps only its last."""
+    """The boosting rounds up to the best iteration; 0 for all. A linear model has no rounds."""
     is_linear = json.loads(booster.save_config())["learner"]["gradient_booster"]["name"] == "gblinear"
     return 0 if is_linear else int(booster.attr("best_iteration") or -1) + 1
 

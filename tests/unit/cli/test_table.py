@@ -137,3 +137,14 @@ def test_a_long_text_keeps_its_room_where_another_column_can_be_missed(monkeypat
 )
 def test_sizes_are_in_the_units_of_the_progress_bar(count: int, text: str) -> None:
     assert render.size(count) == text
+
+
+def test_columns_that_a_table_does_not_have_may_be_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    lines = shown(monkeypatch, 80, ["name"], [["n1"]], ids=["task"], spare=["zone", "paused"], reason="paused")
+    assert "n1" in "".join(lines)
+
+
+def test_a_missing_reason_is_not_written_below_the_table(monkeypatch: pytest.MonkeyPatch) -> None:
+    rows: list[list[object]] = [[JOB, None], ["other", WAITS]]
+    lines = shown(monkeypatch, 60, ["job", "reason"], rows, spare=["reason"], reason="reason")
+    assert [line for line in lines if ": " in line] == [f"other: {WAITS}"]
