@@ -69,6 +69,8 @@ def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str
         result(_job_result(new, None, seconds_since(began)), lambda: _show_submitted(new))
         return
     info, answer = work(finished)
+    if output != STREAM and (info.state == "cancelled" or not _has_results(info)):
+        output = None  # nothing was written
     document = _finished_result(info, output, seconds_since(began))
     if settings().json:
         import msgspec
@@ -113,7 +115,7 @@ async def _finished(cluster: Cluster, job: str, output: str | None) -> tuple[Fin
             with naming("standard output"):
                 await _copy_results(cluster, job, sys.stdout.buffer)
                 sys.stdout.buffer.flush()
-        elif output is not None and info.state != "cancelled":
+        elif output is not None and info.state != "cancelled" and _has_results(info):
             await _write_results(cluster, job, output)
         elif info.queries == 1:
             await _copy_results(cluster, job, answer)
@@ -125,6 +127,11 @@ async def _finished(cluster: Cluster, job: str, output: str | None) -> tuple[Fin
             note(f"job {job} is finished and its results are kept: `idunno results {job} --output FILE`")
         raise
     return info, answer.getvalue()
+
+
+def _has_results(info: JobInfo) -> bool:
+    """A job that ended before its input was read has none, and must not empty an existing file."""
+    return info.state == "success" or info.queries > 0
 
 
 async def _wait(cluster: Cluster, job: str) -> FinishedJob:
@@ -299,11 +306,13 @@ def results(job: str, output: str | None, listed: bool) -> None:
         if await cluster._is_input_of(job, Path(output)):
             raise usage(f"writing to {output} would overwrite the input of job {job}: name another file")
         info = await _wait(cluster, job)
-        await _write_results(cluster, job, output)
+        if _has_results(info):
+            await _write_results(cluster, job, output)
         return info
 
     info = work(body)
-    result(_finished_result(info, output, seconds_since(began)), lambda: _show_job(info, output))
+    written = output if _has_results(info) else None
+    result(_finished_result(info, written, seconds_since(began)), lambda: _show_job(info, written))
     _check(info, whole=False)
 
 

@@ -15,12 +15,12 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
-from idunno.client.local_files import replacing
 from idunno.node.directory.config import load_config
 from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import load_identity
 from idunno.node.members.self_fencing import LEFT_PATH
 from idunno.node.offline.up_directory import existing_nodes
+from idunno.node.system.disk import replace_file
 
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
 
@@ -77,8 +77,7 @@ def install(directory: Path, folder: Path, *, system: bool) -> list[Unit]:
     try:
         wanted.mkdir(parents=True, exist_ok=True)
         for node, unit in units.items():
-            with replacing(Path(unit.file)) as file:
-                file.write(texts[node].encode())
+            replace_file(unit.file, texts[node].encode(), 0o644)
             (wanted / unit.unit).unlink(missing_ok=True)
             (wanted / unit.unit).symlink_to(Path("..") / unit.unit)
     except PermissionError:

@@ -138,3 +138,14 @@ def test_a_write_that_fails_leaves_the_old_file(idunno, monkeypatch, line, error
     before = contents()
     assert idunno(*line.split()).status == (1 if isinstance(error, OSError) else 130)
     assert contents() == before
+
+
+def test_a_job_whose_input_cannot_be_read_leaves_the_old_results(idunno):
+    finishing(idunno, "failed", 0, 0, reason="its input could not be read")
+    idunno.fake.world.outputs[""].clear()
+    before = contents()
+    outcome = idunno("infer", "digits", "images", "--output", "rows.csv", "--json")
+    assert (outcome.status, outcome.json["output"]) == (1, None)
+    outcome = idunno("results", outcome.json["job"], "--output", "rows.csv", "--json")
+    assert (outcome.status, outcome.json["output"]) == (1, None)
+    assert contents() == before
