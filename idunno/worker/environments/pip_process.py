@@ -63,7 +63,10 @@ def _failed_page(record: logging.LogRecord) -> str:
     if said is None or any(response is not None and is_absent(response) for response in responses):
         return ""
     url, why = filter(None, said.groups())
-    return f"the index does not answer at {url} ({why.partition(' for url: ')[0][-100:]})"
+    why = why.partition(" for url: ")[0]
+    if "(Caused by " in why:  # after the retries
+        why = why.partition("(Caused by ")[2].removesuffix(")")
+    return f"the index does not answer at {url} ({why[-100:]})"
 
 
 def is_absent(response: Any) -> bool:
