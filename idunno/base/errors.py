@@ -108,6 +108,9 @@ class NoQuorum(IdunnoError):
     code, http_status, may_have_happened, retryable = "no-quorum", 503, False, True
 
 
+CATCHING_UP: Final = "this node has just started and has not caught up with the cluster yet: ask another node, or wait"
+"""Why a node accepts no credential and answers no prediction after its start."""
+
 WHEN_LOST: Final = "if too many voters are lost for good, see `idunno recover`"
 """The last step of every NoQuorum."""
 

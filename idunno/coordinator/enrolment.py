@@ -50,18 +50,10 @@ class Enrolment:
     async def check_token(self, text: str, timeout_s: float) -> TokenRecord:
         """The token's record, if the text proves the token and it is still valid. Raises
         InvalidArgument, Unauthenticated, NoQuorum."""
-        try:
-            return self._proven(text)
-        except Unauthenticated:
-            # This node may not have applied the entry of the token yet, even if it is a new leader.
-            # Catch up before refusing, so that the refusal is certainly right.
-            await self._coordinator.read(timeout_s)
-            return self._proven(text)
-
-    def _proven(self, text: str) -> TokenRecord:
         parsed = parse_token(text)
         check_ca(parsed, self._ca_fingerprint)
-        record = self._coordinator.machine.roster.token(parsed.token_id)
+        # Even a leader may not have applied the token or its revocation yet, if it is new.
+        record = (await self._coordinator.read(timeout_s)).roster.token(parsed.token_id)
         known = record.secret_hash if record is not None else bytes(32)
         if not hmac.compare_digest(hash_secret(parsed.secret), known) or record is None:
             raise Unauthenticated("this token is not known here; ask an admin for `idunno token new`")

@@ -22,13 +22,14 @@ from idunno.gateway.api.plain import Plain
 from idunno.gateway.api.repository import Node, Repository
 from idunno.gateway.api.router import Route, Router
 from idunno.gateway.api.scrapes import scrape
+from idunno.gateway.api.starting import until_caught_up
 from idunno.gateway.connection_user import own_user
 from idunno.gateway.core.access import Keys
 from idunno.gateway.core.prediction import Predictions
 from idunno.gateway.http import config, request
 from idunno.gateway.http.server import Server
 from idunno.gateway.messages import GRPC, Address
-from idunno.wire.calls import A, Actor, Method, Q
+from idunno.wire.calls import A, Actor, Method, Q, Role
 
 OTHER_DESCRIPTORS: Final = 64
 """For doors to models, and what else the process has open."""
@@ -62,7 +63,7 @@ class HttpServer(Server):
         share: int = 1,
     ) -> None:
         models = models or Models(predictions, clock)
-        access = Access(keys or Keys(), clock, own_user)
+        access = Access(keys or Keys(), clock, own_user, models.check_knows)
         people, refusal = People(access, connect), request.refusal
         durable = Durable(access, connect)
         if address.dialect not in ("", GRPC):
@@ -75,14 +76,21 @@ class HttpServer(Server):
         dashboard = None
         if connect is not no_node and not address.dialect:
             dashboard = Dashboard(models, people, is_open=address.is_open)
-            routes.append(Route("GET", "/metrics", people.action(partial(scrape, models=models, people=people))))
+            metrics = people.action(partial(scrape, models=models, people=people))
+            routes.append(Route("GET", "/metrics", metrics, early=True))
+        # Where a key is needed, none can be checked before the node has caught up.
+        early = [one for one in routes if one.early and (one.role is Role.ANYONE or not address.is_open)]
         if address.is_open:
             routes = access.with_keys(routes)
         if dashboard is not None:
-            routes += dashboard.routes(index=next(route.action for route in routes if route.path == "/"))
-        router: request.Router = Router(routes, Guard(None if address.is_open else hosts))
+            pages = list(dashboard.routes(index=next(route.action for route in routes if route.path == "/")))
+            routes += pages
+            early += [one for one in pages if one.early]  # they check by themselves who asks
+        guard = Guard(None if address.is_open else hosts)
+        router: request.Router = Router(routes, guard)
         if address.is_open:
             router = access.before_bodies(router, dashboard.needs_no_key if dashboard else None)
+        router = until_caught_up(predictions, Router(early, guard), router)
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 10
         super().__init__(

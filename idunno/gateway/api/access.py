@@ -30,10 +30,12 @@ OwnUser: TypeAlias = Callable[[tuple[str, int], tuple[str, int]], Actor | None]
 
 
 class Access:
-    """`clock`: the loop's time."""
+    """`clock`: the loop's time. `check_knows` raises NotReady until the node has told its keys."""
 
-    def __init__(self, keys: Keys, clock: Callable[[], float], own_user: OwnUser) -> None:
-        self._keys, self._clock, self._own_user = keys, clock, own_user
+    def __init__(
+        self, keys: Keys, clock: Callable[[], float], own_user: OwnUser, check_knows: Callable[[], None] = lambda: None
+    ) -> None:
+        self._keys, self._clock, self._own_user, self.check_knows = keys, clock, own_user, check_knows
         self._wrong = WrongKeys()
 
     async def person(self, request: Request) -> Actor:
@@ -50,13 +52,14 @@ class Access:
         return person
 
     def key(self, request: Request) -> Key:
-        """The valid key of the request. Raises Unauthenticated."""
+        """The valid key of the request. Raises Unauthenticated, NotReady."""
         shown = shown_key(request.headers.get(b"authorization", b""))
         if not shown:
             raise Unauthenticated(f"this needs a key: {HOW}")
         key = self._keys.find(shown)
         if key is not None:
             return key
+        self.check_knows()
         (address, _), _ = request.connection.ends
         count, delay_s = self._wrong.add(address, self._clock())
         if count & (count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...: nobody can fill the log

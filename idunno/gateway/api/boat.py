@@ -44,10 +44,12 @@ class _Control(msgspec.Struct):
 
 def routes(models: Models, people: People) -> Iterator[Route]:
     for method in ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"):
-        yield Route(method, "/", lambda request: request.answer(b"Hello from Boat API", kind=TEXT))
-    yield Route("GET", "/status", people.action(partial(_status, people=people)))
+        yield Route(
+            method, "/", lambda request: request.answer(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
+        )
+    yield Route("GET", "/status", people.action(partial(_status, people=people)), early=True)
     yield Route("POST", "/predict", partial(_predict, models=models), Role.USER)
-    yield Route("POST", "/control", people.action(partial(_control, people=people)), Role.ADMIN)
+    yield Route("POST", "/control", people.action(partial(_control, people=people)), Role.ADMIN, early=True)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:

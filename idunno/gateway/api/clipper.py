@@ -60,7 +60,7 @@ class _Feedback(msgspec.Struct):
 def routes(models: Models, people: People) -> Iterator[Route]:
     queries = Queries(models)
     yield from Admin(people).routes()
-    yield Route("GET", "/metrics", queries.metrics)
+    yield Route("GET", "/metrics", queries.metrics, early=True)
     yield Route("POST", "/{name}/predict", queries.predict, Role.USER)
     yield Route("POST", "/{name}/update", queries.update, Role.USER)
 

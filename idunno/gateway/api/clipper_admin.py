@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict, DecodeError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import check_label
 from idunno.gateway.api.people import People, folder_of
-from idunno.gateway.api.router import Route
+from idunno.gateway.api.router import Route, liveness
 from idunno.gateway.core.forms import fields
 from idunno.gateway.http.request import Request
 from idunno.scheduler.core.application_api import Application, Stage, Variant
@@ -100,7 +100,7 @@ class Admin:
         self._people = people
 
     def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/admin/ping", lambda request: request.answer(b"PONG"))
+        yield liveness("/admin/ping", lambda request: request.answer(b"PONG"))
         for work in (
             *(_Call.add_app, _Call.delete_app, _Call.add_model_links, _Call.delete_model_links, _Call.add_model),
             *(_Call.set_model_version, _Call.delete_versioned_model, _Call.deploy_model, _Call.set_num_replicas),

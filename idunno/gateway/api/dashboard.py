@@ -48,14 +48,16 @@ class Dashboard:
     def routes(self, index: Action) -> Iterator[Route]:
         """`index` answers `/` for others than browsers."""
         waits = self._people.action
-        yield Route("GET", "/", partial(self._top, index=index))
-        yield Route("GET", "/dashboard/{name}", answer_file)
-        yield Route("GET", "/dashboard/views/{name}", lambda request, name: answer_file(request, f"views/{name}"))
-        yield Route("GET", "/api/snapshot", waits(self._snapshot))
-        yield Route("GET", "/api/events", waits(self._events))
+        yield Route("GET", "/", partial(self._top, index=index), early=True)
+        yield Route("GET", "/dashboard/{name}", answer_file, early=True)
+        yield Route(
+            "GET", "/dashboard/views/{name}", lambda request, name: answer_file(request, f"views/{name}"), early=True
+        )
+        yield Route("GET", "/api/snapshot", waits(self._snapshot), early=True)
+        yield Route("GET", "/api/events", waits(self._events), early=True)
         yield Route("GET", "/api/models/{model}", waits(self._model))
         yield Route("GET", "/api/trainings", waits(self._trainings))
-        yield Route("GET", "/api/logs", waits(self._logs))
+        yield Route("GET", "/api/logs", waits(self._logs), early=True)
         yield Route("POST", "/api/try/{model}", waits(self._try))
         yield Route("POST", "/api/deploy/{model}", waits(self._deploy))
 
@@ -72,6 +74,7 @@ class Dashboard:
         elif b"text/html" in request.headers.get(b"accept", b""):
             answer_file(request, "index.html")
         else:
+            self._models.check_knows()
             index(request)
 
     async def _sign_in(self, request: Request, key: str) -> None:

@@ -20,7 +20,7 @@ from idunno.base.ids import ENDPOINT
 from idunno.base.version import VERSION
 from idunno.gateway.api.models import HttpPrediction, Known, Models
 from idunno.gateway.api.people import People
-from idunno.gateway.api.router import Route
+from idunno.gateway.api.router import Route, liveness
 from idunno.gateway.core.prediction import Body, Outputs
 from idunno.gateway.http.errors import NotImplementedYet
 from idunno.gateway.http.request import JSON, Request
@@ -58,8 +58,13 @@ class _Serve(msgspec.Struct):
 
 def routes(models: Models, people: People) -> Iterator[Route]:
     serving = Serving(models)
-    yield Route("GET", "/health", lambda request: request.answer(b"OK", kind=TEXT))
-    yield Route("GET", "/gateway/buildinfo", lambda request: _answer(request, {"name": "idunno", "version": VERSION}))
+    yield liveness("/health", lambda request: request.answer(b"OK", kind=TEXT))
+    yield Route(
+        "GET",
+        "/gateway/buildinfo",
+        lambda request: _answer(request, {"name": "idunno", "version": VERSION}),
+        early=True,
+    )
     yield Route("POST", "/gateway/application/{name}", serving.by_signature, Role.USER)
     yield Route("POST", "/gateway/servable/{name}", serving.by_signature, Role.USER)
     yield Route("POST", "/api/v1/serve/{name}", serving.endpoint, Role.USER)

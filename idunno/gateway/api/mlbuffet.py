@@ -19,7 +19,7 @@ from idunno.client.descriptions import describe, description
 from idunno.dashboard.api import Metric
 from idunno.gateway.api.models import CONTRACT_S, HttpPrediction, Known, Models, when_contract_is_here
 from idunno.gateway.api.people import People, folder_of
-from idunno.gateway.api.router import Route
+from idunno.gateway.api.router import Route, liveness
 from idunno.gateway.core import metrics
 from idunno.gateway.core.forms import Field, fields
 from idunno.gateway.core.prediction import Body, Load, Outputs
@@ -77,8 +77,8 @@ class WrongInput(InvalidArgument):
 
 def routes(models: Models, people: People) -> Iterator[Route]:
     inferrer, waits = Inferrer(models, people), people.action
-    yield Route("GET", "/", lambda request: _answer(request, GREETING))
-    yield Route("GET", "/help", lambda request: request.answer(HELP, kind=TEXT))
+    yield liveness("/", lambda request: _answer(request, GREETING))
+    yield Route("GET", "/help", lambda request: request.answer(HELP, kind=TEXT), early=True)
     yield Route("GET", "/api/test", inferrer.test)
     yield Route("POST", "/api/test/sendtomodelhost", inferrer.test_with_data)
     yield Route("GET", "/api/v1/updatemodels", _answer)  # every node follows all changes by itself
@@ -91,7 +91,7 @@ def routes(models: Models, people: People) -> Iterator[Route]:
     yield Route("POST", "/api/v1/train/{name}", waits(inferrer.train), Role.USER)
     for method in ("GET", "POST"):
         yield Route(method, "/api/v1/models/{name}/prediction", inferrer.predict, Role.USER)
-        yield Route(method, "/metrics", inferrer.metrics)
+        yield Route(method, "/metrics", inferrer.metrics, early=True)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:

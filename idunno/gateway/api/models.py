@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, NotFound, NotReady
+from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, NotFound, NotReady
 from idunno.gateway.core import oip
 from idunno.gateway.core.application_plans import Plan
 from idunno.gateway.core.application_runs import Applications
@@ -146,7 +146,7 @@ class Models:
     def check_knows(self) -> None:
         """Raises NotReady."""
         if not self.predictions.knows_all:
-            raise NotReady("this node has just started, and does not know all models yet: try again")
+            raise NotReady(CATCHING_UP)
 
     def check_ready(self, request: Request) -> None:
         """Raises NotReady."""

@@ -16,7 +16,7 @@ from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, TooLarge
 from idunno.base.tasks import Tasks
 from idunno.base.version import VERSION
 from idunno.gateway.api.models import HttpPrediction, Known, Models, check_serves, when_contract_is_here
-from idunno.gateway.api.router import Route
+from idunno.gateway.api.router import Route, liveness
 from idunno.gateway.core import oip, prediction
 from idunno.gateway.core.prediction import Body, Outputs, Packed, parts_of
 from idunno.gateway.http import encodings
@@ -37,8 +37,8 @@ class Oip:
         self._models, self._tasks = models, Tasks()
 
     def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/v2", self.server)
-        yield Route("GET", "/v2/health/live", self.live)
+        yield Route("GET", "/v2", self.server, early=True)
+        yield liveness("/v2/health/live", self.live)
         yield Route("GET", "/v2/health/ready", self.ready)
         yield Route("GET", "/v2/models", self.models)
         yield Route("GET", "/v2/models/stats", self.all_statistics)

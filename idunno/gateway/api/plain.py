@@ -11,7 +11,7 @@ from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.version import VERSION
 from idunno.gateway.api.bodies import body_of, likely_mistake
 from idunno.gateway.api.models import KEY, PREFER, HttpPrediction, Known, Models, when_contract_is_here
-from idunno.gateway.api.router import Route
+from idunno.gateway.api.router import Route, liveness
 from idunno.gateway.core import metrics, prediction
 from idunno.gateway.core.application_runs import Answer
 from idunno.gateway.core.prediction import Body, Outputs, Packed
@@ -34,8 +34,8 @@ class Plain:
         yield Route("GET", "/models", self.list)
         yield Route("GET", "/models/{model}", self.model)
         yield Route("POST", "/models/{model}", self.predict, Role.USER)
-        yield Route("GET", "/metrics", self.metrics)
-        yield Route("GET", "/healthz", self.healthz)
+        yield Route("GET", "/metrics", self.metrics, early=True)
+        yield liveness("/healthz", self.healthz)
         yield Route("GET", "/readyz", self.readyz)
 
     def index(self, request: Request) -> None:

@@ -26,6 +26,13 @@ class Route(NamedTuple):
     action: Action
     role: Role = Role.READER
     """The least that a key's user must have."""
+    early: bool = False
+    """It also answers before the node has caught up (starting.py)."""
+
+
+def liveness(path: str, action: Action) -> Route:
+    """A route that says only that this process answers."""
+    return Route("GET", path, action, Role.ANYONE, early=True)
 
 
 class Router:

@@ -88,6 +88,7 @@ class Viewers:
         return self._known[shown][0]
 
     async def _ask(self, method: Method[Q, A], request: Q, *, is_known: bool = False) -> A:
+        self._people.access.check_knows()
         if self._unknown.locked() and not is_known:
             raise Exhausted("too many browsers are signing in at once: try again")
         async with self._unknown, self._people.onlooker() as cluster:

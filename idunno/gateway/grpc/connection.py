@@ -193,7 +193,7 @@ class GrpcConnection(asyncio.Protocol):
     def _begin(self, stream: _Stream, headers: dict[bytes, bytes]) -> None:
         stream.headers = {name: value for name, value in headers.items() if not name.startswith(NOT_PASSED)}
         stream.headers[b"host"] = headers.get(b":authority") or headers.get(b"host", b"")
-        stream.method, stream.target = b"GET", b"/v2"
+        stream.method, stream.target = b"GET", b"/v2/health/live"  # checks the host and the key
         self._site.router(stream)
         stream.call = find_call(headers.get(b":path", b""))
 

@@ -76,7 +76,14 @@ class DashboardService:
             me, machine, seat, history, differences, peers, server, with_http=serving.http.add_to, now_s=now_s
         )
         files = FileClient(lambda: peers.to(me), offload=platform.offload, rng=platform.rng)
-        SignIns(machine, files, server, origins=lambda: serving.origins, now_s=now_s)
+        SignIns(
+            machine,
+            files,
+            server,
+            origins=lambda: serving.origins,
+            now_s=now_s,
+            check_caught_up=serving.check_caught_up,
+        )
         NodeMetrics(
             machine,
             platform,

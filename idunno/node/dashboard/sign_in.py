@@ -4,6 +4,8 @@
 # Rule 1: the secret follows from the cluster's key and from the version of the file SIGN_OUTS. So a
 #         new version of that file ends all links and cookies, and so does the removal of a node.
 # Rule 2: the role is the one that the roster has at that moment.
+# Rule 3: no link or cookie is made or accepted before the node has caught up, because it may not
+#         have applied a sign-out yet.
 from __future__ import annotations
 
 import hmac
@@ -11,7 +13,7 @@ import os
 from collections.abc import Callable
 from typing import Final
 
-from idunno.base.errors import NotFound, NotReady, PermissionDenied, Unauthenticated
+from idunno.base.errors import NotFound, PermissionDenied, Unauthenticated
 from idunno.base.times import iso_time
 from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine.names import SYSTEM
@@ -25,7 +27,8 @@ SIGN_OUTS: Final = f"{SYSTEM}dashboard/sign-outs"
 
 
 class SignIns:
-    """`origins`: where this node answers over HTTP, as https://HOST:PORT or http://HOST:PORT."""
+    """`origins`: where this node answers over HTTP, as https://HOST:PORT or http://HOST:PORT.
+    `check_caught_up` raises NotReady while the machine is one of the past."""
 
     def __init__(
         self,
@@ -35,7 +38,9 @@ class SignIns:
         *,
         origins: Callable[[], list[str]],
         now_s: Callable[[], float],
+        check_caught_up: Callable[[], None],
     ) -> None:
+        self._check_caught_up = check_caught_up
         self._machine, self._files, self._origins, self._now_s = machine, files, origins, now_s
         server.register(LINK, self._link)
         server.register(SIGN_OUT, self._sign_out)
@@ -78,9 +83,8 @@ class SignIns:
 
     def _signer(self) -> Signer:
         """Raises NotReady."""
+        self._check_caught_up()
         cluster_key, sign_outs = self._machine.roster.cluster_key, self._machine.namespace.find(SIGN_OUTS)
-        if not any(cluster_key):
-            raise NotReady("this node has not heard from the cluster since its start: ask another one")
         secret = hmac.digest(cluster_key, b"dashboard %d" % (sign_outs.version if sign_outs else 0), "sha256")
         return Signer(secret, lambda name: person[1] if (person := self._person(name)) else None)
 

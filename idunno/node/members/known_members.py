@@ -5,6 +5,8 @@
 #         caught up once.
 # Rule 2: `peers.json` follows the roster. A background task writes it, only when it would change,
 #         and never twice at once.
+# Rule 3: no user's certificate counts before this node has caught up. Until then the roster is one
+#         of the past, and lacks later revocations.
 from __future__ import annotations
 
 import asyncio
@@ -15,7 +17,7 @@ import msgspec
 
 from idunno.base import tasks
 from idunno.base.disk import Disk
-from idunno.base.errors import IdunnoError, Unavailable
+from idunno.base.errors import CATCHING_UP, IdunnoError, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import MemberAddress
 from idunno.coordinator.machine.roster import Roster
@@ -138,10 +140,8 @@ class Known:
         if peer is None and fingerprint in self._by_fingerprint:
             node = self._by_fingerprint[fingerprint]
             peer = Peer(Actor(node, Role.NODE), node=node)
-        if peer is None and not self._caught_up:  # the entry that made this user may not be replayed yet
-            raise Unavailable(
-                "this node has just started and does not know the cluster's users yet: ask another node, or wait"
-            )
+        if not self._caught_up and (peer is None or peer.node is None):
+            raise Unavailable(CATCHING_UP)
         return peer
 
     def endpoint(self, node: NodeId) -> Endpoint | None:

@@ -8,6 +8,8 @@
 # Rule 3: the first gateway is started when there is a model, or somebody connects. A cluster that
 #         only stores files needs none.
 # Rule 4: an old gateway is gone before the next one gets the doors.
+# Rule 5: until the node has caught up, its machine is one of the past. The gateway is told no key,
+#         route or door of it, and refuses requests (gateway/api/starting.py).
 from __future__ import annotations
 
 import asyncio
@@ -15,12 +17,11 @@ import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
 from typing import Final
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded, DecodeError, Exhausted, NotReady, Unavailable
+from idunno.base.errors import CATCHING_UP, DeadlineExceeded, DecodeError, Exhausted, NotReady, Unavailable
 from idunno.base.ids import Index
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
@@ -69,9 +70,6 @@ AGAIN_S: Final = 0.05
 AGAIN_MAX_S: Final = 30.0
 STEADY_S: Final = 60.0
 """A gateway that ran this long is no sign that the next one will end soon."""
-CATCH_UP_S: Final = 10.0
-"""For a started node to hear of all models. Without a majority of the voters it never does, and
-people are answered by what it knows."""
 FULL_S: Final = 0.02
 """The pause before a gateway without room is told again."""
 CLOSES_S: Final = 1.5
@@ -121,7 +119,7 @@ class GatewayProcess:
         self._waiting: dict[int, asyncio.Future[tuple[Predicted, bytes]]] = {}
         self._number = 0
         self._wanted = asyncio.Event()
-        self._knows_models = asyncio.Event()
+        self._is_caught_up = False
         self._stopping = asyncio.Event()
 
     # -- what the node calls -----------------------------------------------------------------------
@@ -136,11 +134,15 @@ class GatewayProcess:
         self._tasks.begin(self._keep_running(), "gateway")
 
     def caught_up(self) -> None:
-        """This node knows all models from now on. Before, a gateway would call them unknown."""
-        if not self._knows_models.is_set():
-            self._knows_models.set()
-            self._routes_due = True
-            self._tell_soon()
+        """The machine has all that was acknowledged before this node started."""
+        if not self._is_caught_up:
+            self._is_caught_up = self._routes_due = True
+            self.tell_now()
+
+    def check_caught_up(self) -> None:
+        """Raises NotReady."""
+        if not self._is_caught_up:
+            raise NotReady(CATCHING_UP)
 
     async def drain(self, grace_s: float) -> None:
         """Let the gateway answer what is under way, and end. Nobody can connect any more: what came
@@ -179,6 +181,7 @@ class GatewayProcess:
         self, model: str, version: int, question: bytes, data: bytes, timeout_s: float
     ) -> tuple[Predicted, bytes]:
         """Have a process of this node answer. Raises Exhausted, NotReady, DeadlineExceeded."""
+        self.check_caught_up()
         if not self.has(model, version):
             raise NotReady(f"node {self._name} has no process of model {model} now")
         self.tell_now()  # the gateway must know the door
@@ -246,9 +249,6 @@ class GatewayProcess:
         finally:
             for listener in self._sockets:
                 loop.remove_reader(listener.fileno())
-        with suppress(TimeoutError):
-            async with asyncio.timeout(CATCH_UP_S):
-                await self._knows_models.wait()
         while True:
             began_s = loop.time()
             how = await self._run()
@@ -317,11 +317,12 @@ class GatewayProcess:
         if self._telling is not None:
             self._telling.cancel()
             self._telling = None
-        if self._packets is None:
-            return  # the next one is told everything
+        if self._packets is None or not self._is_caught_up:
+            return  # it is told everything later
         if self._keys_due and self._people is not None:
             self._keys_due = not self._tell(self._people.valid_keys())
-        if (self._untold or self._routes_due) and self._tell(self._routes()):
+        # Keys go first: with its first routes the gateway begins to call keys unknown.
+        if not self._keys_due and (self._untold or self._routes_due) and self._tell(self._routes()):
             self._untold, self._untold_applications, self._routes_due = {}, {}, False
         for number, door in list(self._unopened.items()):
             if self._untold or not self._tell(
@@ -340,7 +341,7 @@ class GatewayProcess:
         found = {name: self._machine.applications.find(name) for name in self._untold_applications}
         applications = [application_of(record) for record in found.values() if record is not None]
         removed = [name for name, record in found.items() if record is None]
-        return Routes(changed, gone, self._knows_models.is_set(), nodes, applications, removed)
+        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed)
 
     def _route_changed(self, model: str) -> None:
         self._untold[model] = None

@@ -73,6 +73,10 @@ MISTAKE: Final = "this is a mistake in idunno: the node's log has it"
 class Here(Protocol):
     """The gateway of this node (gateway.py)."""
 
+    def check_caught_up(self) -> None:
+        """Raises NotReady while this node's registry is one of the past."""
+        ...
+
     def has(self, model: str, version: int) -> bool:
         """Whether a process of this node can answer."""
         ...
@@ -147,6 +151,7 @@ class ModelQuestions:
         self._here.answer(msgspec.structs.replace(answer, id=asked.id), data)
 
     async def _predict(self, call: Call[PredictFile]) -> Prediction:
+        self._here.check_caught_up()
         if call.request.may_wait and (needs_s := self._deadline_s(call.request.model)) > DEADLINE_S:
             await _all(call.receive)
             return Prediction(call.request.model, 0, 0, needs_s=needs_s)

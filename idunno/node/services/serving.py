@@ -102,8 +102,12 @@ class Serving:
         self._gateway.start(sockets, Listen(config.name, names, places, certificate, key, place))
 
     def caught_up(self) -> None:
-        """This node knows all models from now on."""
+        """The machine has all that was acknowledged before this node started."""
         self._gateway.caught_up()
+
+    def check_caught_up(self) -> None:
+        """Raises NotReady."""
+        self._gateway.check_caught_up()
 
     async def drain(self) -> None:
         """Answer what is under way, and take nothing more."""

@@ -92,6 +92,17 @@ async def test_a_token_holds_at_a_leader_that_has_not_applied_it_yet() -> None:
     assert answer.name == "n4"
 
 
+async def test_a_revoked_token_does_not_hold_at_a_leader_that_has_not_applied_the_revocation_yet() -> None:
+    world = cluster()
+    token = await new_token(world, "node")
+    await world.nodes[N2].ask(api.ENROLL, joining(token.token), NOBODY)  # a repetition proposes nothing
+    await world.nodes[N3].coordinator.read(5.0)
+    await world.nodes[N1].ask(api.TOKEN_REVOKE, api.ById(token.id, "r"), ADMIN)
+    world.lead(N3)
+    with pytest.raises(Unauthenticated):
+        await world.nodes[N2].ask(api.ENROLL, joining(token.token), NOBODY)
+
+
 async def test_a_user_logs_in_and_is_revoked() -> None:
     world = cluster()
     token = await new_token(world, "user")

@@ -6,6 +6,9 @@ import json
 import socket
 from contextlib import asynccontextmanager
 
+import pytest
+
+from idunno.base.errors import NotReady
 from idunno.dashboard.api import LINK, WATCH
 from idunno.gateway.messages import Address
 from idunno.gateway.server import HttpServer
@@ -24,10 +27,22 @@ class Site:
         self.world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
         self.calls = PeopleCalls(None, lambda: self.world.machine.roster, self.node.serve_socket)
         origins = ["http://127.0.0.1:8000", "https://gpu-box:8443"]
-        SignIns(self.world.machine, None, self.node, origins=lambda: origins, now_s=lambda: 1.8e9)
+        SignIns(
+            self.world.machine,
+            None,
+            self.node,
+            origins=lambda: origins,
+            now_s=lambda: 1.8e9,
+            check_caught_up=self.check_caught_up,
+        )
         self.node.register(WATCH, self.watch)
         self.now, self.events, self.unwatched = 0.0, asyncio.Queue(), asyncio.Event()
-        self.http = HttpServer(FakePredictions(), lambda: self.now, address=Address(is_open=True), connect=self.connect)
+        self.predictions, self.is_caught_up = FakePredictions(), True
+        self.http = HttpServer(self.predictions, lambda: self.now, address=Address(is_open=True), connect=self.connect)
+
+    def check_caught_up(self):
+        if not self.is_caught_up:
+            raise NotReady("it replays its log")
 
     async def connect(self, person, timeout_s):
         here, there = socket.socketpair()
@@ -90,6 +105,19 @@ async def test_without_a_name_there_is_only_the_empty_page():
             writer.close()
             assert head.startswith("HTTP/1.1 401")
             assert (await site.ask(f"POST /api/{path}/digits"))[0] == 401
+
+
+async def test_no_cookie_or_link_counts_before_the_node_has_caught_up():
+    async with serving() as site:
+        ada = await site.sign_in()
+        site.is_caught_up = site.predictions.knows_all = False
+        for line in ("GET /api/snapshot", "GET /api/logs", "GET /?key=x", "POST /api/try/digits"):
+            assert (await site.ask(line, ada))[0] == 503, line
+        assert (await site.ask("GET /", "accept: text/html\r\n"))[0] == 200
+        with pytest.raises(NotReady):
+            await site.sign_in()
+        site.is_caught_up = site.predictions.knows_all = True
+        assert (await site.ask("GET /api/snapshot", ada))[0] == 200
 
 
 async def test_a_browser_acts_as_its_user_until_that_is_revoked():

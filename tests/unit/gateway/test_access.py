@@ -27,7 +27,7 @@ UNLOAD = "/v2/repository/models/digits/unload"
 
 
 class World:
-    def __init__(self, *, is_open: bool = False, owner: Actor | None = None) -> None:
+    def __init__(self, *, is_open: bool = False, owner: Actor | None = None, dialect: str = "") -> None:
         self.now = 100.0
         self.predictions, self.keys = FakePredictions(), Keys()
         self.node = FakeNode(self.predictions)
@@ -40,7 +40,7 @@ class World:
         self.server = HttpServer(
             self.predictions,
             lambda: self.now,
-            address=Address(is_open=is_open),
+            address=Address(dialect, is_open),
             keys=self.keys,
             node=self.node,
             own_user=lambda client, server: owner,
@@ -55,7 +55,7 @@ class World:
         self.client.send(f"{method} {path} HTTP/1.1\r\n{head}\r\n".encode() + body)
         await until(lambda: bool(self.client.transport.written))
         ((status, _, answer),) = self.client.answers()
-        return status, json.loads(answer)
+        return status, json.loads(answer) if answer[:1] in (b"{", b"[") else answer
 
 
 def basic(text: str) -> str:
@@ -80,6 +80,32 @@ async def test_a_revoked_key_ends_at_once_though_its_requests_are_known_by_heart
     world.keys.change([])
     status, answer = await world.ask("POST", "/models/digits", ROW, authorization=f"Bearer {SHOP}")
     assert (status, "it was revoked" in answer["error"]) == (401, True)
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+@pytest.mark.parametrize(
+    ("dialect", "live", "refused"),
+    [
+        ("", "/healthz", ["GET /readyz", "GET /", "GET /models", "GET /models/digits", "POST /models/digits"]),
+        ("", "/v2/health/live", ["GET /v2/models", "POST /v2/repository/index", f"POST {UNLOAD}", "GET /jobs/1"]),
+        ("boat", "/", ["POST /predict"]),
+        ("clipper", "/admin/ping", ["POST /digits/predict", "POST /admin/get_all_models"]),
+        ("hydro", "/health", ["POST /api/v1/serve/digits", "POST /gateway/servable/digits", "GET /api/v1/model"]),
+        ("mlbuffet", "/", ["POST /api/v1/models/digits/prediction", "GET /api/test"]),
+        ("torchserve", None, ["POST /predictions/digits", "GET /ping"]),
+    ],
+)
+async def test_a_node_that_has_not_caught_up_only_says_that_it_lives(dialect, live, refused, is_open) -> None:
+    world, key = World(is_open=is_open, dialect=dialect), f"Bearer {SHOP}"
+    world.predictions.knows_all = False
+    for line in refused:
+        assert (await world.ask(*line.split(), ROW, authorization=key))[0] == 503, line
+    if live is not None:
+        assert (await world.ask("GET", live, bytes(2_000)))[0] == 503  # a stranger's body is not kept
+        for _ in range(2):  # the second one has a known head
+            assert (await world.ask("GET", live))[0] == 200
+        world.predictions.knows_all = True
+        assert (await world.ask("GET", live))[0] == (401 if is_open else 200)
 
 
 async def test_a_key_that_asks_too_often_still_gets_its_rate() -> None:

@@ -176,12 +176,29 @@ async def test_a_node_without_models_has_no_gateway_until_somebody_connects(monk
             await asyncio.sleep(0)
         assert w.gateways.started == []
         with socket.create_connection(listener.getsockname()):
-            await until(w.process._wanted.is_set)
-            assert w.gateways.started == []  # it would call models unknown that it has not heard of yet
-            w.process.caught_up()
             await until(lambda: bool(w.gateways.started))
         assert await next_kind(w, Listen) == Listen("n1", [])
         await w.process.stop()
+
+
+async def test_a_gateway_is_told_nothing_of_the_past_while_the_log_is_replayed() -> None:
+    people = SimpleNamespace(valid_keys=lambda: ValidKeys([Key("revoked", b"", "shop", "user")]))
+    w = World(cast(PeopleCalls, people))
+    w.process.start([])
+    w.load()
+    assert await next_kind(w, Listen) == Listen("n1", [])
+    w.process.follow(Index(1), RosterChanged())
+    w.process.tell_now()
+    with pytest.raises(NotReady):
+        await w.process.ask("m", 1, b"", b"", 1.0)
+    assert w.gateways.started[-1].receive() is None
+    people.valid_keys, w.registry.record = lambda: ValidKeys([]), record(2)
+    w.process.caught_up()
+    keys, routes = [(await w.gateways.heard())[0] for _ in range(2)]
+    assert keys == ValidKeys([])
+    assert isinstance(routes, Routes)
+    assert (routes.are_all, [route.version for route in routes.changed]) == (True, [2])
+    await w.process.stop()
 
 
 async def test_a_gateway_knows_the_present_keys_and_what_a_call_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:

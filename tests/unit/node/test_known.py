@@ -11,6 +11,7 @@ from idunno.coordinator.machine.roster import Roster
 from idunno.node.directory.identity import KnownPeers
 from idunno.node.members.known_members import Known
 from idunno.wire.calls import Role
+from tests.unit.coordinator.world import SYSTEM, World, c, user
 from tests.unit.fakes import MemoryDisk
 
 NODE = NodeId("0" * 16)
@@ -23,6 +24,16 @@ def test_a_node_that_has_just_started_does_not_call_an_unknown_user_revoked() ->
         known.identify(b"u" * 32)
     known.caught_up()
     assert known.identify(b"u" * 32) is None
+
+
+def test_a_user_of_a_past_roster_is_not_let_in() -> None:
+    world = World.newest()
+    world.do(c.AddUser(ada := user("ada"), "t-user"), SYSTEM)
+    known = Known(lambda: world.machine.roster, REMEMBERED, MemoryDisk())
+    with pytest.raises(Unavailable):
+        known.identify(ada.fingerprint)
+    known.caught_up()
+    assert known.identify(ada.fingerprint) is not None
 
 
 def test_remembered_nodes_and_strangers_are_let_in_at_once() -> None:
