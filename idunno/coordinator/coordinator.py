@@ -35,6 +35,7 @@ from idunno.base.errors import (
 from idunno.base.ids import Index, NodeId, Term
 from idunno.coordinator.machine import commands as c
 from idunno.coordinator.machine import permissions
+from idunno.coordinator.machine.alias_owners import check_aliases
 from idunno.coordinator.machine.length_limits import check_lengths
 from idunno.coordinator.machine.machine import Applied, Machine
 from idunno.coordinator.machine.results import convert
@@ -154,14 +155,14 @@ class Coordinator:
                 "(`idunno trash empty`), or free space on that disk"
             )
         try:
-            permissions.check(command, actor, self.machine)
+            self._check_rights(command, actor)
         except (PermissionDenied, Conflict):
             # This leader may be new, and its machine may lag a little. Catch up before refusing, so
             # that the refusal is certainly right.
             end_s = _now_s() + timeout_s
             index = await self.driver.read_index(timeout_s)
             await self.driver.applied(index, _until_s(end_s))
-            permissions.check(command, actor, self.machine)
+            self._check_rights(command, actor)
             timeout_s = _until_s(end_s)
         entry = c.Entry(c.FORMAT, max(0, self.now_ms()), actor.name, actor.role.value, request, command)
         index, copies, applied = await self.driver.propose(c.encode_entry(entry), timeout_s)
@@ -170,6 +171,10 @@ class Coordinator:
         if applied.error is not None:
             raise applied.error
         return Proposed(index, copies, applied.result)
+
+    def _check_rights(self, command: c.Command, actor: Actor) -> None:
+        permissions.check(command, actor, self.machine)
+        check_aliases(command, actor, self.machine)
 
     # -- reading -----------------------------------------------------------------------------------
 

@@ -78,6 +78,8 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
     applications: list[Application] = []
     """Those that are new or have changed."""
     applications_gone: list[str] = []
+    clashes: list[tuple[str, str]] = []
+    """All aliases that hide a name of another owner, each with that name."""
 
 
 class AskApplication(msgspec.Struct, frozen=True, tag="ask-application"):

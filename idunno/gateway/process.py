@@ -99,6 +99,7 @@ class Process:
     def change_routes(self, routes: Routes) -> None:
         self.dispatcher.change_routes(routes.changed, routes.gone, are_all=routes.are_all)
         self.models.applications.change(routes.applications, routes.applications_gone)
+        self.models.clashes = frozenset(routes.clashes)
         self.dispatcher.guests.keep(routes.nodes)
         self.dispatcher.neighbours.keep(routes.nodes)
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
+from idunno.coordinator.machine.permissions import present_actor
 from idunno.coordinator.machine.roster import Roster
 from idunno.models import kinds
-from idunno.wire.calls import Actor, Role
+from idunno.wire.calls import Role
 
 
 def runs_code(kind: str) -> bool:
@@ -19,16 +20,6 @@ def runs_code(kind: str) -> bool:
         return kinds.kind(kind).runs_code
     except InvalidArgument:
         return True
-
-
-def present_actor(roster: Roster, owner: str) -> Actor:
-    """The owner of a model or training, with the role that it has now."""
-    user = roster.user(owner)
-    if user is not None:
-        return Actor(owner, Role(user.role) if user.fingerprint else Role.ANYONE)
-    if roster.find(NodeId(owner)) is not None:
-        return Actor(owner, Role.NODE)
-    return Actor(owner, Role.ADMIN if owner.endswith("@local") else Role.ANYONE)
 
 
 def is_trusted(roster: Roster, owner: str) -> bool:

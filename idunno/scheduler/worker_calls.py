@@ -17,6 +17,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.machine.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker
 from idunno.coordinator.machine.job_tasks import TASKS_MAX
 from idunno.coordinator.machine.ledger import ATTEMPTS_ALLOWED
+from idunno.coordinator.machine.permissions import present_actor
 from idunno.coordinator.ports import Cluster
 from idunno.scheduler.core.leases import EndAttempt
 from idunno.scheduler.core.messages import (
@@ -41,7 +42,6 @@ from idunno.scheduler.core.queues import PLAN
 from idunno.scheduler.core.task_size import Cost, least_queries, task_queries
 from idunno.scheduler.leader import Leading
 from idunno.scheduler.printed_lines import as_told_to, without_lines
-from idunno.scheduler.unconfined import present_actor
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
 REFUSED: Final = (InvalidArgument, Conflict, PermissionDenied, NotFound)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Conflict, PermissionDenied
-from idunno.base.ids import ENDPOINT, check_file_name
+from idunno.base.ids import ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.machine import commands as c
 from idunno.coordinator.machine.applications import variants
 from idunno.coordinator.machine.names import SYSTEM, input_name, input_of, job_of, model_of
@@ -21,6 +21,7 @@ from idunno.wire.calls import Actor, Role
 
 if TYPE_CHECKING:
     from idunno.coordinator.machine.machine import Machine
+    from idunno.coordinator.machine.roster import Roster
 
 Owns = Callable[[Any, Actor, "Machine"], None]
 
@@ -57,6 +58,16 @@ def check_read(name: str, actor: Actor, machine: Machine) -> None:
     """Raises PermissionDenied unless `may_read`."""
     if not may_read(name, actor, machine):
         raise PermissionDenied(f"{name[:200]} belongs to another user's job; to see your own jobs: `idunno jobs`")
+
+
+def present_actor(roster: Roster, owner: str) -> Actor:
+    """The owner of a model or training, with the role that it has now."""
+    user = roster.user(owner)
+    if user is not None:
+        return Actor(owner, Role(user.role) if user.fingerprint else Role.ANYONE)
+    if roster.find(NodeId(owner)) is not None:
+        return Actor(owner, Role.NODE)
+    return Actor(owner, Role.ADMIN if owner.endswith("@local") else Role.ANYONE)
 
 
 def _is_above_owners(actor: Actor) -> bool:
@@ -178,7 +189,8 @@ def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, 
 
 
 def _new_name(name: str, actor: Actor, machine: Machine) -> None:
-    """Whatever gets the requests for this name so far must be one's own."""
+    """Whatever gets the requests for this name so far must be one's own. Other aliases are checked
+    outside apply (alias_owners.py)."""
     for one in (name, ENDPOINT + name, name.removeprefix(ENDPOINT)):
         for kind, found in (("application", machine.applications.find(one)), ("model", machine.registry.find(one))):
             if found is not None:

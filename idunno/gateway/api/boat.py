@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.aliases import DEFAULT, ECHO
 from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
 from idunno.gateway.api.durable import location
 from idunno.gateway.api.models import HttpPrediction, Known, Models
@@ -25,8 +26,6 @@ from idunno.wire.calls import Empty, Role
 
 log = logging.getLogger("idunno.gateway")
 
-NAMES: Final = ("default", "echo")
-"""The first application or model of these that exists is asked."""
 STOP_S: Final = 5.0
 
 
@@ -81,7 +80,8 @@ def _predict(request: Request, models: Models) -> None:
 
 
 def _asked(models: Models) -> Known:
-    for name in NAMES:
+    models.check_alias(DEFAULT, ECHO)
+    for name in (DEFAULT, ECHO):
         if name in models.applications.plans or name in models.predictions.routes:
             return models.asked(name)
     models.check_knows()

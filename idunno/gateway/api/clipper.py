@@ -86,8 +86,8 @@ class Queries:
         if query.version is not None:
             known = Known(known.route, known.figures, known.breaker, self._of_version(plan, query.version))
         prediction = _Prediction(self._models, request, known, _body(inputs, plan.application.input_type))
-        if query.version is not None and LINK in plan.application.labels and prediction.is_durable():
-            prediction.model = version_name(plan.application.labels[LINK], query.version)  # a job keeps only a name
+        if query.version is not None and plan.application.labels.get(LINK) and prediction.is_durable():
+            prediction.model = self._version_for_job(plan, query.version)
         prediction.ids = [next(self._ids) for _ in inputs]
         prediction.meters = self._total, self._meter(name)
         prediction.submit()
@@ -136,6 +136,14 @@ class Queries:
             self._models.check_knows()
             raise NotFound(f"No application with name '{name[:80]}' exists.")
         return self._models.asked(name), plan
+
+    def _version_for_job(self, plan: Plan, version: str) -> str:
+        """The name of the version, because a job keeps only a name. Anybody may have made a version
+        without a container, and could give it a stage while the job waits."""
+        found = self._models.applications.plans[version_name(plan.application.labels[LINK], version)].application
+        if not found.stages and found.owner != plan.application.owner:
+            raise InvalidArgument(f"Requested version: {version[:80]} has no container, and belongs to {found.owner}")
+        return found.name
 
     def _of_version(self, plan: Plan, version: str) -> Plan:
         """The application, with that version in place of the current one."""

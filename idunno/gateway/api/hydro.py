@@ -4,17 +4,19 @@
 # Rule 1: pipelines, weighted services, services and endpoints are applications with the label KIND.
 #         The last two have their kind before their name, because they often share it with a model
 #         or a pipeline. Every model is a service, too.
-# Rule 2: an id is a hash of the name, so all nodes agree on it without keeping it.
+# Rule 2: an id is a hash of the name, so all nodes agree on it without keeping it. An id goes
+#         before a name, because anybody may call a model by the digits of another one's id.
 # Rule 3: a pipeline takes the stages of its services as they are when it is made.
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
+from idunno.base.aliases import SERVICE
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.base.ids import ENDPOINT
 from idunno.base.version import VERSION
@@ -75,7 +77,7 @@ def routes(models: Models, people: People) -> Iterator[Route]:
     yield Route("POST", "/api/v1/modelService/serve/{model}/{version}", serving.model, Role.USER)
     for methods, path, work, role in MANAGER:
         for method in methods.split():
-            yield Route(method, f"/api/v1/{path}", people.action(_managed(people, work, role)), role)
+            yield Route(method, f"/api/v1/{path}", people.action(_managed(models, people, work, role)), role)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -97,6 +99,7 @@ class Serving:
     def endpoint(self, request: Request, name: str) -> None:
         plans = self._models.applications.plans
         if (endpoint := plans.get(ENDPOINT + name)) is not None:
+            self._models.check_alias(ENDPOINT + name, name)
             name = endpoint.application.labels.get(PIPELINE, "")
         if name not in plans and name not in self._models.predictions.routes:
             self._models.check_knows()
@@ -178,12 +181,12 @@ class _Object(HttpPrediction):
         super().failed(_Of3(error))
 
 
-def _managed(people: People, work: Callable[..., Awaitable[Any]], role: Role) -> Callable[..., Any]:
+def _managed(served: Models, people: People, work: Callable[..., Awaitable[Any]], role: Role) -> Callable[..., Any]:
     async def answer(request: Request, **names: str) -> None:
         async with people.onlooker() if role is Role.READER else people.cluster(request) as cluster:
             applications = {one.name: one for one in await cluster.applications() if not one.trial}
             models = {one.model: one for one in await cluster.models()}
-            found = await work(_Manager(cluster, request, applications, models), **names)
+            found = await work(_Manager(cluster, request, applications, models, served.check_alias), **names)
         if not request.is_over:
             _answer(request, found)
 
@@ -194,8 +197,14 @@ class _Manager:
     """One request to the manager."""
 
     def __init__(
-        self, cluster: Cluster, request: Request, applications: dict[str, Application], models: dict[str, ModelInfo]
+        self,
+        cluster: Cluster,
+        request: Request,
+        applications: dict[str, Application],
+        models: dict[str, ModelInfo],
+        check_alias: Callable[[str, str], None],
     ) -> None:
+        self._check_alias = check_alias
         self._cluster, self._request, self._applications, self._models = cluster, request, applications, models
 
     # -- models, and their versions as runtimes ----------------------------------------------------
@@ -268,7 +277,7 @@ class _Manager:
         if runtime is None:
             raise InvalidArgument(f"Can't find ModelRuntime with id={wanted}")
         stage = Stage([Variant(runtime["modelName"], int(runtime["modelVersion"].removeprefix("0.0.")))])
-        return self._service((await self._put("service", f"service.{self._get('serviceName', str)}", [stage])).name)
+        return self._service((await self._put("service", SERVICE + self._get("serviceName", str), [stage])).name)
 
     async def weighted_services(self) -> Any:
         return list(map(_weighted, self._of_kind("weighted").values()))
@@ -297,8 +306,7 @@ class _Manager:
         """Of a `chain` of SERVICE/STAGE, or of `stages` with the ids of services."""
         stages, parts = [], []
         for link in self._get("chain", list[str], []):
-            service, _, path = link.partition("/")
-            stages.append(Stage([Variant(path)]) if path in self._models else self._stage_of(service)[1])
+            stages.append(self._stage_of_link(link))
             parts.append(link)
         for one in [] if stages else self._get("stages", list[dict[str, Any]]):
             name, stage = self._stage_of(str(one.get("serviceId")))
@@ -333,13 +341,27 @@ class _Manager:
     def _of_kind(self, kind: str) -> dict[str, Application]:
         return {name: one for name, one in self._applications.items() if _kind(one) == kind}
 
+    def _stage_of_link(self, link: str) -> Stage:
+        """Of SERVICE/STAGE: the model STAGE, or else the service."""
+        service, _, path = link.partition("/")
+        if path not in self._models:
+            return self._stage_of(service)[1]
+        named = (
+            self._applications.get(SERVICE + service) or self._applications.get(service) or self._models.get(service)
+        )
+        if named is not None and named.owner != self._models[path].owner:
+            raise Conflict(f"{service} and {path} have different owners: write only the one that {link} means")
+        return Stage([Variant(path)])
+
     def _stage_of(self, key: str) -> tuple[str, Stage]:
         """Of the service, weighted service or model with this name or id."""
         services = self._of_kind("service") | self._of_kind("weighted")
+        names = (*services, *self._models)
+        if SERVICE + key in services and not _with_id(key, names):
+            self._check_alias(SERVICE + key, key)
+            key = SERVICE + key
         try:
-            name = _named(
-                f"service.{key}" if f"service.{key}" in services else key, (*services, *self._models), "service"
-            )
+            name = _named(key, names, "service")
         except NotFound as error:
             raise InvalidArgument(f"{error}: `idunno deploy NAME PATH` makes a model, which is one") from None
         return name, services[name].stages[0] if name in services else Stage([Variant(name)])
@@ -361,7 +383,7 @@ class _Manager:
         info = self._models[_named(variant.model, self._models, "model")]
         return {
             "serviceId": id_of(name),
-            "serviceName": name.removeprefix("service.") if found is not None else name,
+            "serviceName": name.removeprefix(SERVICE) if found is not None else name,
             "modelRuntime": _runtime(info, variant.version or info.version),
             "status": info.state,
             "statusText": found.reason if found is not None else info.reason,
@@ -414,12 +436,18 @@ MANAGER: Final[tuple[tuple[str, str, Callable[..., Awaitable[Any]], Role], ...]]
 """Methods, path below /api/v1, who answers, and the least role."""
 
 
-def _named(key: str, names: Iterable[str], what: str) -> str:
-    """The name that is `key`, or has this id. Raises NotFound."""
-    for name in names:
-        if key in (name, str(id_of(name))):
-            return name
-    raise NotFound(f"there is no {what} {key[:80]}")
+def _named(key: str, names: Collection[str], what: str) -> str:
+    """The name that has the id `key`, or else is `key`. Raises NotFound, Conflict."""
+    found = _with_id(key, names)
+    if len(found) > 1:
+        raise Conflict(f"{' and '.join(sorted(found))} have the same id: have one of them removed")
+    if not found and key not in names:
+        raise NotFound(f"there is no {what} {key[:80]}")
+    return found.pop() if found else key
+
+
+def _with_id(key: str, names: Iterable[str]) -> set[str]:
+    return {name for name in names if str(id_of(name)) == key} if key.isdigit() else set()
 
 
 def _kind(application: Application) -> str:
@@ -444,10 +472,10 @@ def _pipeline(application: Application) -> dict[str, Any]:
     return {
         "pipelineId": id_of(application.name),
         "name": application.name,
-        "chain": [part.removeprefix("service.") for part in _parts(application)],
+        "chain": [part.removeprefix(SERVICE) for part in _parts(application)],
         "transportType": application.labels.get(TRANSPORT, "http"),
         "stages": [
-            {"serviceId": id_of(name), "serviceName": name.removeprefix("service."), "servePath": f"/{path or 'serve'}"}
+            {"serviceId": id_of(name), "serviceName": name.removeprefix(SERVICE), "servePath": f"/{path or 'serve'}"}
             for name, _, path in links
         ],
     }

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from idunno.base.aliases import ONNX
 from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.base.ids import check_label
 from idunno.client.descriptions import describe, description
@@ -211,8 +212,9 @@ class Inferrer:
             await asyncio.sleep(CONTRACT_S)
 
     def _found(self, name: str, *, applications: bool = False) -> str:
-        """iris.onnx may have been deployed as iris. Raises NotFound."""
-        for one in (name, name.removesuffix(".onnx")):
+        """iris.onnx may have been deployed as iris. Raises NotFound, Conflict."""
+        self._models.check_alias(name, name.removesuffix(ONNX))
+        for one in (name, name.removesuffix(ONNX)):
             if one in self._models.predictions.routes or (applications and one in self._models.applications.plans):
                 return one
         raise self._missing(name)

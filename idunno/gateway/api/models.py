@@ -70,6 +70,8 @@ class Models:
         )
         self.durably: Callable[[HttpPrediction], None] | None = None
         """Has a prediction answered as a durable request (durable.py)."""
+        self.clashes: frozenset[tuple[str, str]] = frozenset()
+        """Aliases that hide a name of another owner, each with that name (base/aliases.py)."""
         self._known: dict[str, Known] = {}
         self._known_applications: dict[str, Known] = {}
 
@@ -142,6 +144,14 @@ class Models:
         else:
             now = self.clock()
             figures.add(ended.rows, now - ended.seconds, now)
+
+    def check_alias(self, alias: str, name: str) -> None:
+        """Call this before `alias` gets a request that may be meant for `name`. Raises Conflict."""
+        if (alias, name) in self.clashes:
+            raise Conflict(
+                f"this request may be meant for {alias} or for {name}, which have different owners: have one of them "
+                "removed, or use the exact name at idunno's own address"
+            )
 
     def check_knows(self) -> None:
         """Raises NotReady."""

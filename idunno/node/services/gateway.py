@@ -25,6 +25,7 @@ from idunno.base.errors import CATCHING_UP, DeadlineExceeded, DecodeError, Exhau
 from idunno.base.ids import Index
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
+from idunno.coordinator.machine.alias_owners import clashes
 from idunno.coordinator.machine.effects import ApplicationChanged, Effect, ModelChanged, RosterChanged
 from idunno.coordinator.machine.machine import Machine
 from idunno.gateway.answers import Answers
@@ -341,7 +342,7 @@ class GatewayProcess:
         found = {name: self._machine.applications.find(name) for name in self._untold_applications}
         applications = [application_of(record) for record in found.values() if record is not None]
         removed = [name for name, record in found.items() if record is None]
-        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed)
+        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, clashes(self._machine))
 
     def _route_changed(self, model: str) -> None:
         self._untold[model] = None

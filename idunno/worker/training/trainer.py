@@ -20,9 +20,9 @@ import msgspec
 from idunno.base import tasks
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
+from idunno.coordinator.machine.permissions import present_actor
 from idunno.coordinator.ports import Cluster, Coordination
 from idunno.scheduler.core.api import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
-from idunno.scheduler.unconfined import present_actor
 from idunno.wire.calls import Caller
 from idunno.worker.protocol import one_line
 from idunno.worker.training import turns

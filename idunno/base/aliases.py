@@ -1,0 +1,28 @@
+# idunno/base/aliases.py: names that get the requests for another name at the addresses of other
+# systems (docs/decisions/0022-aliases-have-one-owner.md).
+#
+# Rule 1: every such mapping is listed here. The leader then keeps both names with one owner
+#         (coordinator/machine/alias_owners.py), and the dialect calls `Models.check_alias`.
+from __future__ import annotations
+
+from typing import Final
+
+from idunno.base.ids import ENDPOINT
+
+SERVICE: Final = "service."
+"""In Hydro-serving's pipelines, the application `service.NAME` stands for NAME."""
+ONNX: Final = ".onnx"
+"""MLBuffet's clients ask for NAME as `NAME.onnx`."""
+DEFAULT, ECHO = "default", "echo"
+"""Boat asks the first of these that exists."""
+
+
+def aliases_of(name: str) -> list[str]:
+    """The names that would get requests for `name`, if they existed."""
+    return [ENDPOINT + name, SERVICE + name, name + ONNX, *([DEFAULT] if name == ECHO else [])]
+
+
+def hidden_by(name: str) -> list[str]:
+    """The names of which `name` is an alias."""
+    shorter = name.removeprefix(ENDPOINT), name.removeprefix(SERVICE), name.removesuffix(ONNX), ECHO
+    return [one for one in shorter if name in aliases_of(one)]
