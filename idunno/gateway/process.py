@@ -20,6 +20,7 @@ from typing import Final
 
 from idunno.base.malloc import give_back_free_memory, give_back_large_blocks
 from idunno.base.open_files import raise_limit
+from idunno.base.safe_logs import text_of, trace_of
 from idunno.base.tasks import Tasks
 from idunno.gateway import application_answers
 from idunno.gateway.api.models import Models
@@ -56,9 +57,9 @@ class ToNode(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         fields = {name: str(value)[:1000] for name, value in vars(record).items() if name not in self._standard}
-        if record.exc_info:
-            fields["trace"] = logging.Formatter().formatException(record.exc_info)[-8000:]
-        self._link.say(record.levelno, record.getMessage()[:1000], fields)
+        if record.exc_info and record.exc_info[1] is not None:
+            fields["trace"] = trace_of(record.exc_info[1])[-8000:]
+        self._link.say(record.levelno, text_of(record)[:1000], fields)
 
 
 class Process:

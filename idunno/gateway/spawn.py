@@ -39,7 +39,7 @@ class _Process:
         await asyncio.wait([self._reading])
         status = await self._process.wait()
         said = self._lines.last()
-        return ending(status) + (f"; last lines: {said}" if said else "")
+        return ending(status) + (f"; it printed: {said}" if said else "")
 
     async def kill(self) -> None:
         if self._process.returncode is None:

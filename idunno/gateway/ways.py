@@ -30,6 +30,7 @@ from idunno.base.errors import (
     TooLarge,
     from_code,
 )
+from idunno.base.safe_logs import kind_of
 from idunno.gateway.core.prediction import Body, Outputs, Prediction, Relayed, Tensor, Trip
 from idunno.gateway.core.queueing import Line
 from idunno.gateway.core.routing import Pace, Slowest
@@ -182,7 +183,7 @@ class Way:
         try:
             outputs = _outputs(answered, content, len(asked), self.key[1])
         except (ValueError, LookupError) as error:
-            log.error("answer of a model does not fit", extra={"model": self.key[0], "error": str(error)})
+            log.error("answer of a model does not fit", extra={"model": self.key[0], "error": kind_of(error)})
             failed = ModelFailed(f"the process of model {self.key[0]} answered something else than was asked")
             outputs = [failed] * len(asked)
         for prediction, output in zip(asked, outputs, strict=True):
@@ -223,7 +224,7 @@ class Door(Way):
             if self.asked:
                 self._fail(TooLarge(f"the answer is larger than {DATA_BYTES_MAX >> 20} MiB: send fewer rows"))
         except (DecodeError, OSError) as error:  # or its file is none that can be read
-            log.error("answer of a model cannot be read", extra={"model": self.key[0], "error": str(error)})
+            log.error("answer of a model cannot be read", extra={"model": self.key[0], "error": kind_of(error)})
             if self.asked:
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
 

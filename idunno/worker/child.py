@@ -141,7 +141,9 @@ class Child:
         except IdunnoError as error:
             return Refused(error.code, one_line(str(error)))
         except OSError as error:
-            return Refused(DiskFailed.code, one_line(f"the worker's disk refused: {error.strerror or error}"))
+            return Refused(
+                DiskFailed.code, one_line(f"the worker's disk refused: {error.strerror or type(error).__name__}")
+            )
         except MemoryError:
             return Refused(ModelFailed.code, "out of memory in the model's process: use a smaller batch")
 

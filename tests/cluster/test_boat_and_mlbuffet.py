@@ -95,7 +95,10 @@ def test_boats_manual(cluster) -> None:
     assert leaders == [cluster.scheduler()]
     answer = curl(f"""-X POST -d '{{ "input": "Hello" }}' {JSON} {boats[2]}/predict""")
     assert answer == (200, {"query_id": 0, "output": "b'Hello'", "default": False})
-    until(lambda: "b'Hello'" in (cluster.directory / "n3" / "logs" / "node.jsonl").read_text(), "the line in the log")
+    until(
+        lambda: '"gateway_query_id": "0"' in (cluster.directory / "n3" / "logs" / "node.jsonl").read_text(),
+        "the line in the log",
+    )
     assert curl(f"-d 'any text' {boats[0]}/predict")[1] == {"query_id": 1, "output": "b'any text'", "default": False}
     for line in ("-X POST %s/predict", "%s/predict", "%s/other", """-d '{"cmd": "x"}' %s/control""", "-d { %s/control"):
         assert curl(line % boats[0]) == (400, "")

@@ -110,5 +110,6 @@ class _Prediction(HttpPrediction):
         output = answer.values[0] if len(answer.values) == 1 else b"[%b]" % b",".join(answer.values)
         said = {"query_id": answer.number, "output": msgspec.Raw(output), "default": bool(answer.default)}
         body = msgspec.json.encode(said)
-        log.info(body.decode(), extra={"job": answer.job})  # Boat's users look for it there
+        # Boat logs the answer. Here every user may search the log, so it only names the job.
+        log.info("query answered", extra={"query_id": answer.number, "job": answer.job})
         self.request.answer(body, headers=b"content-" + location(answer.job))

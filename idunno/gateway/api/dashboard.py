@@ -78,7 +78,6 @@ class Dashboard:
             index(request)
 
     async def _sign_in(self, request: Request, key: str) -> None:
-        request.target = b"/"  # so that no log gets the key
         try:
             session = await self._viewers.sign_in(key)
         except Unauthenticated:

@@ -234,7 +234,7 @@ class HttpPrediction(Prediction):
         self.request.id_header = history.header % number
         self.known.figures.add_failure(now - self._started, error.code)
         if self.known.breaker.failed(error, now - self._started, now):
-            log.warning("model keeps failing, and is asked less", extra={"model": self.model, "error": str(error)})
+            log.warning("model keeps failing, and is asked less", extra={"model": self.model, "code": error.code})
         self.request.refuse(error)
         version, text = self.version or self.known.route.version, str(error)[:ERROR_CHARACTERS_MAX]
         self._record(number, version, error.http_status, text, 0, now)

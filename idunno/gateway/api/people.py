@@ -58,7 +58,7 @@ class People:
             except IdunnoError as error:
                 request.refuse(error)
             except Exception:
-                log.exception("request over HTTP failed", extra={"target": request.target[:200]})
+                log.exception("request over HTTP failed", extra={"path": request.logged_path})
                 request.refuse(InternalError("this is a mistake in idunno: the node's log has it"))
 
         def begin(request: Request, **names: str) -> None:

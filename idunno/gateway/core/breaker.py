@@ -49,7 +49,7 @@ class Breaker:
         """Whether the model is not asked from now on."""
         if isinstance(error, ModelFailed) and not (self._has_worked and took_s < QUICK_S):
             # Its text may hold data of the one who asked.
-            self._why = "it cannot answer what it is asked; the node's log has the last error"
+            self._why = "it cannot answer what it is asked; admins see the errors in the dashboard, under Requests"
         elif isinstance(error, DeadlineExceeded) and took_s >= SLOW_S:
             self._why = f"it did not answer within {took_s:.0f} s"
         else:

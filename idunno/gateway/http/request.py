@@ -102,9 +102,14 @@ class Request:
         except IdunnoError as error:
             self.refuse(error)
         except Exception:
-            log.exception("%s %s failed", self.method.decode(), self.target[:200])
+            log.exception("%s %s failed", self.method.decode(), self.logged_path)
             if not self.is_over:
                 self.refuse(InternalError("this is a mistake in idunno: the node's log has it"))
+
+    @property
+    def logged_path(self) -> str:
+        """The target without its query, which may hold a key or a user's data."""
+        return self.target.partition(b"?")[0][:200].decode(errors="replace")
 
     @property
     def server_ends(self) -> bool:

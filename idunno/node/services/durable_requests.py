@@ -89,7 +89,7 @@ class DurableRequests:
                 else:
                     await self._store(job, answer)
             except IdunnoError as error:
-                log.debug("durable request waits", extra={"job": job.job, "error": str(error)})
+                log.debug("durable request waits", extra={"job": job.job, "code": error.code})
                 await asyncio.sleep(AGAIN_S)
 
     async def _answer(self, job: JobRecord) -> StoredAnswer:

@@ -8,6 +8,9 @@
 #         never holds up the loop.
 # Rule 4: other programs (logrotate) may rename or remove the file. The next line goes to a new one,
 #         without a signal.
+# Rule 5: every user may search the log, so it holds no content of a request or response. Whoever
+#         logs a model's error logs its code. The texts of exceptions (base/safe_logs.py) and the
+#         last lines that a model has printed are left out here.
 from __future__ import annotations
 
 import json
@@ -16,10 +19,11 @@ import logging.handlers
 import os
 import sys
 import time
-import traceback
 from typing import Final
 
+from idunno.base.safe_logs import kind_of, text_of, trace_of
 from idunno.grep.log_tail import LogTail
+from idunno.scheduler.printed_lines import without_lines
 
 LOG_BYTES_MAX: Final = 16 * 1024 * 1024
 LOG_FILES_KEPT: Final = 4
@@ -41,14 +45,15 @@ class JsonFormatter(logging.Formatter):
             "level": record.levelname.lower(),
             "node": self._node,
             "part": record.name.removeprefix("idunno."),
-            "text": record.getMessage(),
+            "text": text_of(record),
         }
         for name, value in vars(record).items():
             if name not in _STANDARD:
-                line[f"other_{name}" if name in line else name] = value  # "node" stays the one that writes
+                shown = without_lines(value) if isinstance(value, str) else value
+                line[f"other_{name}" if name in line else name] = shown  # "node" stays the one that writes
         if record.exc_info and record.exc_info[1] is not None:
-            line["error"] = repr(record.exc_info[1])
-            line["trace"] = "".join(traceback.format_exception(*record.exc_info))
+            line["error"] = kind_of(record.exc_info[1])
+            line["trace"] = trace_of(record.exc_info[1])
         text = json.dumps(line, default=str, ensure_ascii=False)
         if len(text) > LINE_BYTES_MAX:
             text = json.dumps({k: str(v)[:1000] for k, v in line.items()} | {"cut": len(text)})[:LINE_BYTES_MAX]
@@ -61,6 +66,11 @@ class ScreenFormatter(logging.Formatter):
     converter = time.gmtime  # type: ignore[assignment]  # as the documentation of logging says
     default_time_format = "%Y-%m-%dT%H:%M:%S"
     default_msec_format = "%s.%03dZ"
+
+    def format(self, record: logging.LogRecord) -> str:
+        line = f"{self.formatTime(record)} {record.levelname} {record.name} {text_of(record)}"
+        error = record.exc_info[1] if record.exc_info else None
+        return line if error is None else f"{line}\n{trace_of(error)}"
 
 
 class RotatingLog(logging.handlers.RotatingFileHandler):
@@ -119,7 +129,7 @@ def start_logging(
     handlers: list[logging.Handler] = [handler]
     if also_stderr:
         screen = logging.StreamHandler(sys.stderr)
-        screen.setFormatter(ScreenFormatter("%(asctime)s %(levelname)s %(name)s %(message)s"))
+        screen.setFormatter(ScreenFormatter())
         handlers.append(screen)
     logging.basicConfig(level=level, handlers=handlers, force=True)
     logging.captureWarnings(True)

@@ -70,8 +70,8 @@ def test_a_model_that_fails_all_requests_is_not_asked_any_more(caplog: pytest.Lo
     found = [world.ask("POST", "/models/digits", b"[1, 2, 3, 4]") for _ in range(FAILURES + 5)]
     assert [status for status, _ in found] == [found[0][0]] * FAILURES + [503] * 5
     assert len(world.predictions.asked) == FAILURES
-    assert "the node's log has the last error" in found[-1][1]["error"]
-    assert [vars(record)["error"] for record in caplog.records] == ["index 77 is out of range"]
+    assert [vars(record)["code"] for record in caplog.records] == ["model-failed"]
+    assert "index 77" not in str([found[-1], *map(vars, caplog.records)])  # it may quote another user's request
     assert world.ask("POST", "/models/steps", b"[[[1, 2]], [[1, 2]], [[1, 2]]]")[1]["code"] == "model-failed"
     world.now += PAUSE_S
     world.predictions.error = None

@@ -2,12 +2,17 @@ from __future__ import annotations
 
 import json
 import logging
+import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from idunno.node.system.logs import LINE_BYTES_MAX, JsonFormatter, start_logging
+from idunno.base.errors import InvalidArgument
+from idunno.gateway.process import ToNode
+from idunno.node.system.logs import LINE_BYTES_MAX, JsonFormatter, ScreenFormatter, start_logging
+from idunno.scheduler.printed_lines import LAST_LINES
 
 
 def format_one(text: str, **extra: object) -> dict[str, object]:
@@ -38,6 +43,23 @@ def test_a_line_cannot_be_forged_or_grow_without_bound() -> None:
     logger = logging.getLogger("idunno.sdfs")
     record = logger.makeRecord("idunno.sdfs", logging.INFO, "f", 1, "x", (), None, extra={"huge": "y" * 10**6})
     assert len(JsonFormatter("n1").format(record)) <= LINE_BYTES_MAX
+
+
+def test_no_exception_or_printed_line_brings_a_users_data_into_a_log() -> None:
+    data, said = "MAR" + "KER", []  # a traceback shows the source
+    try:
+        try:
+            float(data)
+        except ValueError as error:
+            raise ExceptionGroup(data, [InvalidArgument(data), FileNotFoundError(2, data, data)]) from error
+    except ExceptionGroup:
+        fields = {"name": "asyncio", "msg": f"Exception in callback f({data!r})", "exc_info": sys.exc_info()}
+    record = logging.makeLogRecord(fields | {"levelno": logging.ERROR})
+    ToNode(SimpleNamespace(say=lambda *line: said.append(str(line)))).emit(record)
+    for line in (JsonFormatter("n1").format(record), ScreenFormatter().format(record), *said):
+        assert data not in line
+        assert all(part in line for part in ("float(data)", "ValueError", "invalid-argument", "No such file"))
+    assert format_one("x", error=f"model m died{LAST_LINES}{data}")["error"] == "model m died"
 
 
 @pytest.fixture
