@@ -89,7 +89,8 @@ async def _send_datagrams(address: str, datagram: bytes) -> None:
 
 
 class Checkups:
-    """Give `overheard` the datagrams at the node's port that are not the failure detector's."""
+    """Give `overheard` the datagrams at the node's port that are not the failure detector's.
+    `probe_http` says of each HTTP address of this node why it gives no response, or ""."""
 
     def __init__(
         self,
@@ -102,7 +103,9 @@ class Checkups:
         machine_version: Callable[[], int],
         now_ms: Callable[[], int],
         random_bytes: Callable[[int], bytes],
+        probe_http: Callable[[], Awaitable[dict[str, str]]] | None = None,
     ) -> None:
+        self._probe_http = probe_http
         self._peers, self._members, self._me, self._examine = peers, members, me, examine
         self._machine_version, self._now_ms, self._random_bytes = machine_version, now_ms, random_bytes
         self._heard: dict[bytes, dict[NodeId, bool]] = {}  # by nonce
@@ -135,12 +138,20 @@ class Checkups:
         return Tried(dict(await asyncio.gather(*(one(member) for member in self._members() if member.node in wanted))))
 
     async def _examined(self, call: Call[Step]) -> Examined:
-        async with self._examining:  # two tests of the disk would slow each other
-            facts = await self._examine()
+        async def machine() -> Facts:
+            async with self._examining:  # two tests of the disk would slow each other
+                return await self._examine()
+
+        async def http() -> dict[str, str]:
+            return {} if self._probe_http is None else await self._probe_http()
+
+        facts, probed = await asyncio.gather(machine(), http())
         heard = self._heard.pop(call.request.nonce, None)
         if heard is None:
             raise Conflict("it has restarted, or several checks run at once")
-        return Examined(facts, [node for node, is_heard in heard.items() if is_heard])
+        return Examined(
+            msgspec.structs.replace(facts, http=probed), [node for node, is_heard in heard.items() if is_heard]
+        )
 
     async def _check(self, call: Call[Empty]) -> Findings:
         members = sorted((one for one in self._members() if one.state != "left"), key=lambda one: one.name)

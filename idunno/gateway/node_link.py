@@ -3,9 +3,12 @@
 # Rule 1: the node tells what there is (routes, doors), and gives away predictions for which this
 #         node has no process.
 # Rule 2: the gateway ends with the node: when the connection does.
+# Rule 3: the node tells its state only once. A gateway that cannot read a message, or cannot take
+#         in that state, fails, and the next one is told everything again.
 from __future__ import annotations
 
 import itertools
+import logging
 import random
 import socket
 from collections.abc import Callable, Hashable, Sequence
@@ -27,6 +30,7 @@ from idunno.gateway.messages import (
     DoorOpened,
     Drain,
     FromGateway,
+    FromNode,
     Invitation,
     Invite,
     Listen,
@@ -50,6 +54,10 @@ from idunno.worker.door_protocol import Question, decode_answer, decode_question
 from idunno.worker.door_protocol import encode as encode_question
 from idunno.worker.packets import Bytes, Ended, Packet, Packets, close_all
 
+log = logging.getLogger("idunno.gateway")
+
+QUESTIONS: Final = (Predict, Predicted, AskApplication, Called, Look, NodeRequest)
+"""Messages that concern one request. A bug in handling one must not end the others."""
 AT_ONCE: Final = 16
 """Messages read in one turn of the loop, because requests wait meanwhile."""
 
@@ -71,6 +79,7 @@ class Gateway(Protocol):
     def invited(self, node: str, invitation: Invitation) -> None: ...
     def ask_application(self, asked: AskApplication, data: bytes, reply: application_answers.Reply) -> None: ...
     def has_no_node(self) -> None: ...
+    def fail(self, name: str, error: BaseException) -> None: ...
 
 
 class NodeLink:
@@ -99,6 +108,8 @@ class NodeLink:
                 self._take(self.gateway, packet)
         except Ended:
             self.gateway.has_no_node()
+        except Exception as error:  # noqa: BLE001 - rule 3
+            self.gateway.fail("message of the node", error)
 
     def say(self, level: int, text: str, fields: dict[str, str]) -> None:
         """Write to the node's log, if there is room."""
@@ -145,8 +156,9 @@ class NodeLink:
 
     def _take(self, gateway: Gateway, packet: Packet) -> None:
         descriptors = list(packet.descriptors)
+        message: FromNode | None = None
         try:
-            match from_node(packet.head):
+            match message := from_node(packet.head):
                 case Listen() as told:
                     sockets = [socket.socket(fileno=descriptors.pop(0)) for _ in packet.descriptors]
                     gateway.listen(told, sockets)
@@ -179,6 +191,10 @@ class NodeLink:
                     passage = self._passed.pop(answer.id, None)
                     if passage is not None:
                         passage.came(answer, packet.data)
+        except Exception:
+            if not isinstance(message, QUESTIONS):
+                raise
+            log.exception("message of the node not handled", extra={"kind": type(message).__name__})
         finally:
             close_all(descriptors)
 

@@ -72,7 +72,7 @@ class Process:
         self.models = Models(self.dispatcher, time.monotonic, self.reader.read)
         self._link, self._keys = link, Keys()
         self._servers: list[HttpServer] = []
-        self._tasks = Tasks(self._failed)
+        self._tasks = Tasks(self.fail)
 
     def listen(self, told: Listen, sockets: Sequence[socket.socket]) -> None:
         self.dispatcher.node, self.dispatcher.guests.place = told.node, told.place
@@ -138,16 +138,16 @@ class Process:
     def has_no_node(self) -> None:
         os._exit(0)
 
+    def fail(self, name: str, error: BaseException) -> None:
+        """Without its sockets or routes this process is of no use: the node starts another one."""
+        log.critical("gateway fails", extra={"task": name}, exc_info=error)
+        os._exit(1)  # at once: it may hold keys that the lost message would have revoked
+
     async def _invite(self, invite: Invite) -> None:
         self._link.answer(Seen(invite.id, invitation=await self.dispatcher.guests.invite(invite.node)))
 
     async def _drain(self, grace_s: float) -> None:
         await asyncio.gather(*(server.close(grace_s) for server in self._servers))
-        self.ended.set()
-
-    def _failed(self, name: str, error: BaseException) -> None:
-        """Without its routes this process is of no use: the node starts another one."""
-        log.critical("gateway fails", extra={"task": name}, exc_info=error)
         self.ended.set()
 
 

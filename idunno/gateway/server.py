@@ -97,7 +97,8 @@ class HttpServer(Server):
             router,
             wall_time,
             connections_max=max(1, (descriptors - OTHER_DESCRIPTORS) // share),
-            bytes_max=min(config.MEMORY_BYTES_MAX, memory) // share,
+            # However many addresses there are, each has room for the largest body.
+            bytes_max=max(config.BODY_BYTES_MAX, min(config.MEMORY_BYTES_MAX, memory) // share),
         )
         self._site.refusal = refusal
         if address.dialect == GRPC:

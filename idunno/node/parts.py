@@ -377,6 +377,7 @@ class Parts:
                 machine_version=lambda: self.machine.roster.machine_version,
                 now_ms=platform.now_ms,
                 random_bytes=platform.random_bytes,
+                probe_http=None if self.serving is None else self.serving.probe,
             ).overheard
 
     def _make_files(self) -> None:

@@ -29,7 +29,8 @@ INLINE_BYTES: Final = 100_000
 """Above this a file in memory is faster, and the system's buffers would not take much more."""
 KEPT_BYTES: Final = 4 * 1024 * 1024
 """Of a file that is kept for the next packet. New pages cost twice as much as both copies."""
-DESCRIPTORS_MAX: Final = 8
+DESCRIPTORS_MAX: Final = 65
+"""The sockets of all HTTP addresses of a node, and a packet's own file. Linux allows 253."""
 _LENGTHS: Final = struct.Struct("<II")
 """Of the head, and of the data in the file (0: they are in the packet)."""
 _ANY: Final = 2**32
@@ -110,6 +111,7 @@ class Packets:
     def _send(self, parts: Sequence[Bytes], descriptors: Sequence[int]) -> bool:
         try:
             if descriptors:
+                assert len(descriptors) <= DESCRIPTORS_MAX, "the other side would lose the packet"
                 socket.send_fds(self._socket, parts, list(descriptors))
             else:
                 self._socket.send(b"".join(parts))

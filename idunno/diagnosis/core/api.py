@@ -11,7 +11,9 @@ from idunno.wire.calls import Empty, Method, Role
 
 
 class Finding(msgspec.Struct, AsDataclass, frozen=True):
-    check: str  # nodes | ports | links | clocks | disk space | disk speed | file limits | versions | certificates
+    check: (
+        str  # nodes | ports | links | clocks | http | disk space | disk speed | file limits | versions | certificates
+    )
     level: str  # ok | warning | problem
     text: str
     next: str = ""  # what to do

@@ -40,6 +40,7 @@ class Facts(msgspec.Struct, kw_only=True):
     shortage: str = ""
     key_faults: list[tuple[str, str]] = []  # what is wrong, and what to do
     http_certificate_days: float | None = None  # until it ends
+    http: dict[str, str] = {}  # why each address gives no response; "" if it gives one
 
 
 class Clock(NamedTuple):
@@ -70,13 +71,23 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
         f"a sync takes at most {max(one.sync_ms for one in tested):.1f} ms, "
         f"and at least {min(one.write_mb_per_s for one in tested):.0f} MB/s are written"
     )
+    addresses = sum(len(one.http) for one in machines)
     return [
+        *(each(_http) or (_ok("http", f"{addresses} of {addresses} addresses answer") if addresses else ())),
         *(each(_space) or _ok("disk space", f"at least {_gb(min(one.free_bytes for one in machines))} are free")),
         *(each(_speed) or _ok("disk speed", speed)),
         *(each(_files) or _ok("file limits", f"a node may open {min(one.files_max for one in machines):,} files")),
         *(list(_versions(machines, machine_version)) or _ok("versions", f"idunno {machines[0].software}")),
         *(each(_certificates) or _ok("certificates", "they fit their keys and the cluster's CA, and keys are private")),
     ]
+
+
+def _http(one: Facts) -> Iterator[Finding]:
+    silent = {address: why for address, why in one.http.items() if why}
+    if silent:
+        text = f"its gateway does not answer at {_names(list(silent))}: {next(iter(silent.values()))}"
+        step = "see why with `idunno grep gateway --since 1h`; if that says nothing, restart the node"
+        yield Finding("http", "problem", text, step, one.node)
 
 
 def _space(one: Facts) -> Iterator[Finding]:

@@ -17,6 +17,8 @@ from idunno.gateway.core.dialects import check_dialect
 from idunno.gateway.messages import GRPC
 from idunno.node.system.disk import replace_file
 
+HTTP_ADDRESSES_MAX: Final = 64
+"""Their sockets go to the gateway in one packet (worker/packets.py)."""
 CONFIG_FILE: Final = "node.toml"
 SIZES: Final = {"MB": 10**6, "GB": 10**9, "TB": 10**12, "MiB": 2**20, "GiB": 2**30, "TiB": 2**40}
 
@@ -75,7 +77,7 @@ class NodeConfig:
     """How long the cluster waits for a node that announced its stop, before it makes that node's
     copies elsewhere. The value on the scheduler counts."""
     http: str = "127.0.0.1:8000+"
-    """Where this node answers over HTTP: HOST:PORT, several of them, or "off". With a + after it,
+    """Where this node answers over HTTP: HOST:PORT, up to 64 of them, or "off". With a + after it,
     the port may be the next free one. NAME@HOST:PORT answers as the system NAME does."""
     http_names: str = ""
     """Names by which programs on this machine may ask for it, besides localhost: "a.example, b"."""
@@ -163,8 +165,13 @@ def http_addresses(text: str) -> list[HttpAddress]:
     """Where to listen. Raises InvalidArgument."""
     if text == "off":
         return []
-    found = []
-    for one in text.split(","):
+    found, listed = [], text.split(",")
+    if len(listed) > HTTP_ADDRESSES_MAX:
+        raise InvalidArgument(
+            f"http in {CONFIG_FILE} has {len(listed)} addresses, and may have {HTTP_ADDRESSES_MAX}: remove some; "
+            "0.0.0.0:PORT stands for all of a machine's"
+        )
+    for one in listed:
         name, at, address = one.strip().rpartition("@")
         if at and name != GRPC:
             check_dialect(name)

@@ -273,7 +273,8 @@ class GatewayProcess:
             self._packets = packets
             loop.add_reader(packets.fileno(), self._readable)
             self._keys_due = self._people is not None
-            self._tell(self._listen, (), [listener.fileno() for listener in self._sockets])
+            if not self._tell(self._listen, (), [listener.fileno() for listener in self._sockets]):
+                return "its sockets could not be handed over"
             self._unopened = {door.number: door for door in self._doors}
             self._untold = dict.fromkeys(record.model for record in self._machine.registry.models())
             self._untold_applications = dict.fromkeys(record.name for record in self._machine.applications.each())

@@ -2,6 +2,7 @@
 # gateway, the sockets on which it listens, and the questions between nodes.
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from importlib.util import find_spec
@@ -21,6 +22,7 @@ from idunno.node.services.application_questions import AllFigures
 from idunno.node.services.gateway import GatewayProcess
 from idunno.node.services.gateway_invitations import GatewayInvitations
 from idunno.node.services.http_addresses import HttpAddresses
+from idunno.node.services.http_probes import why_silent
 from idunno.node.services.http_sockets import addresses, is_open, listen
 from idunno.node.services.model_questions import ModelQuestions
 from idunno.node.services.people_calls import PeopleCalls
@@ -59,6 +61,7 @@ class Serving:
         self._config, self._certificate, self._addresses = config, certificate, list[str]()
         self.origins: list[str] = []
         """Where browsers reach this node, as http://HOST:PORT or https://HOST:PORT."""
+        self._bound: dict[str, tuple[str, int, Address]] = {}  # by HOST:PORT
         self.http = HttpAddresses(me, lambda: self._addresses, peers, server)
         self._gateway = GatewayProcess(
             config.name,
@@ -95,6 +98,9 @@ class Serving:
         if config.http_certificate:
             certificate, key = config.http_certificate, config.http_key
         places = [Address(name, is_open(one)) for name, one in zip(spoken, sockets, strict=True)]
+        for shown, one, at in zip(addresses(sockets), sockets, places, strict=True):
+            host, port = one.getsockname()[:2]
+            self._bound[shown] = host, port, at
         if any(place.is_open for place in places):
             _check_certificate(certificate, key)
         names = [name.strip() for name in config.http_names.split(",") if name.strip()]
@@ -108,6 +114,11 @@ class Serving:
     def check_caught_up(self) -> None:
         """Raises NotReady."""
         self._gateway.check_caught_up()
+
+    async def probe(self) -> dict[str, str]:
+        """For each address, why it gives no response; "" if it gives one."""
+        reasons = await asyncio.gather(*(why_silent(*bound) for bound in self._bound.values()))
+        return dict(zip(self._bound, reasons, strict=True))
 
     async def drain(self) -> None:
         """Answer what is under way, and take nothing more."""

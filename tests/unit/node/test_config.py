@@ -43,6 +43,7 @@ def test_a_certificate_is_looked_for_in_the_nodes_directory(tmp_path: Path) -> N
         ("name = 'n1'\nlisten = '127.0.0.1:1'\nhttp_key = 'k.pem'", "http_certificate and http_key belong together"),
         ("name = 'n1'\nlisten = '127.0.0.1:1'\nhttp = ['127.0.0.1:8000', 'x']", "is not an address"),
         ("name = 'n1'\nlisten = '127.0.0.1:1'\nhttp = 8000", "http must be str"),
+        pytest.param(f"name = 'n1'\nlisten = '127.0.0.1:1'\nhttp = {['127.0.0.1:80+'] * 65}", "may have 64", id="many"),
     ],
 )
 def test_a_bad_file_is_one_line_that_names_the_field(tmp_path: Path, text: str, said: str) -> None:
