@@ -9,7 +9,7 @@ import click
 
 from idunno.cli import quality, render
 from idunno.cli.running import result, work
-from idunno.models.contract import DEFAULT, UNTRIED, call_timeout_s
+from idunno.models.contract import DEFAULT, UNTRIED, batching_note, call_timeout_s
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -82,7 +82,9 @@ def _page(found: ModelContract, days: Quality | None) -> Iterator[str]:
     }
     why = "" if found.batched and found.why.startswith(UNTRIED) else found.why
     yield f"  {together[found.batched]}{why and f': {why}'}"
-    if found.whole and not found.batched:
+    if found.missing_apart:
+        yield f"  {batching_note(found)}"
+    if found.whole and (found.missing_apart or not found.batched):
         yield "  that is for jobs: each request is one call"
     elif could_merge(found):
         yield f"  each request gets a call of its own; {HOW_TO_MERGE}"

@@ -13,7 +13,16 @@ from idunno.base.structs import AsDataclass
 from idunno.client.base import Deadline
 from idunno.client.folders import Folders
 from idunno.client.transfer import sink_of
-from idunno.models.contract import DEFAULT, Contract, contract_name, decode, fits_labels, takes_files, takes_whole
+from idunno.models.contract import (
+    DEFAULT,
+    Contract,
+    batching_note,
+    contract_name,
+    decode,
+    fits_labels,
+    takes_files,
+    takes_whole,
+)
 from idunno.quality.api import QUALITY, Quality
 from idunno.scheduler.core.api import GET_MODEL, VERSIONS, ByModel, GetModel, ModelInfo
 
@@ -83,7 +92,7 @@ class Contracts(Folders):
 def could_merge(contract: Contract) -> bool:
     """Whether the model has passed the batch-invariance check, and only its owner's word is
     missing."""
-    return bool(contract.batched) and contract.merged is False
+    return bool(contract.batched) and contract.merged is False and not (contract.batch or contract.missing_apart)
 
 
 def to_know(model: str, contract: Contract) -> Iterator[str]:
@@ -91,6 +100,8 @@ def to_know(model: str, contract: Contract) -> Iterator[str]:
     if contract.batched is False and contract.batch != 1:
         where = " in jobs, and each request whole" if contract.whole else ""
         yield f"{model} answers one query at a time{where}{contract.why and f': {contract.why}'}"
+    if contract.missing_apart:
+        yield f"{model}: {batching_note(contract)}"
     if could_merge(contract):
         yield f"{model} gets each request in a call of its own; {HOW_TO_MERGE}"
     if unknown := contract.sources.get("missing"):

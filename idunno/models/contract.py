@@ -42,8 +42,8 @@ UNTRIED: Final = "made-up queries cannot be run"
 """How `why` begins if the model failed all of them when it was loaded. It may take others."""
 INTERACT: Final = "changes with the other queries of a run"
 """How `why` ends if the rows of a call change each other's outputs."""
-ONE_BY_ONE: Final = "each row was run by itself, because rows in one call change each other's outputs or their order"
-"""The note for whoever sent several rows to such a model."""
+ALL_RANDOM: Final = "its outputs are random, so they cannot be checked"
+FAILS_TOGETHER: Final = "the model fails on a batch of rows that it takes alone"
 DEFAULT: Final = "default"
 """In `sources`: neither the model nor a file beside it says anything of this part."""
 
@@ -112,6 +112,7 @@ class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     stated_version: str = ""  # what the model's file calls its version, as "1.0"
     merged: bool | None = None  # whether different requests may share a call; None: stored by a release without it
     whole: bool = False  # a request is one call whatever `batched` says, which is then only about jobs
+    missing_apart: bool = False  # although queries run together, each with a missing value runs alone
     timeout_s: float = 0.0  # for one call, from model.toml; 0: the default
     load_timeout_s: float = 0.0  # likewise
 
@@ -152,9 +153,13 @@ def _is_outdated(contract: Contract) -> bool:
     return bool(contract.batched) or contract.why.endswith(INTERACT)
 
 
-def runs_one_by_one(contract: Contract) -> bool:
-    """Whether the check has found that rows must not meet, so that a job runs each by itself."""
-    return contract.batched is False and contract.why.endswith(INTERACT)
+def batching_note(contract: Contract) -> str:
+    """For whoever sent several rows that the check keeps apart; "": it does not."""
+    if contract.batched is False and contract.why.endswith((INTERACT, ALL_RANDOM, FAILS_TOGETHER)):
+        return f"each row is run by itself: {contract.why}"
+    if contract.batched and contract.missing_apart:
+        return "each row with a missing value is run by itself: in a batch, such rows change outputs"
+    return ""
 
 
 def call_timeout_s(contract: Contract | None) -> float:

@@ -244,7 +244,7 @@ class Child:
         for group, _ in merging.calls(
             [[(group, group.places) for groups in found for group in groups]], model.contract
         )[:1]:
-            model.check(group)
+            model.check(group, add_missing=True)
 
     def _predicted(self, model: Model, chunk: Chunk, task: Run) -> list[Answered | Bad]:
         model.watcher = None if task.only_timed else self.watcher

@@ -36,7 +36,7 @@ from idunno.base.errors import (
 )
 from idunno.base.memory_files import memory_file
 from idunno.coordinator.machine.records import NOTE_CHARACTERS_MAX
-from idunno.models.contract import ONE_BY_ONE, TEXT, Contract, rules_of, runs_one_by_one
+from idunno.models.contract import TEXT, Contract, batching_note, rules_of
 from idunno.worker import merging
 from idunno.worker.activity import Activity
 from idunno.worker.chunk_size import ChunkSize
@@ -151,9 +151,8 @@ class Online:
         try:
             batch = self._unpacked(question, data, model) if isinstance(question, Ask) else _read(question, data, model)
             outputs, parts = self._outputs(question, model, batch)
-            if runs_one_by_one(model.contract) and not model.contract.whole:
-                for at in (at for at, rows in enumerate(batch.rows) if rows > 1):
-                    batch.notes[at] = "; ".join(filter(None, (batch.notes.get(at), ONE_BY_ONE)))
+            if not model.contract.merged and not model.contract.whole:
+                _note_rows_apart(model, batch)
         finally:
             if model.contract is not before:
                 self._keep(stored, model.contract, time.monotonic() - began_s)
@@ -170,7 +169,7 @@ class Online:
     def _keep(self, stored: Contract, checked: Contract, took_s: float) -> None:
         """Remember what a check has shown. One request's few rows may pass by chance, so a pass
         counts only for that request until several have passed."""
-        has_passed = checked.batched or checked.whole
+        has_passed = checked.whole or (checked.batched and not checked.missing_apart)
         self._passes += max(1.0, took_s) if has_passed else 0
         if not has_passed or self._passes >= PASSES:
             self._checked = stored, checked
@@ -280,13 +279,10 @@ class Online:
                 good = batch.good()
                 columns = [[column[place] for place in good] for column in columns]
         named = list(zip((port.name for port in model.contract.outputs), columns, strict=True))
+        is_apart = may_be_apart and len(batch.rows) > 1 and any(map(tensors.depends_on_all_rows, columns))
+        if is_apart:
+            named = [(name, column[first:last]) for first, last in batch.spans() for name, column in named]
         written = [tensors.written(name, column) for name, column in named]
-        if may_be_apart and len(batch.rows) > 1 and any(map(_is_ragged, written, columns)):
-            written = [
-                tensors.of_one_request(name, column[first:last])
-                for first, last in batch.spans()
-                for name, column in named
-            ]
         return [output for output, _ in written], [content for _, content in written]
 
     def _columns(self, model: Model, batch: Batch) -> list[Array | list[Any]]:
@@ -336,9 +332,16 @@ def _answers(model: Model, batch: Batch, group: Group, places: Sequence[int]) ->
     return [answer for one in each for answer in _answers(model, batch, *one)]
 
 
-def _is_ragged(written: tuple[Output, bytes], column: Array | list[Any]) -> bool:
-    """Whether an output became JSON although each request's part of it might be a tensor."""
-    return written[0].type == "json" and not all(isinstance(part, dict) for part in column)
+def _note_rows_apart(model: Model, batch: Batch) -> None:
+    """Tell callers whose rows did not meet: the model's own library would have let them."""
+    note = batching_note(model.contract)
+    for group, places in batch.groups if note else ():
+        if (
+            len(places) > 1
+            and model.keeps_apart(group)
+            and note not in batch.notes.get(at := batch.request(places[0]), "")
+        ):
+            batch.notes[at] = "; ".join(filter(None, (batch.notes.get(at), note)))
 
 
 def _read(question: AskBody, data: memoryview, model: Model) -> Batch:

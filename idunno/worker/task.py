@@ -25,7 +25,7 @@ from idunno.base.errors import DiskFailed, Exhausted, IdunnoError, InvalidArgume
 from idunno.base.ids import NodeId
 from idunno.coordinator.machine.names import output_name
 from idunno.coordinator.machine.records import NOTE_CHARACTERS_MAX, SMALL_BYTES_MAX, Timing
-from idunno.models.contract import ONE_BY_ONE, runs_one_by_one
+from idunno.models.contract import batching_note
 from idunno.scheduler.core.messages import (
     ATTEMPT_FAILED,
     PLAN_DONE,
@@ -248,8 +248,8 @@ class Work:
             if lease.task == PLAN:
                 counted = await runner.count(path, lease.input_kind, timeout_s=limit_s, rules=lease.rules)
                 await self._time_queries(host, runner, path, counted)
-                if counted.queries > 1 and host.contract is not None and runs_one_by_one(host.contract):
-                    note = "; ".join(filter(None, (f"{ONE_BY_ONE}; see `idunno models {lease.model}`", counted.note)))
+                if counted.queries > 1 and host.contract is not None and (note := batching_note(host.contract)):
+                    note = "; ".join(filter(None, (counted.note, note)))
                     counted = msgspec.structs.replace(counted, note=one_line(note, characters_max=NOTE_CHARACTERS_MAX))
                 outcome: Ran | Counted = counted
             else:

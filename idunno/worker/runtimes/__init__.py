@@ -67,8 +67,13 @@ class Model(Protocol):
         """Go on with a stored contract."""
         ...
 
-    def check(self, group: Group) -> None:
-        """Let these rows decide whether queries run together, if that is still open."""
+    def check(self, group: Group, *, add_missing: bool = False) -> None:
+        """Let these rows decide whether queries run together, if that is still open.
+        `add_missing`: and copies of them with missing values."""
+        ...
+
+    def keeps_apart(self, group: Group) -> bool:
+        """Whether any of these rows must run alone."""
         ...
 
     @property

@@ -21,11 +21,11 @@ import msgspec
 import numpy as np
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.models.contract import INTERACT, TEXT, UNTRIED, Contract, Port
+from idunno.models.contract import ALL_RANDOM, FAILS_TOGETHER, INTERACT, TEXT, UNTRIED, Contract, Port
 from idunno.worker.inputs.rows import Array
 from idunno.worker.runtimes import CHUNK_BYTES
 from idunno.worker.runtimes.comparison import TOLERANCE, TOLERANCE_HALF, Baseline
-from idunno.worker.runtimes.missing_values import with_missing_values
+from idunno.worker.runtimes.missing_values import incomplete, with_missing_values
 from idunno.worker.runtimes.outputs import parts
 from idunno.worker.runtimes.rejections import lacks_memory
 from idunno.worker.tensors.values import type_of
@@ -34,6 +34,8 @@ PROOF_S: Final = 2.0
 SOLO_SHARE: Final = 0.25
 """Of PROOF_S, for running rows alone. They are run up to three times more."""
 QUERIES: Final = 8
+BUT_RANDOM: Final = ", apart from random fields"
+DIED: Final = f"{UNTRIED}: the first process that loaded the model died"
 INCONCLUSIVE: Final = "the check was inconclusive"
 """How `why` begins if rows were compared without a verdict. The outputs' axes are known then."""
 TRIALS: Final = 6
@@ -51,7 +53,41 @@ class OutOfTime(Exception):
     """The time for synthetic rows is over."""
 
 
-def compare(
+def check(
+    contract: Contract,
+    run: Run,
+    rows: Arrays,
+    whole: Arrays,
+    clock: Callable[[], float],
+    crowd: Arrays | None = None,
+    measured: Collection[str] = (),
+    *,
+    add_missing: bool,
+) -> Contract:
+    """As `_compare`. Code is checked on complete rows first, and then with missing values: if only
+    those change outputs, the other rows may still run together.
+
+    `add_missing`: also try missing values that the rows do not have. A model may hang on them, so
+    that is not for where a request waits.
+    """
+    lacking = incomplete(rows)
+    complete = np.flatnonzero(~lacking).tolist()
+    if contract.merged or len(complete) < 2:
+        return _compare(contract, run, rows, whole, clock, crowd, measured)
+    found = _compare(contract, run, take(rows, complete), whole, clock, crowd, measured)
+    if found.batched is None and lacking.any():
+        return _compare(contract, run, rows, whole, clock, crowd, measured)
+    # What seems random may be state, such as a running mean, which a NaN would spoil for good.
+    add_missing = add_missing and not found.why.endswith(BUT_RANDOM)
+    if not found.batched or not (add_missing or lacking.any()):
+        return found
+    rows = with_missing_values(rows) if add_missing else rows
+    if _compare(found, run, rows, whole, clock).batched is False:
+        return msgspec.structs.replace(found, missing_apart=True)
+    return found
+
+
+def _compare(
     contract: Contract,
     run: Run,
     rows: Arrays,
@@ -65,7 +101,7 @@ def compare(
     `rows`: two or more; `crowd`: larger ones; `measured`: the outputs whose batch axis the model's
     signature does not show. Raises ModelFailed if the model takes none of the rows alone.
     """
-    rows, alone = _alone(run, rows if contract.merged else with_missing_values(rows), whole, clock)
+    rows, alone = _alone(run, rows, whole, clock)
     count = len(alone)
     extra = [run(take(crowd, [0]), whole, 1)] if crowd else []
     backwards = take(rows, range(count)[::-1])
@@ -92,7 +128,7 @@ def compare(
         return _decided(contract, None, f"{INCONCLUSIVE}: there was no memory for a batch")
     if failure:
         # Every user can read the verdict, and only rows with a crowd are sure to be synthetic.
-        return _decided(contract, False, failure if crowd else "the model fails on a batch of rows that it takes alone")
+        return _decided(contract, False, failure if crowd else FAILS_TOGETHER)
     baselines = [_baseline(port, _ones(alone, at, port)) for at, port in enumerate(ports)]
     again: list[list[Any]] = []
     changed, keeps_order = "", True
@@ -106,17 +142,17 @@ def compare(
         baseline.ignore_random(_ones(again, at, port))
         if baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1]):
             changed = changed or port.name
-            keeps_order = keeps_order and not baseline.is_reordered(forwards, reverse)
+            keeps_order = keeps_order and not any(map(baseline.is_reordered_in, (forwards, reverse[::-1])))
     if changed:
         decided = _decided(contract, False, f"{changed} of a query {INTERACT}")
         return msgspec.structs.replace(decided, whole=contract.whole and keeps_order)
     if all(baseline.is_all_random for baseline in baselines):
-        return _decided(contract, False, "its outputs are random, so they cannot be checked")
+        return _decided(contract, False, ALL_RANDOM)
     if again:
         contract = msgspec.structs.replace(contract, merged=False)
     if not any(baseline.tells_rows_apart for baseline in baselines):
         return _decided(contract, None, f"{INCONCLUSIVE}: all answers so far are alike")
-    but = ", apart from random fields" if again else ""
+    but = BUT_RANDOM if again else ""
     return _decided(contract, True, f"queries have the same answers alone and together{but}")
 
 
@@ -154,7 +190,7 @@ def _baseline(port: Port, alone: Sequence[Any]) -> Baseline:
 
 def _decided(contract: Contract, batched: bool | None, why: str) -> Contract:
     if batched is False:
-        contract = msgspec.structs.replace(contract, merged=False, whole=False)
+        contract = msgspec.structs.replace(contract, merged=False)
     return msgspec.structs.replace(contract, batched=batched, why=why)
 
 
@@ -209,7 +245,7 @@ def prove(contract: Contract, run: Run, measured: Collection[str], clock: Callab
 
 def after_a_death(contract: Contract) -> Contract:
     """The contract of a load without made-up queries, because these may have killed a process."""
-    return as_said(contract, unproved(contract, f"{UNTRIED}: the first process that loaded the model died"))
+    return as_said(contract, unproved(contract, DIED))
 
 
 def unproved(contract: Contract, why: str = "no queries were made up") -> Contract:
@@ -248,7 +284,7 @@ def _proved(
         if count * cost < affordable and 2 * count * size <= CHUNK_BYTES:
             rows, whole = made.queries(count), made.shared()
             crowd = made.queries(count, scale=100) if crowded else None
-            return compare(contract, run, rows, whole, clock, crowd, measured)
+            return check(contract, run, rows, whole, clock, crowd, measured, add_missing=contract.batched is None)
     return _decided(contract, None, "a run is too large to be tried")
 
 

@@ -32,6 +32,7 @@ from idunno.worker.runtimes import (
     BatchRejected,
     Watcher,
     batch_proof,
+    missing_values,
     named_outputs,
     outputs,
     rejections,
@@ -48,7 +49,7 @@ FILES: Final = (".toml", ".json", ".txt", ".yaml", ".yml")
 INCONCLUSIVE_MAX: Final = 3
 """After so many checks without a verdict, a process stays at one row a call."""
 SLOW_S: Final = 3.0
-"""A model that takes longer for one row is not checked: a check costs at least six rows."""
+"""A model that takes longer for one call is not checked: a check costs at least six rows."""
 
 T = TypeVar("T")
 Call: TypeAlias = Callable[[int, int], T]
@@ -166,14 +167,26 @@ class BatchedModel(ABC):
 
     # -- whether queries may run together ----------------------------------------------------------
 
-    def check(self, group: Group) -> None:
+    def check(self, group: Group, *, add_missing: bool = False) -> None:
         if self.contract.batched is not None:
             return
         rows = batch_proof.take(group.rows, range(min(len(group.places), DECIDING)))
+        add_missing = add_missing and self.contract.why != batch_proof.DIED
         with suppress(BatchRejected):  # rows that the model rejects alone have no say
-            self.contract = batch_proof.compare(
-                self.contract, self._run, rows, group.whole, time.perf_counter, measured=self._measured
+            self.contract = batch_proof.check(
+                self.contract,
+                self._run,
+                rows,
+                group.whole,
+                time.perf_counter,
+                None,
+                self._measured,
+                add_missing=add_missing,
             )
+
+    def keeps_apart(self, group: Group) -> bool:
+        contract = self.contract
+        return not contract.batched or (contract.missing_apart and bool(missing_values.incomplete(group.rows).any()))
 
     def _whole(self, group: Group, call: Call[T], output: Output[T]) -> list[T]:
         """The result of one call for all rows, unless they turn out to come back in another
@@ -185,7 +198,7 @@ class BatchedModel(ABC):
             if count == 1 or self.contract.batched:
                 raise
             return self._in_calls(group, call, output)  # it may take only one row a call
-        if count > 1 and self._may_check and time.perf_counter() - began_s < SLOW_S * count:
+        if count > 1 and self._may_check and time.perf_counter() - began_s < SLOW_S:
             self._check_if_apart(group, {at: output(result, at) for at in spread(count)})
         return [result] if self.contract.whole else self._in_calls(group, call, output)
 
@@ -198,6 +211,8 @@ class BatchedModel(ABC):
             done = self._until_checked(group, call, output)
         # A check may just have shown that these rows, perhaps of several requests, must not meet.
         is_batched = self.contract.batched and self.contract.merged == was_merged
+        if is_batched and self.contract.missing_apart:
+            return done + [call(first, last) for first, last in missing_values.runs(group.rows, len(done))]
         step = (self.contract.batch or count) if is_batched else 1
         return done + [call(first, min(first + step, count)) for first in range(len(done), count, step)]
 
@@ -224,8 +239,9 @@ class BatchedModel(ABC):
         other = next((at for at in good[1:] if _differ(outputs[good[0]], outputs[at])), None)
         if other is not None:
             places = list(dict.fromkeys([good[0], other, *spread(len(group.places))]))
+            self._inconclusive += 1  # also if the request's time ends meanwhile
             self.check(Group(places, batch_proof.take(group.rows, places), group.whole))
-            self._inconclusive += self.contract.batched is None
+            self._inconclusive -= self.contract.batched is not None
 
 
 def _differ(one: list[Any], other: list[Any]) -> bool:

@@ -19,7 +19,8 @@ TOLERANCE_HALF: Final = 1e-2
 EXACT: Final = 1e-5
 """Of the largest value, too. Outputs that differ by less are the same."""
 ROUNDING: Final = 1e-7
-"""Of the largest value of all fields. A field may hold nothing but their rounding errors."""
+"""Of the largest value of all fields, since a field may hold nothing but their rounding errors. But
+of 1 at most, or a timestamp would hide every other field."""
 
 Path: TypeAlias = tuple[object, ...]
 Fields: TypeAlias = dict[Path, Array]
@@ -34,7 +35,7 @@ class Baseline:
         for row in self._rows:
             for path, array in row.items():
                 self._largest[path] = max(self._largest.get(path, 0.0), _largest(array))
-        self._rounding = ROUNDING * max(self._largest.values(), default=0.0)
+        self._rounding = ROUNDING * min(max(self._largest.values(), default=0.0), 1.0)
         self._stable: dict[Path, Array] | None = None  # by field: the values that are not random
 
     def ignore_random(self, again: Sequence[Any]) -> None:
@@ -57,28 +58,18 @@ class Baseline:
 
     def differs_from(self, outputs: Sequence[Any]) -> bool:
         """`outputs`: of the same rows in the same order."""
-        return not self._are_equal(self._rows, [dict(_fields(value)) for value in outputs])
+        pairs = zip(self._rows, outputs, strict=True)
+        return any(self._differ(row, dict(_fields(other)), self._tolerance) for row, other in pairs)
 
-    def is_reordered(self, forwards: Sequence[Any], backwards: Sequence[Any]) -> bool:
-        """Whether outputs come back in another order than their rows. `backwards`: of a call with
-        the rows reversed."""
-        one, other = ([dict(_fields(value)) for value in run] for run in (forwards, backwards))
-        if self._are_equal(one, other) and not self._are_equal(one, other[::-1]):
-            return True  # the order of the rows has no say: it sorts, whatever else it does
-        return any(not self._are_equal(self._rows, run) and self._has_all(run) for run in (one, other[::-1]))
-
-    def _are_equal(self, one: Sequence[Fields], other: Sequence[Fields]) -> bool:
-        return not any(self._differ(*pair, self._tolerance) for pair in zip(one, other, strict=True))
-
-    def _has_all(self, run: Sequence[Fields]) -> bool:
-        """Whether each row's output is somewhere in the run."""
-        left = list(run)
+    def is_reordered_in(self, outputs: Sequence[Any]) -> bool:
+        """Whether these are the outputs of the rows, but in another order."""
+        left = [dict(_fields(value)) for value in outputs]
         for row in self._rows:
             at = next((at for at, other in enumerate(left) if not self._differ(row, other, self._tolerance)), None)
             if at is None:
                 return False
             del left[at]
-        return True
+        return self.differs_from(outputs)
 
     def _differ(self, one: Fields, other: Fields, tolerance: float) -> bool:
         stable = self._stable or {}

@@ -1,4 +1,5 @@
-# idunno/worker/runtimes/missing_values.py: rows with missing values for the batch-invariance check.
+# idunno/worker/runtimes/missing_values.py: finds rows with missing values, and makes some for the
+# batch-invariance check.
 #
 # Why: code that imputes from its batch, or whose integers become floats beside a null, passes the
 #      check on complete rows.
@@ -7,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import pairwise
 from typing import Any, Final
 
 import numpy as np
@@ -15,6 +17,29 @@ from idunno.worker.inputs.rows import Array
 
 COPIES_MAX: Final = 16
 """The columns of wider tables are left out in groups."""
+
+
+def incomplete(rows: Mapping[str, Array]) -> Array:
+    """For each row of a table, whether it has a missing value."""
+    found = np.zeros(len(next(iter(rows.values()))), bool)
+    for array in rows.values():
+        if array.dtype.kind == "f" and array.ndim <= 2:
+            found |= np.isnan(array).reshape(len(array), -1).any(axis=1)
+        elif array.dtype.kind == "O" and array.ndim == 1:
+            found |= np.fromiter(map(_lacks_value, array), bool, len(array))
+    return found
+
+
+def runs(rows: Mapping[str, Array], first: int) -> list[tuple[int, int]]:
+    """The rows from `first` on as calls: each incomplete one alone, and the others together."""
+    lacking = incomplete(rows)
+    cuts = {cut for at in np.flatnonzero(lacking).tolist() if at >= first for cut in (at, at + 1)}
+    return list(pairwise(sorted({first, len(lacking), *cuts})))
+
+
+def _lacks_value(row: object) -> bool:
+    cells = row.values() if isinstance(row, dict) else row if isinstance(row, list) else ()
+    return any(cell is None or cell != cell for cell in cells)
 
 
 def with_missing_values(rows: Mapping[str, Array]) -> dict[str, Array]:

@@ -41,7 +41,7 @@ from idunno.worker.runtimes.predictor_batches import (
 )
 from idunno.worker.runtimes.predictor_contract import ANY_OUTPUT, contract_for
 from idunno.worker.runtimes.watchdog import Watchdog
-from idunno.worker.tensors.feeds import Group, feeds
+from idunno.worker.tensors.feeds import feeds
 
 FILES_AT_ONCE: Final = 16
 """Pictures or files in one batch. Nobody knows how large they are."""
@@ -115,9 +115,6 @@ class PredictorModel(BatchedModel):
 
     def predict(self, chunk: Chunk, rules: str) -> list[Answered | Bad]:
         return self._in_places(*feeds(chunk, self.contract), len(chunk.ids))
-
-    def tensors(self, group: Group) -> list[Column]:
-        return list(map(as_tensor, super().tensors(group)))
 
     def note(self, read: Callable[[], Chunk]) -> str:
         note, form, inputs = self._predictor.note, self._predictor.form, self.contract.inputs

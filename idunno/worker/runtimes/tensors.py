@@ -28,19 +28,24 @@ def _sent_as(kind: np.dtype[Any]) -> tuple[str, np.dtype[Any]]:
     return kind.name, kind.newbyteorder("<")
 
 
-def of_one_request(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
-    """Numbers that were no tensor beside the outputs of other requests may be one alone."""
-    return written(name, as_tensor(column) if len(column) else [])
+def _is_uniform(parts: list[Any]) -> bool:
+    kinds = set(map(_kind, parts))
+    return len(kinds) == 1 and None not in kinds
+
+
+def depends_on_all_rows(column: Array | list[Any]) -> bool:
+    """Whether some of the rows alone might be written with another type or shape."""
+    return not (isinstance(column, np.ndarray) or _is_uniform(column) or all(isinstance(one, dict) for one in column))
 
 
 def written(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
     """An output from its part for each row. What has no one shape and type becomes JSON."""
+    if not isinstance(column, np.ndarray) and _is_uniform(column):
+        column = np.array(list(map(str, column)), object) if isinstance(column[0], str) else np.stack(column)
+    column = as_tensor(column) if len(column) else column
     if not isinstance(column, np.ndarray):
-        alike = set(map(_kind, column))
-        if len(alike) != 1 or None in alike:
-            content = _lines([[plain(part)] for part in column])
-            return Output(name, "json", [], len(content)), content
-        column = np.array(list(map(str, column)), object) if alike == {str} else np.stack(column)
+        content = _lines([[plain(part)] for part in column])
+        return Output(name, "json", [], len(content)), content
     shape = list(column.shape[1:])
     if column.dtype.kind in "biuf":
         kind, little = _sent_as(column.dtype)

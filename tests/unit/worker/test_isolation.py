@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from types import SimpleNamespace
 
 import numpy as np
@@ -30,7 +31,7 @@ class Process:
         self.model, self._online = model, Online(None, lambda: model, SimpleNamespace(begin=lambda now_s: None))
 
     def ask(self, question, data):
-        answered, parts = self._online._answered(question, memoryview(data), 0.0)
+        answered, parts = self._online._answered(question, memoryview(data), time.monotonic())
         return _outputs(answered, b"".join(parts), len(answered.rows), 1)
 
     def outputs(self, *requests, tensors=False):
@@ -123,7 +124,7 @@ def test_one_callers_rows_that_pass_by_chance_decide_nothing_for_the_next(serve)
         ("x.rolling(2, min_periods=1).mean()", [6, 4, 3]),
         ("x - x.mean()", [2, -2, 0]),
         ("x.sort_values()", [6, 2, 4]),
-        ("x.sort_values().cumsum()", [6, 2, 4]),
+        ("x.mean() + np.arange(len(x))", [4, 5, 6]),
         ("x[(x > 3).sort_values(kind='stable').index]", [6, 2, 4]),
     ],
 )
@@ -136,6 +137,43 @@ def test_table_code_gets_a_request_whole_unless_its_outputs_come_back_in_another
     assert process(rows) == [response]
     (tensor,) = process.outputs(rows, tensors=True)[0].tensors
     assert np.frombuffer(tensor.data, tensor.type).tolist() == response
+
+
+def test_rows_that_fail_together_change_nothing_for_the_next_caller(serve):
+    code = """
+        def predict(batch: pd.DataFrame):
+            assert batch["unit"].nunique() == 1
+            return batch["x"].cumsum()
+    """
+    served = serve(code)
+    process, mixed = Process(served.child.model()), [{"unit": "m", "x": 1}, {"unit": "ft", "x": 2}]
+    process(mixed)
+    served(mixed)
+    assert process([{"unit": "m", "x": 1}, {"unit": "m", "x": 2}]) == [[1, 3]]
+
+
+def test_outputs_whose_width_depends_on_the_batch_can_be_compared(serve):
+    served = serve("import pandas\ndef predict(batch: pd.DataFrame): return pandas.get_dummies(batch).to_numpy(float)")
+    assert served([{"x": 1, "c": "a"}, {"x": 2, "c": "b"}, {"x": 3, "c": "c"}]) == [[1, 1], [2, 1], [3, 1]]
+
+
+def test_a_request_brings_no_missing_value_that_its_caller_did_not_send(serve):
+    served = serve("CALLS = []\ndef predict(batch: list[dict]):\n    CALLS.extend(batch)\n    return batch")
+    seen, rows = calls_of(served), [{"x": 1}, {"x": 2}]
+    assert Process(served.child.model())(rows) == [rows]
+    assert len(seen) > 2  # it was checked
+    assert all(row in rows for row in seen)
+
+
+def test_a_model_with_state_gets_no_synthetic_missing_value(serve):
+    code = "SUM = [0]\ndef predict(batch):\n    SUM[0] += batch.sum()\n    return {'x': batch, 'sum': batch + SUM[0]}"
+    assert serve(code, "shape = [1]")([1])[0]["sum"] != [None]
+
+
+def test_the_type_of_a_merged_tensor_is_that_of_its_own_numbers(serve):
+    served = serve("def predict(batch: list[list[float]]): return [max(x, 0) for (x,) in batch]", "batch = true")
+    found = Process(served.child.model()).outputs([-1], [0.5], tensors=True)
+    assert [one.tensors[0].type for one in found] == ["int64", "float64"]
 
 
 def test_requests_are_not_checked_for_ever_and_table_code_gets_each_whole(serve):
@@ -159,26 +197,50 @@ def test_requests_are_not_checked_for_ever_and_table_code_gets_each_whole(serve)
         ("np.c_[np.sort(x), np.random.rand(len(x))]", False),
         ("{'id': x * 1e6, 'share': np.sort(x)}", False),
         ("np.sort(x) + np.random.rand(len(x))", False),
-        ("batch['x'].fillna(batch['x'].mean())", False),
-        ("batch['x'].astype(str)", False),
+        ("{'time': x * 86400 + 1.7e9, 'share': x / x.sum()}", False),
         ("{'mean': x, 'lower': x - np.random.rand(len(x))}", True),
         ("np.c_[x, np.random.rand(len(x))]", True),
-        ("batch['x'].fillna(0)", True),
-        ("batch['x'].astype(int)", True),
     ],
 )
-def test_the_check_reverses_rows_adds_missing_values_and_sees_past_random_fields(serve, returned, batched):
+def test_the_check_reverses_rows_and_sees_past_random_fields(serve, returned, batched):
     served = serve(f"def predict(batch: pd.DataFrame):\n    x = batch['x'].to_numpy(float)\n    return {returned}")
     served([{"x": x} for x in (10, 20, 30)])
     assert (served.contract.batched, served.contract.merged) == (batched, False)
 
 
-def test_a_new_job_is_checked_on_rows_from_across_its_input(serve, tmp_path):
-    served = serve("def predict(batch: list[dict]): return sorted(batch, key=lambda row: row['day'] or 0)")
-    (tmp_path / "rows.json").write_text(json.dumps([{"day": -(at // 100), "shop": at} for at in range(300)]))
-    rules = served.child.handle(Count(str(tmp_path / "rows.json"), "json", "2")).rules
-    ran = served.child.handle(Run(str(tmp_path / "rows.json"), "json", 0, 2, "", rules, inline=999, only_timed=True))
-    assert ran.contract.batched is False
+def planned(served, rows):
+    """The contract after the tries with which a new job begins."""
+    (path := served.work / "rows.json").write_text(json.dumps(rows))
+    rules = served.child.handle(Count(str(path), "json", "2")).rules
+    return served.child.handle(Run(str(path), "json", 0, 2, "", rules, inline=999, only_timed=True)).contract
+
+
+def test_a_new_job_is_checked_on_rows_from_across_its_input(serve):
+    served = serve("def predict(batch: list[dict]): return sorted(batch, key=lambda row: row['day'])")
+    assert planned(served, [{"day": -(at // 100), "shop": at} for at in range(300)]).batched is False
+
+
+@pytest.mark.parametrize(
+    ("returned", "outputs", "sizes"),
+    [
+        ("batch['x'].fillna(batch['x'].mean())", [1, 2, None, 3, 4], [2, 1, 2]),
+        ("batch['x'].astype(str).fillna('nan')", ["1", "2", "nan", "3", "4"], [2, 1, 2]),
+        ("batch['x'].fillna(0)", [1, 2, 0, 3, 4], [5]),
+    ],
+)
+def test_rows_with_missing_values_run_alone_if_they_change_outputs(serve, returned, outputs, sizes):
+    served = serve(CALLS.format("pd.DataFrame", returned))
+    assert planned(served, [{"x": 1}, {"x": 2}, {"x": 3}]).missing_apart is (len(sizes) > 1)
+    calls = calls_of(served)
+    assert served([{"x": x} for x in (1, 2, None, 3, 4)]) == outputs
+    assert calls == sizes
+
+
+def test_an_array_model_that_imputes_is_found_at_deploy_and_its_callers_are_told(serve):
+    code = "def predict(batch): return np.where(np.isnan(batch), np.nan_to_num(batch).max(), batch)[:, 0]"
+    process = Process(serve(code, "shape = [1]").child.model())
+    complete, lacking = process.outputs([[1], [2]], [[1], [None]])
+    assert (complete.note, lacking.values, bool(lacking.note)) == ("", (b"1.0", b"0.0"), True)
 
 
 def test_rows_with_equal_outputs_cost_one_call_each_until_one_differs(serve):
