@@ -112,7 +112,7 @@ CATCHING_UP: Final = "this node has just started and has not caught up with the 
 """Why a node accepts no credential and answers no prediction after its start."""
 
 WHEN_LOST: Final = "if too many voters are lost for good, see `idunno recover`"
-"""The last step of every NoQuorum."""
+"""The last step of a NoQuorum, unless the caller only had too little time."""
 
 
 class Unavailable(IdunnoError):

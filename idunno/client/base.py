@@ -12,7 +12,7 @@ import uuid
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, NoQuorum
+from idunno.base.errors import WHEN_LOST, DeadlineExceeded, IdunnoError, NoQuorum
 from idunno.scheduler.core.application_api import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import A, Empty, Method, Q
 
@@ -35,8 +35,6 @@ POLL_S: Final = 10.0
 stop."""
 POLL_MARGIN_S: Final = 0.5
 """A poll near the end of the time waits this much less, so that its answer still arrives."""
-QUORUM_S: Final = 2.0
-"""A read with less time than this says nothing about the quorum."""
 POLL_PAUSE_S: Final = 0.1
 """The pause after a poll that returned at once without news. It bounds how often a server can make
 us ask."""
@@ -110,7 +108,7 @@ class Base:
             return await self.session.call(method, request(wait_s), timeout_s=left_s)
         except DeadlineExceeded:
             return None  # a poll changes nothing, and the session repeated it until the time was over
-        except NoQuorum:
-            if left_s < QUORUM_S:  # the caller's own time has run out
-                return None
-            raise
+        except NoQuorum as error:
+            if WHEN_LOST in str(error):
+                raise
+            return None  # only the caller's own time has run out, during the last read

@@ -59,11 +59,11 @@ class ReadRounds:
             if isinstance(self._last, NoQuorum):
                 # Its text says what to do, and its time means more than the last attempt's.
                 raise NoQuorum(f"no consistent read was possible: {self._last}") from None
-            if self._last is None and timeout_s < ROUND_S:  # on a busy machine that is no sign of lost voters
-                raise NoQuorum(f"the leader did not answer within {timeout_s:g} s: give a longer timeout") from None
             why = str(self._last) if self._last is not None else "the leader has not answered yet"
+            # On a busy machine, less than a round without an answer is no sign of lost voters.
+            step = "give a longer timeout" if self._last is None and timeout_s < ROUND_S else WHEN_LOST
             raise NoQuorum(
-                f"no consistent read was possible within {timeout_s:g} s: {why}; see `idunno status`; {WHEN_LOST}"
+                f"no consistent read was possible within {timeout_s:g} s: {why}; see `idunno status`; {step}"
             ) from None
 
     @property

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
@@ -81,10 +82,26 @@ def check(
     add_missing = add_missing and not found.why.endswith(BUT_RANDOM)
     if not found.batched or not (add_missing or lacking.any()):
         return found
-    rows = with_missing_values(rows) if add_missing else rows
-    if _compare(found, run, rows, whole, clock).batched is False:
-        return msgspec.structs.replace(found, missing_apart=True)
-    return found
+    with _unharmed(run, take(rows, complete[-1:]), whole) if add_missing else nullcontext():
+        second = _compare(found, run, with_missing_values(rows) if add_missing else rows, whole, clock)
+    return msgspec.structs.replace(found, missing_apart=second.batched is False)
+
+
+@contextmanager
+def _unharmed(run: Run, row: Arrays, whole: Arrays) -> Iterator[None]:
+    """End the process if the row has other outputs afterwards: the model has kept a synthetic
+    missing value. The next process gets none."""
+
+    def outputs() -> list[Any]:
+        try:
+            return run(row, whole, 1)
+        except ModelFailed:
+            return []
+
+    before = Baseline([outputs()])
+    yield
+    if before.differs_from([outputs()]):
+        raise SystemExit("missing values in the batch-invariance check have changed the model's state")
 
 
 def _compare(

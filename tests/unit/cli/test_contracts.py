@@ -50,6 +50,7 @@ def test_the_page_says_what_is_done_to_queries_and_who_says_so(idunno: Terminal)
         "  12: dog 0, dog 1, dog 2, dog 3, dog 4, dog 5, dog 6, dog 7 and 4 more",
         "queries",
         "  run one at a time: answers differ when queries run together",
+        "  a call may take 60 s",
         "`idunno models dog --toml` prints this as a model.toml, in which you may change it",
     ]
 

@@ -360,7 +360,7 @@ def test_a_printed_time_can_be_typed_back() -> None:
     for at_ms in (0, 1_766_455_524_577, 2_097_778_949_001):
         assert parse_time_ms(iso_time(at_ms), 0) == at_ms
         record = logging.makeLogRecord({"created": at_ms / 1000, "msecs": at_ms % 1000, "levelname": "INFO"})
-        assert parse_time_ms(ScreenFormatter("%(asctime)s").format(record), 0) == at_ms
+        assert parse_time_ms(ScreenFormatter().format(record).split()[0], 0) == at_ms
 
 
 @pytest.mark.slow

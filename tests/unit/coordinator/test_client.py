@@ -254,8 +254,9 @@ async def test_a_read_is_asked_again_after_trouble_and_gives_up_with_the_reason(
     world.trouble = [NoQuorum("1 of 3 voters answer")]
     await world.nodes[N2].coordinator.read(5)
     world.lead(None)
-    with pytest.raises(NoQuorum, match=r"no consistent read .* within .* `idunno recover`"):
+    with pytest.raises(NoQuorum, match=r"no consistent read .* within") as early:
         await world.nodes[N2].coordinator.read(0.02)
+    assert "recover" not in str(early.value)  # so short a wait shows nothing about the voters
     with pytest.raises(NoQuorum, match=r"no consistent read .*: no leader is known: .* `idunno recover`") as later:
         await world.nodes[N2].coordinator.read(4)  # more than one round: what the last one said
     assert str(later.value).count("idunno recover") == 1

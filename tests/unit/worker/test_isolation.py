@@ -170,6 +170,11 @@ def test_a_model_with_state_gets_no_synthetic_missing_value(serve):
     assert serve(code, "shape = [1]")([1])[0]["sum"] != [None]
 
 
+def test_a_process_whose_model_has_kept_a_synthetic_missing_value_ends(serve):
+    with pytest.raises(SystemExit):
+        serve("SUM = [0]\ndef predict(batch):\n    SUM[0] += batch.sum()\n    return batch + 0 * SUM[0]", "shape = [1]")
+
+
 def test_the_type_of_a_merged_tensor_is_that_of_its_own_numbers(serve):
     served = serve("def predict(batch: list[list[float]]): return [max(x, 0) for (x,) in batch]", "batch = true")
     found = Process(served.child.model()).outputs([-1], [0.5], tensors=True)
