@@ -24,6 +24,10 @@ class ChunkSize:
         self._one_s = self._call_s = 0.0  # of a chunk of one query, and the call's part of that
         self._ones = 0
 
+    def is_quicker_than(self, seconds: float) -> bool:
+        """Whether one query is known to take less."""
+        return 0 < self._each_s < seconds
+
     def rows(self, seconds: float) -> int:
         """How many queries take about so long: at least one."""
         return max(1, int(max(seconds, 2 * self._call_s) / self._each_s)) if self._each_s else FIRST

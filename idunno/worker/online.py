@@ -157,14 +157,12 @@ class Online:
             if model.contract is not before:
                 self._keep(stored, model.contract, time.monotonic() - began_s)
             model.contract, model.before_call = stored, None
-        errors, apart = batch.errors, len(outputs) > len(stored.outputs)
-        if not errors:
-            return Answered(
-                question.id, batch.rows, time.monotonic() - began_s, [], outputs, batch.notes, "", apart
-            ), parts
-        refused = [Refusal(at, error.code, one_line(str(error), characters_max=1000)) for at, error in errors.items()]
-        rows = [0 if at in errors else rows for at, rows in enumerate(batch.rows)]
-        return Answered(question.id, rows, time.monotonic() - began_s, refused, outputs, batch.notes, "", apart), parts
+        errors, rows, refused = batch.errors, batch.rows, []
+        if errors:
+            refused = [Refusal(at, one.code, one_line(str(one), characters_max=1000)) for at, one in errors.items()]
+            rows = [0 if at in errors else count for at, count in enumerate(rows)]
+        took_s, apart = time.monotonic() - began_s, len(outputs) > len(stored.outputs)
+        return Answered(question.id, rows, took_s, refused, outputs, batch.notes, apart=apart), parts
 
     def _keep(self, stored: Contract, checked: Contract, took_s: float) -> None:
         """Remember what a check has shown. One request's few rows may pass by chance, so a pass
@@ -183,9 +181,9 @@ class Online:
 
     def _outputs(self, question: Question, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
         try:
-            return (
-                self._tensors(model, batch, question.apart) if question.tensors else ([], [self._values(model, batch)])
-            )
+            if question.tensors:
+                return self._tensors(model, batch, question.apart)
+            return [], [self._values(model, batch)]
         except (DeadlineExceeded, ModelFailed) as error:
             # The deadline is that of the last request. A failure that comes here is no row's own.
             for at in range(len(batch.rows)):

@@ -8,8 +8,8 @@
 #         kind, with answers of one form.
 # Rule 4: what comes from another node is a batch already, and is asked here as it is.
 # Rule 5: what was in a process that died or hangs goes first, and alone.
-# Rule 6: requests that may not share a call are asked one by one. Nothing is gained by waiting for
-#         each other, and an idle process can take the next.
+# Rule 6: requests that may not share a call are asked one by one, so that none waits for another's
+#         call. Only very quick ones go together, which saves their round trips.
 from __future__ import annotations
 
 from collections import OrderedDict, deque
@@ -135,7 +135,8 @@ class Queue:
 
     def _batch(self, line: Line, idle: int) -> list[Prediction]:
         clients, batch = line.clients, list[Prediction]()
-        most = 1 if self.contract is not None and self.contract.merged is False else line.most_rows()
+        is_unmerged = self.contract is not None and self.contract.merged is False
+        most = 1 if is_unmerged and not line.speed.is_quicker_than(SHARED_S) else line.most_rows()
         if idle > 1:
             most = min(most, max(line.speed.rows(SHARED_S), -(-self._rows // idle)))
         rows = size = 0

@@ -204,7 +204,8 @@ class BatchedModel(ABC):
 
     def _in_calls(self, group: Group, call: Call[T], output: Output[T]) -> list[T]:
         """The results for all rows, in as few calls as the contract allows."""
-        count, done, was_merged = len(group.places), list[T](), self.contract.merged
+        count, was_merged = len(group.places), self.contract.merged
+        done: list[T] = []
         if self.contract.batched is None:
             if self._measured and not self.contract.why.startswith(batch_proof.INCONCLUSIVE):
                 self.check(group)  # no output can be read before its axes are known

@@ -45,6 +45,18 @@ def test_requests_that_may_not_share_a_call_are_asked_one_by_one(merged: bool | 
     assert list(map(len, drained(queue))) == sizes
 
 
+@pytest.mark.parametrize(("took_s", "size"), [(0.0001, 3), (0.005, 1)])
+def test_they_travel_together_only_if_they_are_very_quick(took_s: float, size: int) -> None:
+    queue = Queue()
+    queue.contract = Contract("python", (), (), merged=False)
+    for client in "abcd":
+        queue.put(rows(client))
+    _, line = queue.take()
+    assert line is not None
+    line.speed.took(1, took_s)
+    assert len(queue.take()[0]) == size
+
+
 def test_a_request_for_table_code_is_not_cut() -> None:
     queue, request = Queue(), rows("a", 1000)
     queue.contract = Contract("python", (), (), merged=False, whole=True)
