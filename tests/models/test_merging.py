@@ -18,8 +18,7 @@ from sklearn.svm import SVC
 
 from idunno.worker.loaders import row_wise
 from tests.models.samples import pandas
-from tests.unit.worker.python_models import serve  # noqa: F401
-from tests.unit.worker.test_isolation import Process
+from tests.unit.worker.python_models import Process, serve  # noqa: F401
 
 RNG = np.random.default_rng(0)
 X, Y = RNG.normal(size=(60, 3)), np.arange(60) % 2

@@ -1,16 +1,21 @@
-# Models of Python, loaded in the test's own process and asked as a job asks them.
+# Models of Python, loaded in the test's own process and asked as a job or the gateway asks them.
 from __future__ import annotations
 
 import json
 import os
 import sys
 import textwrap
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from idunno.gateway.ways import _outputs
 from idunno.models.kinds import find_model
 from idunno.worker.child import Child
+from idunno.worker.door_protocol import AskBody
+from idunno.worker.online import Online
 from idunno.worker.protocol import Count, Load, Refused, Run
 
 HEAD = "from __future__ import annotations\nimport numpy as np\n"
@@ -47,6 +52,26 @@ class Served:
         self._handle(Run(str(path), kind, 0, counted.queries, f"{path}.out", counted.rules))
         lines = map(json.loads, Path(f"{path}.out").read_text().splitlines())
         return [line["output"] if "output" in line else f"error: {line['error']}" for line in lines]
+
+
+class Process:
+    """Asks a model as the gateway does, with several requests in one question."""
+
+    def __init__(self, model):
+        self.model, self._online = model, Online(None, lambda: model, SimpleNamespace(begin=lambda now_s: None))
+
+    def ask(self, question, data):
+        answered, parts = self._online._answered(question, memoryview(data), time.monotonic())
+        return _outputs(answered, b"".join(parts), len(answered.rows), 1)
+
+    def outputs(self, *requests, tensors=False):
+        bodies = [json.dumps(request).encode() for request in requests]
+        return self.ask(AskBody(1, "json", list(map(len, bodies)), tensors, 1e12, True), b"".join(bodies))
+
+    def __call__(self, *requests):
+        """For each request its outputs, or the code of its error."""
+        found = self.outputs(*requests)
+        return [list(map(json.loads, one.values)) if hasattr(one, "values") else one.code for one in found]
 
 
 def write(folder: Path, files: dict) -> Path:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -12,36 +10,15 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from idunno.gateway.ways import _outputs
 from idunno.models.contract import rules_of
-from idunno.worker.door_protocol import Ask, AskBody
-from idunno.worker.online import PASSES, Online
+from idunno.worker.door_protocol import Ask
+from idunno.worker.online import PASSES
 from idunno.worker.protocol import Count, Run, Settle
-from tests.unit.worker.python_models import serve  # noqa: F401
+from tests.unit.worker.python_models import Process, serve  # noqa: F401
 from tests.unit.worker.table_models import MODELS, deterministic, source
 from tests.unit.worker.test_batch_proof import made
 
 CALLS = "CALLS = []\ndef predict(batch: {}):\n    CALLS.append(len(batch))\n    return {}"
-
-
-class Process:
-    """Asks a model as the gateway does, with several requests in one question."""
-
-    def __init__(self, model):
-        self.model, self._online = model, Online(None, lambda: model, SimpleNamespace(begin=lambda now_s: None))
-
-    def ask(self, question, data):
-        answered, parts = self._online._answered(question, memoryview(data), time.monotonic())
-        return _outputs(answered, b"".join(parts), len(answered.rows), 1)
-
-    def outputs(self, *requests, tensors=False):
-        bodies = [json.dumps(request).encode() for request in requests]
-        return self.ask(AskBody(1, "json", list(map(len, bodies)), tensors, 1e12, True), b"".join(bodies))
-
-    def __call__(self, *requests):
-        """For each request its outputs, or the code of its error."""
-        found = self.outputs(*requests)
-        return [list(map(json.loads, one.values)) if hasattr(one, "values") else one.code for one in found]
 
 
 def calls_of(served):
