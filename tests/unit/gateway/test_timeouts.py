@@ -1,0 +1,24 @@
+# What a model's own timeout means for requests.
+from __future__ import annotations
+
+from idunno.gateway.core.prediction import DEADLINE_MAX_S, DEADLINE_S, Route, deadline_s
+from idunno.gateway.grpc.calls import CALLS
+from idunno.gateway.grpc.messages import MESSAGES
+from idunno.models.contract import Contract
+
+
+def route(timeout_s: float, *others: Route) -> Route:
+    contract = Contract("python", (), (), timeout_s=timeout_s)
+    return Route(model="m", version=1, state="deployed", contract=contract, others=others)
+
+
+def test_a_request_has_time_for_each_call_that_its_models_allow() -> None:
+    assert deadline_s([route(0), None]) == DEADLINE_S
+    assert deadline_s([route(100), route(0, route(50))]) == DEADLINE_S + 150
+    assert deadline_s([route(3600)] * 2) == DEADLINE_MAX_S
+
+
+def test_a_warning_reaches_clients_of_grpc() -> None:
+    written = CALLS["ModelInfer"].answered(b'{"parameters":{"warning":"too long"},"outputs":[]}', None)
+    (parameter,) = MESSAGES["Inferred"].FromString(written).parameters
+    assert (parameter.key, parameter.value.string_param) == ("warning", "too long")
