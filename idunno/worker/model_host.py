@@ -94,7 +94,7 @@ class Host:
         self._code, self._environment, self._held = code, "", AsyncExitStack()
         self._files: Sequence[ModelFile] = ()
         self._stored: StoredContract | None = None
-        self._contract: Contract | None = None  # None: its runtime makes none
+        self.contract: Contract | None = None  # None: its runtime makes none
         self._told: dict[Runner, Contract] = {}  # the contract that each process works by
         self._pin: Pin | None = None
         self._idle: list[Runner] = []
@@ -136,10 +136,6 @@ class Host:
             if not self._cores_used or now_ms >= self._cores_ms + MEASURE_MS:
                 self._cores_used, self._cores_ms = self._first.cores_used or self._cores_used, now_ms
         return self._cores.processes(self._cores_used)
-
-    @property
-    def contract(self) -> Contract | None:
-        return self._contract
 
     @property
     def progress(self) -> str:
@@ -227,9 +223,9 @@ class Host:
         """
         if self._stored is None:
             raise AssertionError(f"{self.assignment.model} settles a contract before it is ready")
-        if self._contract is None or self._contract.batched is None:  # else a task beside this one was faster
-            self._contract = await self._stored.write(contract)
-        agreed = self._contract.batched == contract.batched and self._contract.outputs == contract.outputs
+        if self.contract is None or self.contract.batched is None:  # else a task beside this one was faster
+            self.contract = await self._stored.write(contract)
+        agreed = self.contract.batched == contract.batched and self.contract.outputs == contract.outputs
         self._told[runner] = self._stored.signed(contract)
         await self._tell(runner)
         return agreed
@@ -333,8 +329,8 @@ class Host:
                 self._files = [file for file in self._files if not is_wheel(file.path)]
             await self._loads.hold(self.key, sum(file.size for file in self._files), self)
             self._stored = StoredContract(self._store, *self.key, self._files)
-            self._contract = await self._stored.read()
-            if self._contract is None or self._is_untried:
+            self.contract = await self._stored.read()
+            if self.contract is None or self._is_untried:
                 await self._set_up()
             else:
                 self._step("known")
@@ -362,8 +358,8 @@ class Host:
         if not self._may_load.is_set():  # another worker goes first
             await self._cache.prefetch(self._parts())
             await self._may_load.wait()
-            self._contract = await self._stored.read()
-            if self._contract is not None and not self._is_untried:
+            self.contract = await self._stored.read()
+            if self.contract is not None and not self._is_untried:
                 self._step("known")
                 return
         self._pin = await self._cache.pin(self._parts())
@@ -372,8 +368,8 @@ class Host:
         displaces, began_ms = self._loads.displaces(self.key), self._loads.now_ms()
         try:
             runner = await self._load_first()
-            if self._contract is None and (made := self._told.get(runner)) is not None:
-                self._contract = await self._stored.write(made)
+            if self.contract is None and (made := self._told.get(runner)) is not None:
+                self.contract = await self._stored.write(made)
         finally:
             self.displaced_ms = max(1, self._loads.now_ms() - began_ms) if displaces else 0
         if self._is_untried:  # it serves in a moment, so the old version must not push it out
@@ -520,7 +516,7 @@ class Host:
             try:
                 await self._load_into(runner, prove=True)
             except ModelDied:
-                if self._contract is not None:
+                if self.contract is not None:
                     raise
                 # Made-up queries may have killed the process: real ones may not.
                 await runner.close()
@@ -543,7 +539,7 @@ class Host:
             self.assignment.runtime,
             threads=self._cores.threads_of_next(self._cores_used, is_first=runner is self._first),
             timeout_s=LOAD_S,
-            contract=self._contract,
+            contract=self.contract,
             prove=prove,
             version=self.assignment.version,
             ended=lambda was_useful: self._process_ended(runner, was_useful),
@@ -553,10 +549,10 @@ class Host:
 
     async def _learn(self) -> None:
         """Ask whether another worker has settled by now how queries run. Raises NotReady."""
-        if self._stored is None or self._contract is None or self._contract.batched is not None:
+        if self._stored is None or self.contract is None or self.contract.batched is not None:
             return
         try:
-            self._contract = await self._stored.read(LEARN_S) or self._contract
+            self.contract = await self._stored.read(LEARN_S) or self.contract
         except IdunnoError as error:  # the queries of this task settle it, too
             log.info("contract not read", extra={"model": self.assignment.model, "error": str(error)})
         if self.state != "ready":
@@ -564,9 +560,9 @@ class Host:
 
     async def _tell(self, runner: Runner) -> None:
         """Tell the process the present contract."""
-        if self._contract is not None and self._told.get(runner) != self._contract:
-            await runner.settle(self._contract, timeout_s=LOAD_S)
-            self._told[runner] = self._contract
+        if self.contract is not None and self._told.get(runner) != self.contract:
+            await runner.settle(self.contract, timeout_s=LOAD_S)
+            self._told[runner] = self.contract
 
     def _process_ended(self, runner: Runner, was_useful: bool) -> None:
         """A process may die of a request that is no task. Then no task would notice it."""

@@ -3,7 +3,7 @@
 #
 # Rule 1: what the model's code raises is told in one line, with the place in the model's own files.
 #         It ends neither the process nor the answers to other queries.
-# Rule 2: made-up queries prove something only for inputs of numbers and text. A call is never
+# Rule 2: synthetic rows prove something only for inputs of numbers and text. A call is never
 #         interrupted: one that takes too long ends the process (watchdog.py).
 # Rule 3: a new model is refused if it fails its example. Without one, it is refused if it answers
 #         no made-up query, because of a mistake in its code (mistakes.py).
