@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Any
 
 from idunno.base.version import VERSION
+from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.directory.config import NodeConfig
-from idunno.node.offline.init_and_join import make_cluster
 
 PIECE = 8
 """Kills in a row; then it is the other's turn, so that both have the same machine."""

@@ -18,12 +18,12 @@ from pathlib import Path
 import numpy as np
 
 import idunno
-from idunno.models.contract import Contract, Port
+from idunno.features.drift.runner import Sampler
+from idunno.inputs.tensors.feeds import Group
+from idunno.models.signature import Contract, Port
+from idunno.node.admin.up_and_down import down, up
 from idunno.node.directory.identity import running_pid
-from idunno.node.offline.up_and_down import down, up
-from idunno.worker.doors import Door
-from idunno.worker.sampler import Sampler
-from idunno.worker.tensors.feeds import Group
+from idunno.worker.hosting.channels import Door
 from tests.browser.chromium import Chromium, Page
 
 DIGITS = Path(__file__).parents[1] / "examples" / "digits" / "digits.onnx"

@@ -30,8 +30,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from idunno.node.admin.up_and_down import down, existing_nodes, up
 from idunno.node.directory.identity import running_pid
-from idunno.node.offline.up_and_down import down, existing_nodes, up
 from idunno.node.system.loop_delay import percentile_ms
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")

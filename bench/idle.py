@@ -11,8 +11,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from idunno.node.admin.up_and_down import down, existing_nodes, up
 from idunno.node.directory.identity import running_pid
-from idunno.node.offline.up_and_down import down, existing_nodes, up
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 

@@ -14,7 +14,7 @@ import onnx
 from onnx import TensorProto, helper, numpy_helper
 
 import idunno
-from idunno.node.offline.up_and_down import down, up
+from idunno.node.admin.up_and_down import down, up
 
 WIDTH = 8
 """Of a row."""

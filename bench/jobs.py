@@ -31,8 +31,8 @@ from online_net import SHAPE, save_net
 from PIL import Image
 
 import idunno
+from idunno.node.admin.up_and_down import up
 from idunno.node.directory.identity import running_pid
-from idunno.node.offline.up_and_down import up
 
 DIGITS = str(Path(__file__).parent.parent / "examples" / "digits" / "digits.onnx")
 TASKS, FIRST_ROWS, LARGE_ROWS, CALL_ROWS, PICTURES = 6_000, 20_000, 1_000_000, 200_000, 2_000

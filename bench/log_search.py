@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 import idunno
-from idunno.node.offline.up_and_down import down, up
+from idunno.node.admin.up_and_down import down, up
 
 NODES = 10
 RG = shutil.which("rg")

@@ -39,9 +39,9 @@ from idunno.membership.core.config import SwimConfig
 from idunno.membership.core.events import Seed, Self
 from idunno.membership.core.messages import State
 from idunno.membership.detector import Membership
+from idunno.node.admin import init_and_join
+from idunno.node.admin.up_and_down import down, existing_nodes, up
 from idunno.node.directory.identity import load_identity, running_pid
-from idunno.node.offline import init_and_join
-from idunno.node.offline.up_and_down import down, existing_nodes, up
 from idunno.wire.sealed_datagrams import Opener, Sealer
 from tests.unit.membership.net import SimNet, node_id
 

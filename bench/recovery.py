@@ -17,13 +17,13 @@ import msgspec
 
 from idunno.base.ids import BlockId
 from idunno.coordinator import backup_file as b
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.namespace import Namespace
-from idunno.coordinator.machine.namespace_state import FileState, NamespaceState
-from idunno.coordinator.machine.records import MACHINE_VERSION, Block, VersionRecord
-from idunno.coordinator.machine.roster import Roster, RosterState
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, Block, VersionRecord
+from idunno.coordinator.state_machine.state.namespace import Namespace
+from idunno.coordinator.state_machine.state.namespace_state import FileState, NamespaceState
+from idunno.coordinator.state_machine.state.roster import Roster, RosterState
+from idunno.node.admin.restore import read_backup, restore
 from idunno.node.directory.config import NodeConfig
-from idunno.node.offline.restore import read_backup, restore
 
 
 def machine_of(files: int) -> Machine:

@@ -19,9 +19,9 @@ import numpy as np
 import uvloop
 from job_clusters import cluster_of, run
 
-from idunno.worker.model_process import ChildFactory
-from idunno.worker.sandboxes import Sandboxes
-from idunno.worker.task import INLINE_BYTES_MAX
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.hosting.process import ChildFactory
+from idunno.worker.tasks.task import INLINE_BYTES_MAX
 
 DIGITS = Path(__file__).parents[1] / "examples" / "digits" / "digits.onnx"
 ROUNDS = 7

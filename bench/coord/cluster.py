@@ -20,9 +20,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
-from idunno.client.dial import dialer
-from idunno.client.locate import Place, TcpDoor, login_directory
-from idunno.client.session import Session
+from idunno.client.connection.dial import dialer
+from idunno.client.connection.locate import Place, TcpDoor, login_directory
+from idunno.client.connection.session import Session
 from idunno.node.directory.identity import running_pid
 
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
@@ -132,7 +132,7 @@ class Nodes:
 
     def local_session(self, name: str) -> Session:
         """The same without TLS, by the node's Unix socket: what TLS costs is the difference."""
-        from idunno.client.locate import SocketDoor
+        from idunno.client.connection.locate import SocketDoor
 
         place = Place(str(self.directory), (SocketDoor(self.directory / name / "node.sock", name),), "")
         return Session(place, dialer(place), _First())

@@ -19,7 +19,7 @@ from itertools import pairwise
 from bench.coord import cutting
 from bench.coord.cluster import Nodes, closed
 from idunno.base.errors import IdunnoError
-from idunno.client.session import Session
+from idunno.client.connection.session import Session
 from idunno.sdfs.core.api import PUT_SMALL, PutSmallFile
 
 EVERY_S = 0.010

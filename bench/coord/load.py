@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from bench.coord.cluster import Nodes, closed
-from idunno.client.session import Session
+from idunno.client.connection.session import Session
 from idunno.sdfs.core.api import PUT_SMALL, STAT, PutSmallFile, Stat
 
 CONNECTIONS_MAX: Final = 8

@@ -16,10 +16,10 @@ from typing import Final
 
 from bench.coord.cluster import memory_mb
 from idunno.base.ids import BlockId
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import MACHINE_VERSION, Block
-from idunno.coordinator.machine.roster import Roster, RosterState
-from idunno.coordinator.machine.snapshot import Reader
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, Block
+from idunno.coordinator.state_machine.snapshot import Reader
+from idunno.coordinator.state_machine.state.roster import Roster, RosterState
 
 PIECE_BYTES: Final = 256 * 1024
 

@@ -25,9 +25,9 @@ from bench.coord.cluster import Nodes
 from idunno.base.ids import BlockId, Index, Term
 from idunno.consensus.storage import snapshot_file as files
 from idunno.consensus.storage.log import Log
-from idunno.coordinator.machine.records import Block
-from idunno.node.offline.new_cluster import write_log
-from idunno.node.offline.survivors import look, newest
+from idunno.coordinator.state_machine.schema.records import Block
+from idunno.node.admin.new_cluster import write_log
+from idunno.node.admin.survivors import look, newest
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.node.system.loop_delay import BOUNDS_MS, percentile_ms
 

@@ -2,7 +2,7 @@
 # systems (docs/decisions/0022-aliases-have-one-owner.md).
 #
 # Rule 1: every such mapping is listed here. The leader then keeps both names with one owner
-#         (coordinator/machine/alias_owners.py), and the dialect calls `Models.check_alias`.
+#         (coordinator/state_machine/alias_owners.py), and the dialect calls `Models.check_alias`.
 from __future__ import annotations
 
 from typing import Final

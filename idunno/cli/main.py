@@ -23,8 +23,8 @@ def main() -> NoReturn:
         from idunno.base.garbage import lasting
 
         with lasting():
+            from idunno.cli.common.running import run
             from idunno.cli.root import cli
-            from idunno.cli.running import run
 
         status = run(sys.argv[1:], cli)
     except KeyboardInterrupt:

@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from idunno.cli.options import Group
+from idunno.cli.common.options import Group
 
 NAME_WIDTH: Final = 14
 CELL_WIDTH: Final = 38

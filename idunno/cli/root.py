@@ -7,10 +7,8 @@ import click
 
 from idunno import __version__
 from idunno.base.os_errors import naming
-from idunno.cli import (
+from idunno.cli.commands import (
     applications,
-    dashboard,
-    doctor,
     files,
     jobs,
     local_nodes,
@@ -23,13 +21,15 @@ from idunno.cli import (
     service,
     tokens_and_users,
     top,
-    trace,
-    trainings,
     upkeep,
 )
-from idunno.cli.options import Group, command
+from idunno.cli.common.options import Group, command
+from idunno.cli.common.running import USAGE
 from idunno.cli.overview import Root
-from idunno.cli.running import USAGE
+from idunno.features.dashboard import cli as dashboard
+from idunno.features.doctor import cli as doctor
+from idunno.features.tracing import cli as trace
+from idunno.features.training import cli as trainings
 
 
 @click.group("idunno", cls=Root, example="idunno up", invoke_without_command=True)

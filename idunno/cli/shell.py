@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from idunno.base.errors import IdunnoError
-from idunno.cli import running
-from idunno.cli.options import Named, brief_help, settings
-from idunno.cli.running import DONE, USAGE, note, report, run
+from idunno.cli.common import running
+from idunno.cli.common.options import Named, brief_help, settings
+from idunno.cli.common.running import DONE, USAGE, note, report, run
 
 if TYPE_CHECKING:
     from prompt_toolkit.history import History
@@ -155,7 +155,7 @@ def _history_file() -> Path:
 
     Raises OSError, and InvalidArgument if the user has no home directory.
     """
-    from idunno.client.locate import home
+    from idunno.client.connection.locate import home
 
     at_home = home(os.environ)
     at_home.mkdir(mode=0o700, parents=True, exist_ok=True)

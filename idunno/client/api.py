@@ -10,18 +10,18 @@ from types import TracebackType
 from typing import Final
 
 from idunno.base.errors import IdunnoError
-from idunno.client.backups import Backups
-from idunno.client.base import Deadline
-from idunno.client.dashboard import Dashboard
-from idunno.client.declarations import Declarations
-from idunno.client.diagnosis import Diagnosis
-from idunno.client.dumps import Dumps
-from idunno.client.jobs import Job, Jobs
-from idunno.client.locate import Place, locate
-from idunno.client.operations import Operations
-from idunno.client.predictions import Predictions
-from idunno.client.session import Dial, Session
-from idunno.client.trainings import Trainings
+from idunno.client.admin.backups import Backups
+from idunno.client.admin.dumps import Dumps
+from idunno.client.admin.operations import Operations
+from idunno.client.connection.base import Deadline
+from idunno.client.connection.locate import Place, locate
+from idunno.client.connection.session import Dial, Session
+from idunno.client.serving.declarations import Declarations
+from idunno.client.serving.jobs import Job, Jobs
+from idunno.client.serving.predictions import Predictions
+from idunno.features.dashboard.client import Dashboard
+from idunno.features.doctor.client import Diagnosis
+from idunno.features.training.client import Trainings
 
 CONNECT_S: Final = 10.0
 """The limit for reaching the first node. It is enough for three doors that do not answer, and one
@@ -81,7 +81,7 @@ async def connect_async(where: str | Path | None = None, *, timeout_s: float | N
     >>> async with await idunno.connect_async("192.168.1.10:7400") as cluster:
     ...     print(await cluster.members())
     """
-    from idunno.client.dial import dialer
+    from idunno.client.connection.dial import dialer
 
     place = locate(where, os.environ)
     cluster = await open_cluster(place, dialer(place), timeout_s=timeout_s)

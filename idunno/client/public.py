@@ -28,18 +28,18 @@ from idunno.base.errors import (
     Unavailable,
     Unconfirmed,
 )
+from idunno.client.admin.backups import Snapshot
+from idunno.client.admin.dumps import DumpMade
+from idunno.client.admin.operations import Matches
 from idunno.client.api import Cluster as AsyncCluster
 from idunno.client.api import connect_async
-from idunno.client.backups import Snapshot
-from idunno.client.contracts import ModelContract
-from idunno.client.declarations import Change
-from idunno.client.dumps import DumpMade
-from idunno.client.failures import Failure, FinishedJob
-from idunno.client.folders import FolderDeleted, FolderGot, FolderPut, FolderRestored
-from idunno.client.jobs import HasId
-from idunno.client.jobs import Job as AsyncJob
-from idunno.client.operations import Matches
-from idunno.client.predictions import Prediction
+from idunno.client.files.folders import FolderDeleted, FolderGot, FolderPut, FolderRestored
+from idunno.client.serving.declarations import Change
+from idunno.client.serving.failures import Failure, FinishedJob
+from idunno.client.serving.jobs import HasId
+from idunno.client.serving.jobs import Job as AsyncJob
+from idunno.client.serving.predictions import Prediction
+from idunno.client.serving.signatures import ModelContract
 from idunno.client.sync import Cluster, Job, connect
 from idunno.coordinator.api import (
     Attention,
@@ -57,12 +57,21 @@ from idunno.coordinator.api import (
     UpgradeNode,
     UserRow,
 )
-from idunno.dashboard.api import DashboardLink
-from idunno.diagnosis.core.api import Finding, Span, Trace
+from idunno.features.dashboard.api import DashboardLink
+from idunno.features.doctor.api import Finding, Span, Trace
+from idunno.features.drift.api import ColumnDifference, ColumnProfile, Quality, QualityDay
+from idunno.features.training.api import TrainingInfo
 from idunno.grep.messages import CopyUsed, Line
-from idunno.models.contract import PictureRule, Port
-from idunno.quality.api import ColumnDifference, ColumnProfile, Quality, QualityDay
-from idunno.scheduler.core.api import (
+from idunno.models.signature import PictureRule, Port
+from idunno.scheduler.api.applications import (
+    Application,
+    ApplicationFigures,
+    ModelSettings,
+    Stage,
+    Variant,
+    VariantFigures,
+)
+from idunno.scheduler.api.calls import (
     Decision,
     Explanation,
     JobInfo,
@@ -75,15 +84,6 @@ from idunno.scheduler.core.api import (
     Times,
     WorkerRow,
 )
-from idunno.scheduler.core.application_api import (
-    Application,
-    ApplicationFigures,
-    ModelSettings,
-    Stage,
-    Variant,
-    VariantFigures,
-)
-from idunno.scheduler.core.training_api import TrainingInfo
 from idunno.sdfs.core.api import (
     BlockCopies,
     DeleteAnswer,

@@ -15,8 +15,8 @@ from types import TracebackType
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
 from idunno.client import api
-from idunno.client.failures import FinishedJob
 from idunno.client.loop import LoopThread
+from idunno.client.serving.failures import FinishedJob
 
 P = ParamSpec("P")
 T = TypeVar("T")

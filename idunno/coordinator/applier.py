@@ -13,8 +13,14 @@ from typing import TypeAlias, get_args
 
 from idunno.base.errors import Incompatible
 from idunno.base.ids import Index
-from idunno.coordinator.machine.effects import ApplicationChanged, Effect, JobsReplaced, ModelChanged, RosterChanged
-from idunno.coordinator.machine.machine import Applied, Machine
+from idunno.coordinator.state_machine.machine import Applied, Machine
+from idunno.coordinator.state_machine.schema.effects import (
+    ApplicationChanged,
+    Effect,
+    JobsReplaced,
+    ModelChanged,
+    RosterChanged,
+)
 
 log = logging.getLogger("idunno.coordinator")
 

@@ -28,9 +28,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from idunno.base.errors import Corrupt, Incompatible, InvalidArgument, Unauthenticated
 from idunno.base.ids import BlockId
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import SMALL_BYTES_MAX, TokenRecord, UserRecord
-from idunno.coordinator.machine.roster import Roster, RosterState
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, TokenRecord, UserRecord
+from idunno.coordinator.state_machine.state.roster import Roster, RosterState
 
 MAGIC: Final = b"idunno-backup\n"
 FORMAT: Final = 1

@@ -33,15 +33,15 @@ from idunno.base.errors import (
     Unconfirmed,
 )
 from idunno.base.ids import Index, NodeId, Term
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import permissions
-from idunno.coordinator.machine.alias_owners import check_aliases
-from idunno.coordinator.machine.length_limits import check_lengths
-from idunno.coordinator.machine.machine import Applied, Machine
-from idunno.coordinator.machine.results import convert
 from idunno.coordinator.messages import PROPOSE, READ_INDEX, Propose, Proposed, ReadIndex, ReadIndexAnswer
 from idunno.coordinator.ports import passed_on
 from idunno.coordinator.read_rounds import PASSES, ROUND_S, ReadRounds
+from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine.alias_owners import check_aliases
+from idunno.coordinator.state_machine.length_limits import check_lengths
+from idunno.coordinator.state_machine.machine import Applied, Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.results import convert
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import A, Actor, Call, Method, Peers, Q, left_s
 

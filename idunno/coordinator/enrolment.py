@@ -17,10 +17,10 @@ from idunno.base.errors import Conflict, InvalidArgument, NotReady, Unauthentica
 from idunno.base.ids import NodeId, check_label
 from idunno.coordinator.api import Enroll, EnrollAnswer
 from idunno.coordinator.coordinator import Coordinator
-from idunno.coordinator.machine.commands import AddNode, AddUser
-from idunno.coordinator.machine.records import NodeRecord, TokenRecord, UserRecord
-from idunno.coordinator.machine.results import NodeAdded, UserAdded
-from idunno.coordinator.machine.roster import rises
+from idunno.coordinator.state_machine.schema.commands import AddNode, AddUser
+from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
+from idunno.coordinator.state_machine.schema.results import NodeAdded, UserAdded
+from idunno.coordinator.state_machine.state.roster import rises
 from idunno.coordinator.views import member_address
 from idunno.wire import certificates
 from idunno.wire.calls import Actor, Role

@@ -26,11 +26,11 @@ from idunno.base.ids import BlockId, NodeId
 from idunno.base.tasks import Tasks
 from idunno.consensus.core.voters import names_voters
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.machine import snapshot as snapshots
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.commands import CompleteTask, PutSmall, decode_entry
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import SMALL_BYTES_MAX, Block
+from idunno.coordinator.state_machine import snapshot as snapshots
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.commands import CompleteTask, PutSmall, decode_entry
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block
+from idunno.coordinator.state_machine.state.block_checks import small_block
 
 Fetch = Callable[[Sequence[BlockId], Sequence[NodeId]], Awaitable[None]]
 """Fetch these small contents from these nodes, and sync them here. Raises IdunnoError when that

@@ -13,7 +13,7 @@ from idunno.wire.calls import Empty, Method, Role
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """A command (coordinator/machine/commands.py, in MessagePack) on behalf of the call's actor,
+    """A command (coordinator/state_machine/schema/commands.py, in MessagePack) on behalf of the call's actor,
     with the id of its request."""
 
     command: bytes

@@ -7,8 +7,8 @@ from typing import Any, Protocol
 
 from idunno.base.errors import NotLeader
 from idunno.base.ids import NodeId, Term
-from idunno.coordinator.machine.commands import Command
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.commands import Command
 from idunno.wire.calls import A, Actor, Call, Method, Q, left_s
 
 

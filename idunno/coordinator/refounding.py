@@ -15,10 +15,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from idunno.base.ids import Index
-from idunno.coordinator.machine.ledger import FINISHED
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import NodeRecord, TokenRecord, UserRecord
-from idunno.coordinator.machine.roster import Roster, RosterState
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
+from idunno.coordinator.state_machine.state.ledger import FINISHED
+from idunno.coordinator.state_machine.state.roster import Roster, RosterState
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,9 +22,16 @@ from idunno.coordinator import api
 from idunno.coordinator import messages as m
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.enrolment import Enrolment
-from idunno.coordinator.machine.commands import SINCE, AddKey, AddToken, RevokeToken, RevokeUser, decode_command
-from idunno.coordinator.machine.records import KEY_ROLE, TokenRecord, UserRecord
-from idunno.coordinator.machine.roster import TOKEN_ROLES
+from idunno.coordinator.state_machine.schema.commands import (
+    SINCE,
+    AddKey,
+    AddToken,
+    RevokeToken,
+    RevokeUser,
+    decode_command,
+)
+from idunno.coordinator.state_machine.schema.records import KEY_ROLE, TokenRecord, UserRecord
+from idunno.coordinator.state_machine.state.roster import TOKEN_ROLES
 from idunno.coordinator.views import token_row, user_row
 from idunno.wire import certificates
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s

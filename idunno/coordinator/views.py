@@ -3,7 +3,7 @@ from __future__ import annotations
 
 from idunno.base.times import iso_time
 from idunno.coordinator.api import MemberAddress, NodePause, TokenRow, UserRow
-from idunno.coordinator.machine.records import NodeRecord, TokenRecord, UserRecord, may_work
+from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord, may_work
 
 
 def token_row(token: TokenRecord, now_ms: int, user: UserRecord | None = None) -> TokenRow:

@@ -21,7 +21,7 @@ from weakref import WeakValueDictionary
 from fsspec.spec import AbstractBufferedFile
 
 from idunno.base.disk import Buffer
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.fs.connection import Connection
 from idunno.fs.exception_in_with import left_by, why_lost
 from idunno.fs.listing import file_entry

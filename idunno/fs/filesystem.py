@@ -27,8 +27,8 @@ from fsspec.core import get_compression
 from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import check_file_name
-from idunno.client.base import QUESTION_S, TRANSFER_S
-from idunno.client.transfer import Progress, several
+from idunno.client.connection.base import QUESTION_S, TRANSFER_S
+from idunno.client.files.transfer import Progress, several
 from idunno.fs.cache_files import discard_half
 from idunno.fs.connection import Connection, connection
 from idunno.fs.errors import ConflictError, os_error

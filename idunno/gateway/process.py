@@ -22,19 +22,19 @@ from idunno.base.malloc import give_back_free_memory, give_back_large_blocks
 from idunno.base.open_files import raise_limit
 from idunno.base.safe_logs import text_of, trace_of
 from idunno.base.tasks import Tasks
-from idunno.gateway import application_answers
-from idunno.gateway.api.models import Models
-from idunno.gateway.core.access import Key, Keys
-from idunno.gateway.core.history import NodeRequest
-from idunno.gateway.core.prediction import Prediction
-from idunno.gateway.messages import GRPC, AskApplication, Invitation, Invite, Listen, Look, Routes, Seen
-from idunno.gateway.node_link import NodeLink
-from idunno.gateway.predictions import Dispatcher
+from idunno.gateway.access.core.keys import Key, Keys
+from idunno.gateway.channels.node_link import NodeLink
+from idunno.gateway.control import rpc_requests as application_answers
+from idunno.gateway.control.messages import GRPC, AskApplication, Invitation, Invite, Listen, Look, Routes, Seen
+from idunno.gateway.http.tls import follow, http_context
+from idunno.gateway.inference.core.history import NodeRequest
+from idunno.gateway.inference.core.request import Prediction
+from idunno.gateway.inference.dispatcher import Dispatcher
+from idunno.gateway.protocols.common.models import Models
 from idunno.gateway.reader_process import ReaderProcess
 from idunno.gateway.server import HttpServer
-from idunno.gateway.tls import follow, http_context
-from idunno.worker.packets import Packets
-from idunno.worker.parent import die_with
+from idunno.ipc.packets import Packets
+from idunno.ipc.parent import die_with
 
 log = logging.getLogger("idunno.gateway")
 

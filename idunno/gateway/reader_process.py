@@ -19,11 +19,11 @@ import msgspec
 from idunno.base.errors import Exhausted, IdunnoError, from_code
 from idunno.base.malloc import give_back_large_blocks
 from idunno.base.tasks import Tasks
-from idunno.gateway.core import oip
-from idunno.gateway.core.prediction import DEADLINE_S, Body, Packed, Route, parts_of
-from idunno.gateway.spawn import Child, spawn
-from idunno.worker.packets import Bytes, Ended, Packet, Packets, pair
-from idunno.worker.parent import die_with
+from idunno.gateway.inference.core.request import DEADLINE_S, Body, Packed, Route, parts_of
+from idunno.gateway.protocols.oip.core import requests as oip
+from idunno.ipc.packets import Bytes, Ended, Packet, Packets, pair
+from idunno.ipc.parent import die_with
+from idunno.ipc.spawn import Child, spawn
 
 IDLE_S: Final = 60.0
 """It takes a third of a second to start, and 30 MB to stay."""

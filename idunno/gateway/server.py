@@ -9,26 +9,26 @@ from functools import partial
 from typing import Final
 
 from idunno.base.errors import Unavailable
-from idunno.gateway.api.access import Access, OwnUser
-from idunno.gateway.api.dashboard import Dashboard
-from idunno.gateway.api.dialects import dialect
-from idunno.gateway.api.durable import Durable
-from idunno.gateway.api.guard import Guard
-from idunno.gateway.api.models import Models
-from idunno.gateway.api.oip import Oip
-from idunno.gateway.api.openapi import with_document
-from idunno.gateway.api.people import Connect, People, no_node
-from idunno.gateway.api.plain import Plain
-from idunno.gateway.api.repository import Node, Repository
-from idunno.gateway.api.router import Route, Router
-from idunno.gateway.api.scrapes import scrape
-from idunno.gateway.api.starting import until_caught_up
-from idunno.gateway.connection_user import own_user
-from idunno.gateway.core.access import Keys
-from idunno.gateway.core.prediction import Predictions
+from idunno.features.dashboard.routes.data import Dashboard
+from idunno.features.durable.routes import Durable
+from idunno.gateway.access.access import Access, OwnUser
+from idunno.gateway.access.clients import Connect, People, no_node
+from idunno.gateway.access.connection_user import own_user
+from idunno.gateway.access.core.keys import Keys
+from idunno.gateway.control.messages import GRPC, Address
 from idunno.gateway.http import config, request
+from idunno.gateway.http.guard import Guard
+from idunno.gateway.http.router import Route, Router
 from idunno.gateway.http.server import Server
-from idunno.gateway.messages import GRPC, Address
+from idunno.gateway.inference.core.request import Predictions
+from idunno.gateway.protocols.common.interface import dialect
+from idunno.gateway.protocols.common.models import Models
+from idunno.gateway.protocols.common.starting import until_caught_up
+from idunno.gateway.protocols.native.openapi import with_document
+from idunno.gateway.protocols.native.routes import Plain
+from idunno.gateway.protocols.native.scrapes import scrape
+from idunno.gateway.protocols.oip.repository import Node, Repository
+from idunno.gateway.protocols.oip.routes import Oip
 from idunno.wire.calls import A, Actor, Method, Q, Role
 
 OTHER_DESCRIPTORS: Final = 64
@@ -102,7 +102,7 @@ class HttpServer(Server):
         )
         self._site.refusal = refusal
         if address.dialect == GRPC:
-            from idunno.gateway.grpc.connection import GrpcConnection  # its libraries are an extra
+            from idunno.gateway.protocols.grpc.connection import GrpcConnection  # its libraries are an extra
 
             self._connection = GrpcConnection
 

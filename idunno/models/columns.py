@@ -3,7 +3,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence, Set
 
-from idunno.models.onnx_categories import GAPS
+from idunno.runtimes.onnx.categories import GAPS
 
 
 def by_place(names: Sequence[str]) -> str:

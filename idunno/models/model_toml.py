@@ -17,8 +17,8 @@ from typing import Annotated, Any, Final, TypeAlias, get_type_hints
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.contract import RESAMPLES, TEXT, Contract, PictureRule, Port
 from idunno.models.parts import Parts, PortParts
+from idunno.models.signature import RESAMPLES, TEXT, Contract, PictureRule, Port
 from idunno.models.timeouts import CALL_S, LOAD_S, TIMEOUT_MAX_S, Timeouts
 
 NAME: Final = "model.toml"

@@ -14,8 +14,9 @@ from idunno.base.errors import Conflict, IdunnoError, Incompatible
 from idunno.base.ids import Index, NodeId, Term
 from idunno.base.tasks import Tasks
 from idunno.base.version import VERSION
-from idunno.coordinator.machine.commands import UpdateNode
-from idunno.coordinator.machine.effects import (
+from idunno.coordinator.messages import LEFT
+from idunno.coordinator.state_machine.schema.commands import UpdateNode
+from idunno.coordinator.state_machine.schema.effects import (
     BlocksFreed,
     DigestDue,
     DigestTold,
@@ -29,7 +30,7 @@ from idunno.coordinator.machine.effects import (
     TaskCompleted,
     VersionMade,
 )
-from idunno.coordinator.messages import LEFT
+from idunno.features.tracing.service.export import export_traces
 from idunno.grep.copy_sender import CopySender
 from idunno.membership.core.events import Changed
 from idunno.membership.core.messages import State
@@ -38,7 +39,6 @@ from idunno.node.members.discovery import MEET_S, ask_seed, ask_until_answered, 
 from idunno.node.members.introduction import REFUSALS, catch_up, introduce
 from idunno.node.parts import Parts
 from idunno.node.platform import Platform
-from idunno.node.services.trace_export import export_traces
 from idunno.node.stop_steps import STEP_S, StopSteps
 from idunno.wire.calls import Call, Empty, Lane
 

@@ -20,19 +20,22 @@ from idunno.coordinator.leader.node_pauses import NodePauses
 from idunno.coordinator.leader.node_removal import Departures
 from idunno.coordinator.leader.version_upgrade import Upgrades
 from idunno.coordinator.leader.voter_changes import Elector
-from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine_snapshots import Keeper
 from idunno.coordinator.service import CoordinatorService
-from idunno.diagnosis.checkup import Checkups
-from idunno.gateway.core.node_api import STOP_NODE
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.features.dashboard.service.service import DashboardService
+from idunno.features.doctor.service import Checkups
+from idunno.features.durable.service import DurableRequests
+from idunno.features.tracing.service.traces import Traces
+from idunno.gateway.control.node_api import STOP_NODE
 from idunno.grep.copy_store import CopyStore
 from idunno.grep.service import GrepService
 from idunno.membership import service as membership_service
 from idunno.membership.core.config import SwimConfig
 from idunno.membership.core.events import Self
 from idunno.membership.detector import Membership
-from idunno.node.dashboard.service import DashboardService
 from idunno.node.directory.config import NodeConfig, parse_size
+from idunno.node.gateway.serving import Serving
 from idunno.node.members.cluster_keys import Keys
 from idunno.node.members.early_failures import Vacant
 from idunno.node.members.known_members import Known
@@ -44,16 +47,13 @@ from idunno.node.services.address_check import Reach
 from idunno.node.services.backup import Backups
 from idunno.node.services.clock import ClockCalls
 from idunno.node.services.dump import Dumping, consensus_state, software, work_under_way
-from idunno.node.services.durable_requests import DurableRequests
 from idunno.node.services.model_setups import ModelSetups
-from idunno.node.services.serving import Serving
 from idunno.node.services.status import Seat
 from idunno.node.services.stop_call import stop_node
-from idunno.node.services.traces import Traces
 from idunno.node.services.user_code import UserCode
 from idunno.node.system.clocks import Clocks
 from idunno.node.system.loop_delay import Lateness
-from idunno.scheduler.core.config import SchedulerConfig
+from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.service import SchedulerService
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.config import SdfsConfig

@@ -21,27 +21,27 @@ from idunno.base.disk import Disk
 from idunno.base.garbage import lasting
 from idunno.base.open_files import shortage
 from idunno.coordinator.api import Succession
-from idunno.diagnosis.core.findings import Facts
-from idunno.gateway.spawn import Spawn as SpawnGateway
-from idunno.gateway.spawn import spawn_gateway
+from idunno.features.doctor.core.findings import Facts
+from idunno.features.tracing.service.export import collector_url
 from idunno.grep.log_tail import LogTail
 from idunno.grep.process import Spawn, spawn_child
 from idunno.grep.ripgrep import CountLines, count_lines
+from idunno.ipc.spawn import Spawn as SpawnGateway
+from idunno.ipc.spawn import spawn_gateway
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import Identity, KnownPeers, Secrets, load_peers, load_secrets, next_boot
 from idunno.node.members.recovered_cluster import load_succession
-from idunno.node.services.trace_export import collector_url
 from idunno.node.services.user_code import node_sandboxes
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.node.system.load import Load
 from idunno.node.system.memory import available_memory, usable_memory
 from idunno.node.system.sync_latency import Promptness
+from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.sdfs.core.block_id import Offload
 from idunno.wire.certificates import client_context, server_context
-from idunno.worker.doors import Doors
-from idunno.worker.model_process import ChildFactory, RunnerFactory
-from idunno.worker.sandboxes import Sandboxes
+from idunno.worker.hosting.channels import Doors
+from idunno.worker.hosting.process import ChildFactory, RunnerFactory
 
 DATA_THREADS = 4
 """Threads for blocks, hashing and everything else except the log. Two cores can hash while two

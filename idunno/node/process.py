@@ -14,6 +14,7 @@ from typing import Final
 from idunno.base.errors import Incompatible
 from idunno.base.open_files import raise_limit
 from idunno.base.tasks import begin, end
+from idunno.connectors.folder.service import follow_folder
 from idunno.grep.log_tail import LogTail
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import DirectoryLock, Identity
@@ -22,7 +23,6 @@ from idunno.node.node import Node
 from idunno.node.platform import real_platform
 from idunno.node.services import announcements
 from idunno.node.services.announcements import Say, silent, waits_for
-from idunno.node.services.model_folder import follow_folder
 from idunno.node.system.logs import start_logging
 from idunno.node.system.loop_delay import BUSY_S, IDLE_S, SNAPSHOT_S, watch
 

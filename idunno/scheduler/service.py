@@ -14,7 +14,8 @@ from typing import Final
 
 from idunno.base.ids import Index, NodeId, Term
 from idunno.base.tasks import Tasks
-from idunno.coordinator.machine.effects import (
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.schema.effects import (
     Effect,
     JobChanged,
     JobsReplaced,
@@ -22,19 +23,18 @@ from idunno.coordinator.machine.effects import (
     RosterChanged,
     TaskCompleted,
 )
-from idunno.coordinator.machine.ledger import FINISHED
-from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.membership.core.events import Changed, MemberView
-from idunno.scheduler.application_calls import ApplicationCalls
-from idunno.scheduler.core.config import SchedulerConfig
-from idunno.scheduler.core.rates import RateWindow
-from idunno.scheduler.job_calls import JobCalls
-from idunno.scheduler.leader import Leading
-from idunno.scheduler.long_polls import Waiters
-from idunno.scheduler.model_calls import ModelCalls
-from idunno.scheduler.stats_calls import StatsCalls
-from idunno.scheduler.views import Work, job_waits_for
-from idunno.scheduler.worker_calls import WorkerCalls
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.rates import RateWindow
+from idunno.scheduler.handlers.applications import ApplicationCalls
+from idunno.scheduler.handlers.jobs import JobCalls
+from idunno.scheduler.handlers.models import ModelCalls
+from idunno.scheduler.handlers.stats import StatsCalls
+from idunno.scheduler.handlers.workers import WorkerCalls
+from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.leader.long_polls import Waiters
+from idunno.scheduler.state.views import Work, job_waits_for
 from idunno.wire.calls import Registrar
 
 log = logging.getLogger("idunno.scheduler")

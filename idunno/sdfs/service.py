@@ -26,14 +26,14 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import BlockId, Index, NodeId, Term, check_file_name
 from idunno.base.times import iso_time
-from idunno.coordinator.machine import permissions
-from idunno.coordinator.machine.commands import AbortPut, BeginPut, CommitPut, DeleteFile, PutSmall
-from idunno.coordinator.machine.effects import BlocksFreed, Effect
-from idunno.coordinator.machine.records import SMALL_BYTES_MAX, Block, VersionRecord
-from idunno.coordinator.machine.results import FileGone, PutDone, PutOpen
-from idunno.coordinator.machine.roster import Roster
 from idunno.coordinator.machine_snapshots import Fetch
 from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine.schema.commands import AbortPut, BeginPut, CommitPut, DeleteFile, PutSmall
+from idunno.coordinator.state_machine.schema.effects import BlocksFreed, Effect
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, VersionRecord
+from idunno.coordinator.state_machine.schema.results import FileGone, PutDone, PutOpen
+from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.sdfs.core.api import (
     ABORT,
     BEGIN,

@@ -32,8 +32,9 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, StaleTerm
 from idunno.base.ids import NodeId, Term
-from idunno.coordinator.machine.records import ModelFile
-from idunno.scheduler.core.messages import (
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.ipc.control import one_line
+from idunno.scheduler.core.common.messages import (
     DEMAND,
     MODEL_FILES,
     POLL,
@@ -51,21 +52,20 @@ from idunno.scheduler.core.messages import (
 )
 from idunno.wire.attempts import PAUSE_MIN_S, Attempts, pause_s
 from idunno.wire.calls import Method
-from idunno.worker.cache import BYTES_MAX, Cache
-from idunno.worker.code_of_models import CodeOfModels
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.core.task_stock import HELD_PER_SLOT, TaskStock
 from idunno.worker.core.task_times import TASKS_KEPT, TaskTimes
 from idunno.worker.demand_sender import DemandSender
-from idunno.worker.keeper import Keeper
-from idunno.worker.model_host import Host
-from idunno.worker.model_loads import ROOM_S, ModelLoads
-from idunno.worker.model_process import RunnerFactory
-from idunno.worker.protocol import one_line
-from idunno.worker.slots import Slots
-from idunno.worker.task import Files, Work, Workplace
-from idunno.worker.warm_runners import WarmRunners
+from idunno.worker.hosting.host import Host
+from idunno.worker.hosting.keeper import Keeper
+from idunno.worker.hosting.loads import ROOM_S, ModelLoads
+from idunno.worker.hosting.model_code import CodeOfModels
+from idunno.worker.hosting.process import RunnerFactory
+from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.storage.cache import BYTES_MAX, Cache
+from idunno.worker.tasks.slots import Slots
+from idunno.worker.tasks.task import Files, Work, Workplace
 
 log = logging.getLogger("idunno.worker")
 

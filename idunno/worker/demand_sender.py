@@ -10,7 +10,7 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks
-from idunno.scheduler.core.messages import Demand
+from idunno.scheduler.core.common.messages import Demand
 
 log = logging.getLogger("idunno.worker")
 

@@ -5,9 +5,9 @@ import math
 from typing import NamedTuple
 
 from idunno.coordinator.api import Attention
-from idunno.dashboard.api import Viewer
-from idunno.dashboard.core import snapshot as s
-from idunno.dashboard.core.traffic import STEP_S, STEPS, Charts
+from idunno.features.dashboard.api import Viewer
+from idunno.features.dashboard.core import snapshot as s
+from idunno.features.dashboard.core.traffic import STEP_S, STEPS, Charts
 
 MARKUP = "<img src=x onerror=alert(1)>"
 GB = 1 << 30

@@ -13,12 +13,12 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from idunno.dashboard.core.log_lines import ShownLine
-from idunno.dashboard.core.snapshot import changes
-from idunno.gateway.api.pages import KINDS, POLICY
-from idunno.models.contract import Port
-from idunno.quality.api import ColumnDifference, ColumnProfile, Quality, QualityDay
-from idunno.scheduler.core.training_api import TrainingInfo
+from idunno.features.dashboard.core.log_lines import ShownLine
+from idunno.features.dashboard.core.snapshot import changes
+from idunno.features.dashboard.routes.pages import KINDS, POLICY
+from idunno.features.drift.api import ColumnDifference, ColumnProfile, Quality, QualityDay
+from idunno.features.training.api import TrainingInfo
+from idunno.models.signature import Port
 from tests.browser.scenes import SCENES, snapshot
 
 
@@ -55,7 +55,7 @@ class Handler(BaseHTTPRequestHandler):
         else:
             name = url.path.removeprefix("/dashboard/") if url.path != "/" else "index.html"
             self.head(KINDS[name.rpartition(".")[2]].decode())
-            self.wfile.write((files("idunno.dashboard") / "pages" / name.replace("..", "")).read_bytes())
+            self.wfile.write((files("idunno.features.dashboard") / "pages" / name.replace("..", "")).read_bytes())
 
     def do_POST(self):
         self.server.posted.append(self.rfile.read(int(self.headers["Content-Length"])))

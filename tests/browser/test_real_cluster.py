@@ -16,7 +16,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import idunno
-from idunno.quality.core.profile import Profile
+from idunno.features.drift.core.profile import Profile
 from tests.cluster.harness import DIGITS, TOP, Cluster, until
 
 pytestmark = pytest.mark.cluster

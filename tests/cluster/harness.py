@@ -24,8 +24,8 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 from unittest.mock import patch
 
+from idunno.cli.common.running import run
 from idunno.cli.root import cli
-from idunno.cli.running import run
 from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import running_pid
 
@@ -170,7 +170,7 @@ class Cluster:
         )
 
     def up(self) -> Any:
-        with patch("idunno.node.offline.up_and_down.WARM_NODES_MAX", WARM_NODES_MAX):
+        with patch("idunno.node.admin.up_and_down.WARM_NODES_MAX", WARM_NODES_MAX):
             return self.json("up", "--nodes", str(self.nodes), "--dir", str(self.directory), "--port", str(self.port))
 
     def down(self) -> Any:

@@ -22,15 +22,15 @@ from pathlib import Path
 
 TIMEOUT_S = 60.0
 PRELOADED = (
-    "idunno.cli.bar",
+    "idunno.cli.common.bar",
     "idunno.cli.root",
     "idunno.cli.shell",
-    "idunno.cli.top_loop",
+    "idunno.cli.commands.top_loop",
     "idunno.client.api",
-    "idunno.client.dial",
-    "idunno.node.offline.init_and_join",
-    "idunno.node.offline.restore",
-    "idunno.node.offline.up_and_down",
+    "idunno.client.connection.dial",
+    "idunno.node.admin.init_and_join",
+    "idunno.node.admin.restore",
+    "idunno.node.admin.up_and_down",
     "idunno.sdfs.client.file_client",
     "prompt_toolkit",
 )
@@ -161,7 +161,7 @@ if __name__ == "__main__":
 
     for module in PRELOADED:
         importlib.import_module(module)
-    sys.modules["idunno.node.offline.up_and_down"].WARM_NODES_MAX = 0  # as in the harness
+    sys.modules["idunno.node.admin.up_and_down"].WARM_NODES_MAX = 0  # as in the harness
     gc.freeze()
     _serve()
     sys.stdin, sys.stdout, sys.stderr = (open(n, "w" if n else "r", 1, closefd=False) for n in range(3))  # noqa: SIM115

@@ -15,12 +15,12 @@ from importlib.util import find_spec
 
 import pytest
 
-from idunno.diagnosis.core.findings import Facts, of_machines
-from idunno.gateway.api.hydro import id_of
-from idunno.gateway.core.breaker import FAILURES
-from idunno.gateway.messages import Address
+from idunno.features.doctor.core.findings import Facts, of_machines
+from idunno.gateway.control.messages import Address
+from idunno.gateway.inference.core.breaker import FAILURES
+from idunno.gateway.protocols.hydro.routes import id_of
 from idunno.node.directory.config import HTTP_ADDRESSES_MAX
-from idunno.node.services import http_probes
+from idunno.node.gateway import probes as http_probes
 from tests.cluster.harness import Cluster, CommandFailed, free_ports, listens, until
 from tests.cluster.test_gateway import children
 
@@ -96,7 +96,7 @@ def grpc(cluster, method, **fields):
     """The status of a call."""
     from h2.connection import H2Connection
 
-    from idunno.gateway.grpc.messages import MESSAGES
+    from idunno.gateway.protocols.grpc.messages import MESSAGES
 
     client, message = H2Connection(), MESSAGES["Infer"](**fields).SerializeToString()
     client.initiate_connection()

@@ -78,7 +78,7 @@ def test_every_node_answers_over_http_whatever_process_dies(tmp_path: Path) -> N
             assert online["label"] == of_job["label"]
             assert online["probabilities"] == pytest.approx(of_job["probabilities"], abs=1e-5)
 
-        for node, module in ((holder, "idunno.gateway.process"), (holder, "idunno.worker.child")):
+        for node, module in ((holder, "idunno.gateway.process"), (holder, "idunno.runner.main")):
             before = children(cluster, node, module)
             assert before
             for process in before:

@@ -15,10 +15,10 @@ import pytest
 from blake3 import blake3
 
 from idunno.client.api import connect_async
+from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import load_identity
 from idunno.node.node import Node
-from idunno.node.offline.init_and_join import make_cluster
 from idunno.node.platform import real_platform
 from idunno.node.system.sync_latency import Promptness
 from tests.cluster.harness import free_ports

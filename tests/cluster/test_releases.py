@@ -15,7 +15,7 @@ import pytest
 
 import idunno
 from idunno.base.errors import IdunnoError
-from idunno.coordinator.machine.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import TOP, Cluster, CommandFailed, until
 

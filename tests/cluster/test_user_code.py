@@ -7,7 +7,7 @@ import json
 import pytest
 
 import idunno
-from idunno.worker.sandbox import confine
+from idunno.sandbox.child import confine
 from tests.cluster.harness import Cluster, CommandFailed, until
 from tests.unit.worker.python_models import write
 from tests.unit.worker.wheels import wheel

@@ -16,9 +16,9 @@ import onnx.backend.test.case.node as package
 import onnxruntime as ort
 
 from idunno.base.errors import IdunnoError
-from idunno.worker.inputs.rows import Bad, Chunk
-from idunno.worker.runtimes import load_model
-from idunno.worker.runtimes.onnx_contract import TYPES
+from idunno.inputs.common.rows import Bad, Chunk
+from idunno.runner.interface.model import load_model
+from idunno.runner.interface.signature import TYPES
 
 
 def cases(modules: Iterable[str] = ()) -> Iterator[Any]:

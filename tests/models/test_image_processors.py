@@ -12,9 +12,9 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from idunno.inputs.images.preprocessing import picture
 from idunno.models.configs import read_configs
-from idunno.models.contract import PictureRule, Port
-from idunno.worker.tensors.pictures import picture
+from idunno.models.signature import PictureRule, Port
 
 torch = pytest.importorskip("torch")
 transforms = pytest.importorskip("torchvision.transforms")

@@ -16,7 +16,7 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer, OneHotEncoder, StandardScaler
 from sklearn.svm import SVC
 
-from idunno.worker.loaders import row_wise
+from idunno.runtimes.common import row_wise
 from tests.models.samples import pandas
 from tests.unit.worker.python_models import Process, serve  # noqa: F401
 

@@ -16,9 +16,9 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, NotFound
-from idunno.coordinator.machine.names import input_name, output_name
-from idunno.scheduler.core.api import DEPLOY, GET_JOB, ROLLBACK, DeployModel, FileVersion, GetJob, RollbackModel
-from idunno.scheduler.core.application_api import (
+from idunno.coordinator.state_machine.schema.names import input_name, output_name
+from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest, StoredAnswer
+from idunno.scheduler.api.applications import (
     APPLICATIONS,
     PROMOTE,
     REMOVE_APPLICATION,
@@ -31,7 +31,7 @@ from idunno.scheduler.core.application_api import (
     Stage,
     Variant,
 )
-from idunno.scheduler.core.request_api import SUBMIT_REQUEST, DurableRequest, StoredAnswer
+from idunno.scheduler.api.calls import DEPLOY, GET_JOB, ROLLBACK, DeployModel, FileVersion, GetJob, RollbackModel
 from idunno.sdfs.client.file_client import source_of
 from tests.simulation.clients import GET_S, PUT_S, VERIFY_S, Client
 from tests.simulation.models import answer_to

@@ -21,10 +21,10 @@ import msgspec
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, NotFound
-from idunno.client.locate import Door, Place, TcpDoor
-from idunno.client.session import Link, Session
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX
-from idunno.scheduler.core.api import (
+from idunno.client.connection.locate import Door, Place, TcpDoor
+from idunno.client.connection.session import Link, Session
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
+from idunno.scheduler.api.calls import (
     DEPLOY,
     GET_JOB,
     GET_MODEL,

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from blake3 import blake3
 
 from idunno.base.ids import BlockId
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX, SMALL_BYTES_MAX
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, SMALL_BYTES_MAX
 from idunno.node.node import Node
 from idunno.sdfs.core.api import PutAnswer
 from tests.simulation.clients import PUT_S, Promises

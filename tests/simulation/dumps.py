@@ -21,9 +21,9 @@ from idunno.base.ids import NodeId, Term
 from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import MemberAddress
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import NodeRecord, TokenRecord
-from idunno.coordinator.machine.roster import Roster
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord
+from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.node.directory.identity import KnownPeers
 from idunno.node.services.dump import MACHINE_FILE
 from idunno.wire.certificates import fingerprint

@@ -9,9 +9,9 @@ import random
 
 import msgspec
 
+from idunno.features.durable.service import DurableRequests
 from idunno.node.node import Node
-from idunno.node.services.durable_requests import DurableRequests
-from idunno.scheduler.core.api import PREDICT, PredictFile, Prediction
+from idunno.scheduler.api.calls import PREDICT, PredictFile, Prediction
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Call
 from tests.simulation.models import answer_to

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 from idunno.base.errors import IdunnoError
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import EnrollAnswer
+from idunno.node.admin.init_and_join import enroll
 from idunno.node.directory.identity import KnownPeers
-from idunno.node.offline.init_and_join import enroll
 from tests.simulation.disk import DiskView
 from tests.simulation.loop import new_loop
 from tests.simulation.machine import PORT, SEGMENT_BYTES, Machine

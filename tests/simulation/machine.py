@@ -19,14 +19,14 @@ import msgspec
 
 from idunno.base.errors import Corrupt, IdunnoError
 from idunno.base.ids import Index, NodeId
-from idunno.coordinator.machine.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
 from idunno.grep.engine import Search
 from idunno.grep.messages import LineBatch, NodeResult, Order
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import PEERS_FILE, Identity, KnownPeers, Secrets, encode_peers
 from idunno.node.node import Node
 from idunno.node.platform import Platform
-from idunno.worker.model_process import Runner
+from idunno.worker.hosting.process import Runner
 from tests.simulation.disk import DiskView, SimDisk
 from tests.simulation.gateway import answer_durable_requests
 from tests.simulation.loop import SimLoop, State, new_loop

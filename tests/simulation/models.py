@@ -18,10 +18,10 @@ import msgspec
 
 from idunno.base.disk import Disk
 from idunno.base.errors import ModelFailed
-from idunno.coordinator.machine.latency import TimingTotal
-from idunno.models.contract import Contract
-from idunno.worker.model_process import ModelDied
-from idunno.worker.protocol import Counted, Loaded, Ran
+from idunno.base.latency import TimingTotal
+from idunno.ipc.control import Counted, Loaded, Ran
+from idunno.models.signature import Contract
+from idunno.worker.hosting.process import ModelDied
 
 READ_MAX = 1 << 30
 BROKEN, SIGNS = b"broken", b"signed "

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final, TextIO
 
-from idunno.coordinator.machine.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
 from tests.simulation.admin import Admin
 from tests.simulation.applications import ApplicationUser
 from tests.simulation.checkers import Checkers

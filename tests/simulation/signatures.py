@@ -15,9 +15,9 @@ from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.coordinator import enrolment
+from idunno.node.admin import init_and_join
+from idunno.node.admin.init_and_join import Newcomer
 from idunno.node.members import cluster_keys
-from idunno.node.offline import init_and_join
-from idunno.node.offline.init_and_join import Newcomer
 from idunno.wire import certificates
 from idunno.wire.calls import Role
 

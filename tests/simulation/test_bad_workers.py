@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from idunno.scheduler.core.health import SetAside
+from idunno.scheduler.core.dispatch.health import SetAside
 from tests.seeds import cases
 from tests.simulation.scenario import Cluster, make
 from tests.simulation.world import World
@@ -26,7 +26,7 @@ def set_aside(cluster: Cluster) -> list[SetAside]:
 
 @pytest.mark.parametrize("bad", cases([2], [1]))
 def test_workers_that_fail_every_task_lose_no_query_and_come_back_when_they_are_mended(bad: int, monkeypatch) -> None:
-    monkeypatch.setattr("idunno.scheduler.core.health.PAUSE_MAX_MS", PAUSE_MAX_MS)
+    monkeypatch.setattr("idunno.scheduler.core.dispatch.health.PAUSE_MAX_MS", PAUSE_MAX_MS)
     cluster = make(f"{bad} bad workers", 4, clients=1)
 
     async def story(world: World) -> None:

@@ -5,10 +5,10 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from idunno.client.base import new_request
+from idunno.client.connection.base import new_request
 from idunno.coordinator.clock import HOLD_MS
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.commands import DeleteFile, PutSmall, SetTimeBack
+from idunno.coordinator.state_machine.schema.commands import DeleteFile, PutSmall, SetTimeBack
+from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Actor, Role
 from tests.simulation.machine import Machine
 from tests.simulation.scenario import Cluster

@@ -8,7 +8,7 @@ import pytest
 
 from idunno.consensus.core.quorum import majority, reached
 from idunno.consensus.core.raft import Raft
-from idunno.coordinator.machine.namespace import Namespace
+from idunno.coordinator.state_machine.state.namespace import Namespace
 from tests.simulation.consistency import consistent
 
 

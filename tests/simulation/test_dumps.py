@@ -4,13 +4,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from idunno.base.ids import Index
+from idunno.client.admin.backups import Snapshot
+from idunno.client.admin.dumps import DumpMade
 from idunno.client.api import Cluster as Connected
-from idunno.client.backups import Snapshot
-from idunno.client.dumps import DumpMade
 from idunno.coordinator import backup_file
-from idunno.coordinator.machine.commands import PutSmall
+from idunno.coordinator.state_machine.schema.commands import PutSmall
+from idunno.node.admin.restore import read_backup
 from idunno.node.node import Node
-from idunno.node.offline.restore import read_backup
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Actor, Role
 from tests.simulation.clients import Client

@@ -10,11 +10,11 @@ import pytest
 
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
-from idunno.client.base import new_request
+from idunno.client.connection.base import new_request
 from idunno.consensus.core.messages import TimeoutNow
 from idunno.coordinator.api import UpgradeAnswer
-from idunno.coordinator.machine.commands import AddToken, AddUser, Command, RaiseVersion
-from idunno.coordinator.machine.records import UserRecord
+from idunno.coordinator.state_machine.schema.commands import AddToken, AddUser, Command, RaiseVersion
+from idunno.coordinator.state_machine.schema.records import UserRecord
 from idunno.node.node import Node
 from idunno.wire.calls import Actor, Role
 from tests.simulation.machine import Machine

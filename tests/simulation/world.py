@@ -20,9 +20,9 @@ from idunno.base.ids import Index, NodeId
 from idunno.base.version import VERSION
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import MemberAddress
-from idunno.coordinator.machine.commands import FORMAT, AddUser, Entry, Genesis, encode_entry
-from idunno.coordinator.machine.records import MACHINE_VERSION, NodeRecord, TokenRecord, UserRecord
-from idunno.coordinator.machine.voter_policy import voters_of
+from idunno.coordinator.state_machine.schema.commands import FORMAT, AddUser, Entry, Genesis, encode_entry
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, NodeRecord, TokenRecord, UserRecord
+from idunno.coordinator.state_machine.voter_policy import voters_of
 from idunno.node.directory.identity import KnownPeers
 from idunno.node.node import Node
 from idunno.wire.calls import Actor, Role
@@ -146,7 +146,7 @@ class World:
     # -- making ------------------------------------------------------------------------------------
 
     async def _make_cluster(self) -> None:
-        """As idunno/node/offline/init_and_join.py's make_cluster does, with disks and certificates
+        """As idunno/node/admin/init_and_join.py's make_cluster does, with disks and certificates
         of this world."""
         self.node_token, token_id, secret_hash = make_token(fingerprint(CA), _Secret())
         records = tuple(

@@ -62,10 +62,10 @@ NOT_IN_A_NODE = (
     # the top of a file.
     *("cryptography.x509", "ctypes", "gzip", "multiprocessing", "shutil", "tarfile", "tempfile", "zipfile"),
     *(
-        "idunno.node.offline.init_and_join",
-        "idunno.node.offline.up_and_down",
-        "idunno.node.offline.recover",
-        "idunno.node.offline.restore",
+        "idunno.node.admin.init_and_join",
+        "idunno.node.admin.up_and_down",
+        "idunno.node.admin.recover",
+        "idunno.node.admin.restore",
         "idunno.grep.child",
     ),
 )

@@ -24,8 +24,8 @@ from idunno.base.tasks import Tasks
 from idunno.consensus.core.quorum import majority
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.coordinator import Coordinator
-from idunno.coordinator.machine.commands import ConfirmDigest, TakeDigest
-from idunno.coordinator.machine.effects import DigestDue, DigestTold, Effect
+from idunno.coordinator.state_machine.schema.commands import ConfirmDigest, TakeDigest
+from idunno.coordinator.state_machine.schema.effects import DigestDue, DigestTold, Effect
 from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role
 
 log = logging.getLogger("idunno.coordinator")

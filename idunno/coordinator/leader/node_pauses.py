@@ -8,7 +8,7 @@ from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.times import iso_time
 from idunno.coordinator.api import NODE_PAUSE, NODE_RESUME, NodePause, PauseNode, ResumeNode
 from idunno.coordinator.coordinator import Coordinator
-from idunno.coordinator.machine import commands as c
+from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.views import node_pause
 from idunno.wire.calls import Actor, Call, Registrar
 

@@ -19,10 +19,10 @@ from idunno.base.tasks import Tasks
 from idunno.coordinator.api import NODE_LEAVE, NODE_REMOVE, GoneNode, LeaveNode, RemoveDead
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.leader.voter_changes import Elector
-from idunno.coordinator.machine.commands import RemoveNode
-from idunno.coordinator.machine.records import NodeRecord
 from idunno.coordinator.messages import LEFT
 from idunno.coordinator.ports import passed_on
+from idunno.coordinator.state_machine.schema.commands import RemoveNode
+from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.wire.calls import Actor, Call, Empty, Lane, Peers, Registrar, left_s
 
 log = logging.getLogger("idunno.coordinator")

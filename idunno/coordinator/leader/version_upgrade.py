@@ -15,9 +15,9 @@ from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.version import VERSION
 from idunno.coordinator.api import UPGRADE, UPGRADE_CHECK, Upgrade, UpgradeAnswer, UpgradeNode
 from idunno.coordinator.coordinator import Coordinator
-from idunno.coordinator.machine.commands import RaiseVersion
-from idunno.coordinator.machine.records import NodeRecord
 from idunno.coordinator.messages import KNOWS, Knows
+from idunno.coordinator.state_machine.schema.commands import RaiseVersion
+from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.wire.calls import Actor, Call, Empty, Method, Peers, Registrar
 
 ASK_S: Final = 3.0

@@ -25,18 +25,18 @@ from idunno.models.kinds.unknown import refusal
 
 GROUP: Final = "idunno.kinds"
 BUILT_IN: Final = {
-    "mlserver": "idunno.models.kinds.mlserver:KIND",
-    "mlflow": "idunno.models.kinds.mlflow:KIND",
-    "bentoml": "idunno.models.kinds.bentoml:KIND",
-    "torchserve": "idunno.models.kinds.torchserve:KIND",
-    "python": "idunno.models.kinds.python:KIND",
-    "onnx": "idunno.models.kinds.onnx:KIND",
-    "tensorflow": "idunno.models.kinds.tensorflow:SAVED_MODEL",
-    "keras": "idunno.models.kinds.tensorflow:KERAS",
-    "pytorch": "idunno.models.kinds.pytorch:KIND",
-    "xgboost": "idunno.models.kinds.boosters:XGBOOST",
-    "lightgbm": "idunno.models.kinds.boosters:LIGHTGBM",
-    "sklearn": "idunno.models.kinds.sklearn:KIND",
+    "mlserver": "idunno.runtimes.mlserver.find:KIND",
+    "mlflow": "idunno.runtimes.mlflow.find:KIND",
+    "bentoml": "idunno.runtimes.bentoml.find:KIND",
+    "torchserve": "idunno.runtimes.torchserve.find:KIND",
+    "python": "idunno.runtimes.python.find:KIND",
+    "onnx": "idunno.runtimes.onnx.find:KIND",
+    "tensorflow": "idunno.runtimes.tensorflow.find:SAVED_MODEL",
+    "keras": "idunno.runtimes.tensorflow.find:KERAS",
+    "pytorch": "idunno.runtimes.pytorch.find:KIND",
+    "xgboost": "idunno.runtimes.boosters.find:XGBOOST",
+    "lightgbm": "idunno.runtimes.boosters.find:LIGHTGBM",
+    "sklearn": "idunno.runtimes.sklearn.find:KIND",
 }
 """The first that recognises a path has it. Those whose folders hold other models come first."""
 ENTRY: Final = "idunno-entry.json"

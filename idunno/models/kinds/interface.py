@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
-from idunno.models.contract import Contract, Port
+from idunno.models.signature import Contract, Port
 
 Form: TypeAlias = Literal["array", "arrays", "frame", "texts", "pictures", "bytes", "values"]
 """What a batch is: a numpy array, a dict of them by input, a pandas DataFrame, or a list of texts,

@@ -13,12 +13,12 @@ from typing import Any, Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
-from idunno.gateway.core.dialects import check_dialect
-from idunno.gateway.messages import GRPC
+from idunno.gateway.control.messages import GRPC
+from idunno.gateway.protocols.registry import check_dialect
 from idunno.node.system.disk import replace_file
 
 HTTP_ADDRESSES_MAX: Final = 64
-"""Their sockets go to the gateway in one packet (worker/packets.py)."""
+"""Their sockets go to the gateway in one packet (ipc/packets.py)."""
 CONFIG_FILE: Final = "node.toml"
 SIZES: Final = {"MB": 10**6, "GB": 10**9, "TB": 10**12, "MiB": 2**20, "GiB": 2**30, "TiB": 2**40}
 

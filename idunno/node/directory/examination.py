@@ -22,8 +22,8 @@ from cryptography.hazmat.primitives import serialization
 from idunno.base.open_files import shortage
 from idunno.base.os_errors import reason
 from idunno.base.version import VERSION
-from idunno.coordinator.machine.records import MACHINE_VERSION
-from idunno.diagnosis.core.findings import Facts
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.features.doctor.core.findings import Facts
 from idunno.node.directory.config import NodeConfig
 
 TEST_BYTES: Final = 8 * 1024 * 1024

@@ -17,8 +17,8 @@ from typing import Final
 from idunno.base import tasks
 from idunno.base.disk import Disk
 from idunno.base.errors import IdunnoError, InvalidArgument, PermissionDenied
-from idunno.coordinator.machine.roster import Roster
 from idunno.coordinator.messages import CA_KEY, CaKey
+from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.node.directory.identity import Secrets
 from idunno.wire.calls import Call, Empty, Registrar
 from idunno.wire.certificates import is_key_of

@@ -9,7 +9,7 @@ from typing import Final
 from idunno.base.errors import Conflict, IdunnoError, Incompatible, InvalidArgument, NotFound, PermissionDenied
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.coordinator import Coordinator
-from idunno.coordinator.machine.commands import UpdateNode
+from idunno.coordinator.state_machine.schema.commands import UpdateNode
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import Actor, Role
 

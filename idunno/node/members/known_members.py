@@ -20,7 +20,7 @@ from idunno.base.disk import Disk
 from idunno.base.errors import CATCHING_UP, IdunnoError, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import MemberAddress
-from idunno.coordinator.machine.roster import Roster
+from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.node.directory.config import parse_address
 from idunno.node.directory.identity import PEERS_FILE, KnownPeers, encode_peers
 from idunno.wire.calls import Actor, Peer, Role

@@ -17,8 +17,8 @@ from typing import Final, cast
 
 from idunno.base.errors import InvalidArgument, Unauthenticated, Unavailable
 from idunno.base.os_errors import reason
-from idunno.coordinator.machine.records import TokenRecord
 from idunno.coordinator.messages import CHECK_ADDRESS, CheckAddress, CheckAddressAnswer
+from idunno.coordinator.state_machine.schema.records import TokenRecord
 from idunno.node.directory.config import parse_address
 from idunno.wire.calls import Call, Caller, Registrar, Role
 from idunno.wire.sockets import open_udp, serve_tcp

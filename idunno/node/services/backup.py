@@ -21,8 +21,8 @@ from idunno.base.version import VERSION
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
 from idunno.coordinator.coordinator import Coordinator
-from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.machine_snapshots import Fetch, holders, small_blocks
+from idunno.coordinator.state_machine.machine import Machine
 from idunno.sdfs.small.store import SmallStore
 from idunno.wire.calls import Call, Lane, Peers, Registrar
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from idunno.base.times import iso_time
 from idunno.coordinator.api import CLOCK, SET_CLOCK, ClockAnswer, NodeClock, SetClock
 from idunno.coordinator.coordinator import Coordinator
-from idunno.coordinator.machine.commands import SetTimeBack
+from idunno.coordinator.state_machine.schema.commands import SetTimeBack
 from idunno.membership.core.clocks import SKEW_TO_TELL_MS
 from idunno.membership.detector import Membership
 from idunno.node.system.clocks import Clocks

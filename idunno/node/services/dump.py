@@ -26,9 +26,9 @@ from idunno.base.version import VERSION
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator import backup_file
 from idunno.coordinator.api import DUMP, Dump, Dumped, DumpPart
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import MACHINE_VERSION
-from idunno.coordinator.machine.roster import Roster
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.membership.detector import Membership
 from idunno.scheduler.service import SchedulerService
 from idunno.sdfs.small.store import SmallStore

@@ -8,8 +8,8 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.machine import Machine
-from idunno.scheduler.core.setup_api import SETUP, AskSetup, Setup
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.scheduler.api.setup import SETUP, AskSetup, Setup
 from idunno.wire.calls import Call, Peers, Registrar
 
 ASKED_MAX: Final = 100

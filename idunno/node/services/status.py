@@ -22,14 +22,14 @@ from idunno.coordinator.api import (
     Status,
     StatusAnswer,
 )
-from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
+from idunno.coordinator.state_machine.machine import Machine
 from idunno.membership.detector import Membership
 from idunno.node.members.known_members import Known
 from idunno.node.services.attention import UnreadyModel
 from idunno.node.services.status_report import BLOCKS_TOLD_MAX, LeaderView, Seen, members, state_since_ms, status
 from idunno.scheduler.service import SchedulerService
-from idunno.scheduler.views import model_info, versions_that_can_serve
+from idunno.scheduler.state.views import model_info, versions_that_can_serve
 from idunno.sdfs.leader.leader import Leading
 from idunno.wire.calls import Actor, Call, Empty, Peers, Registrar, Role
 

@@ -16,7 +16,7 @@ from idunno.base.errors import WHEN_LOST
 from idunno.base.ids import NodeId
 from idunno.base.version import VERSION
 from idunno.coordinator.api import Member, StatusAnswer
-from idunno.coordinator.machine.records import COPIES_WANTED, NodeRecord
+from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord
 from idunno.coordinator.views import paused
 from idunno.membership.core.messages import MemberView
 from idunno.node.services.attention import UnreadyModel, attention

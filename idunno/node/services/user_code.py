@@ -7,20 +7,20 @@ from typing import Final
 
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.machine.effects import Effect, RosterChanged, VersionMade
+from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged, VersionMade
+from idunno.features.training.service.attempt import Attempts
+from idunno.features.training.service.handlers import TrainingCalls
+from idunno.features.training.service.records import Records
+from idunno.features.training.service.trainer import Coordinator, Trainer
 from idunno.node.directory.config import NodeConfig, parse_size
-from idunno.node.services.trainings import TrainingCalls
-from idunno.scheduler.core.model_placement import eligible
+from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.scheduler.core.placement.holders import eligible
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.training_names import TRAININGS
 from idunno.wire.calls import Peers, Registrar
-from idunno.worker.code_of_models import CodeOfModels
 from idunno.worker.environments.environments import Environments
-from idunno.worker.sandbox.limits import Limits
-from idunno.worker.sandboxes import Sandboxes
-from idunno.worker.training.attempt import Attempts
-from idunno.worker.training.records import Records
-from idunno.worker.training.trainer import Coordinator, Trainer
+from idunno.worker.hosting.model_code import CodeOfModels
 
 MEMORY_PERCENT: Final = 80
 """Of what the node may use, for one process: a model that is tried alone must leave the node

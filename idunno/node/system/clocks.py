@@ -11,7 +11,7 @@ from typing import Final
 
 from idunno.base.times import iso_time
 from idunno.coordinator.clock import NEVER_SET_MS, ClusterClock
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
 from idunno.membership.core.clocks import SKEW_TO_TELL_MS, how_long
 from idunno.membership.detector import Membership
 

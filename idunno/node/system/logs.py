@@ -23,7 +23,7 @@ from typing import Final
 
 from idunno.base.safe_logs import kind_of, text_of, trace_of
 from idunno.grep.log_tail import LogTail
-from idunno.scheduler.printed_lines import without_lines
+from idunno.scheduler.state.printed_lines import without_lines
 
 LOG_BYTES_MAX: Final = 16 * 1024 * 1024
 LOG_FILES_KEPT: Final = 4

@@ -23,7 +23,7 @@ from idunno.base.buffers import HUGE_BYTES, huge
 from idunno.base.disk import Buffer
 from idunno.base.errors import Corrupt, DeadlineExceeded, Exhausted, IdunnoError, NotFound, Unavailable
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.sdfs.client.retry import Asker
 from idunno.sdfs.core.api import READ_BLOCK, BlockCopies, ReadBlock
 from idunno.sdfs.core.block_id import Offload, block_id

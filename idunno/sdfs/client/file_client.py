@@ -29,7 +29,7 @@ from idunno.base.errors import (
     Unavailable,
 )
 from idunno.base.ids import check_file_name
-from idunno.coordinator.machine.records import COPIES_WANTED, SMALL_BYTES_MAX, Block
+from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, SMALL_BYTES_MAX, Block
 from idunno.sdfs.client.download import Sink, download, fetch
 from idunno.sdfs.client.file_calls import QUESTION_S, FileCalls
 from idunno.sdfs.client.retry import PATIENCE_S, Asker, EntryNode, Waits

@@ -23,7 +23,7 @@ import msgspec
 from idunno.base.disk import Buffer
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, InvalidArgument, StaleTerm, when_left_out
 from idunno.base.ids import BlockId, NodeId
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX, Block
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, Block
 from idunno.sdfs.client.retry import ATTEMPT_S, PATIENCE_S, Asker
 from idunno.sdfs.core.api import BEGIN, WRITE_BLOCK, Begin, BeginAnswer, BlockCopies, WriteBlock, WriteBlockAnswer
 from idunno.sdfs.core.block_id import Offload, block_id

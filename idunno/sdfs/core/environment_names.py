@@ -9,8 +9,8 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final
 
-from idunno.coordinator.machine.names import SYSTEM
-from idunno.coordinator.machine.records import ModelFile
+from idunno.coordinator.state_machine.schema.names import SYSTEM
+from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models import requirements
 
 ENVIRONMENTS: Final = f"{SYSTEM}environments/"

@@ -19,7 +19,7 @@ from blake3 import blake3
 
 from idunno.base.disk import Space
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.records import COPIES_WANTED
+from idunno.coordinator.state_machine.schema.records import COPIES_WANTED
 from idunno.sdfs.core.config import SdfsConfig
 
 SPARES_MAX: Final = 8

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from idunno.base.ids import BlockId, NodeId
-from idunno.coordinator.machine.records import COPIES_WANTED, Block
-from idunno.coordinator.machine.trash import TrashEntry
+from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, Block
+from idunno.coordinator.state_machine.state.trash import TrashEntry
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.placement import Candidate, floor_of
 

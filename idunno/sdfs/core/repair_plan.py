@@ -24,7 +24,7 @@ from itertools import islice
 from typing import Final
 
 from idunno.base.ids import BlockId, NodeId
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX, COPIES_WANTED
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, COPIES_WANTED
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.placement import Candidate, rank, spread, unable
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from idunno.coordinator.machine.names import SYSTEM, model_directory, model_of
+from idunno.coordinator.state_machine.schema.names import SYSTEM, model_directory, model_of
 
 TRAININGS: Final = f"{SYSTEM}trainings/"
 

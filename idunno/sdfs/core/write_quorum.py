@@ -7,8 +7,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from idunno.base.errors import Exhausted, InvalidArgument
-from idunno.coordinator.machine.records import COPIES_WANTED
-from idunno.coordinator.machine.roster import Roster
+from idunno.coordinator.state_machine.schema.records import COPIES_WANTED
+from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.sdfs.core.api import PutAnswer
 
 

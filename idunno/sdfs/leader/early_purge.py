@@ -16,8 +16,8 @@ from typing import Final
 from idunno.base import tasks
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.commands import Purge
 from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.schema.commands import Purge
 from idunno.sdfs.core.block_map import Locator
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.purge_plan import Choice, Disk, blocks_of, for_machines, for_puts, lacking

@@ -25,13 +25,13 @@ from typing import Any, Final
 from idunno.base import tasks
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.commands import Command, DeleteFile, Expire, ExpireJob, Purge, RemoveOrphan
-from idunno.coordinator.machine.ledger import FINISHED, JOBS_MAX
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.names import JOBS, MODELS, SYSTEM, behind, job_directory, job_of
-from idunno.coordinator.machine.trash import TrashEntry, expired
 from idunno.coordinator.ports import Coordination
-from idunno.models.contract import CONTRACTS
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.commands import Command, DeleteFile, Expire, ExpireJob, Purge, RemoveOrphan
+from idunno.coordinator.state_machine.schema.names import JOBS, MODELS, SYSTEM, behind, job_directory, job_of
+from idunno.coordinator.state_machine.state.ledger import FINISHED, JOBS_MAX
+from idunno.coordinator.state_machine.state.trash import TrashEntry, expired
+from idunno.models.signature import CONTRACTS
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.environment_names import ENVIRONMENTS, WHEEL_LISTS, environment_folder
 from idunno.sdfs.core.training_names import record_of

@@ -17,10 +17,16 @@ from typing import Final
 from idunno.base import tasks
 from idunno.base.errors import WHEN_FULL, WHEN_LOST, IdunnoError, InvalidArgument, NoQuorum, NotLeader, PermissionDenied
 from idunno.base.ids import BlockId, NodeId, Term
-from idunno.coordinator.machine.commands import AbortPut
-from idunno.coordinator.machine.effects import BlocksFreed, Effect, RetentionChanged, RosterChanged, VersionMade
-from idunno.coordinator.machine.records import OpenPut
 from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.schema.commands import AbortPut
+from idunno.coordinator.state_machine.schema.effects import (
+    BlocksFreed,
+    Effect,
+    RetentionChanged,
+    RosterChanged,
+    VersionMade,
+)
+from idunno.coordinator.state_machine.schema.records import OpenPut
 from idunno.sdfs.core.api import REPAIR, Repair, RepairAnswer, Replica
 from idunno.sdfs.core.block_map import LOCATE_BLOCKS_MAX, Locator
 from idunno.sdfs.core.config import SdfsConfig

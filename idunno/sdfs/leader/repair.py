@@ -17,8 +17,8 @@ from typing import Any, Final
 from idunno.base.errors import WHEN_FULL, Conflict, IdunnoError, NotFound
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX, Block, NodeRecord
 from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, Block, NodeRecord
 from idunno.sdfs.core.api import RepairAnswer, StoreNode
 from idunno.sdfs.core.block_map import Locator
 from idunno.sdfs.core.config import SdfsConfig

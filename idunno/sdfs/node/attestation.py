@@ -19,8 +19,8 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.ids import BlockId, NodeId
-from idunno.coordinator.machine.block_checks import BLOCKS_MAX
-from idunno.coordinator.machine.roster import Roster
+from idunno.coordinator.state_machine.state.block_checks import BLOCKS_MAX
+from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.sdfs.core.api import BlockCopies
 from idunno.sdfs.core.block_id import check_block_id
 from idunno.sdfs.core.messages import ATTEST, Attest, AttestAnswer

@@ -31,7 +31,7 @@ from idunno.base.errors import (
     Unavailable,
 )
 from idunno.base.ids import BlockId, NodeId, Term
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.sdfs.core.api import READ_BLOCK, WRITE_BLOCK, CopyFailure, ReadBlock, WriteBlock, WriteBlockAnswer
 from idunno.sdfs.core.block_id import check_block_id
 from idunno.sdfs.core.config import SdfsConfig

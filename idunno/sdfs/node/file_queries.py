@@ -15,11 +15,11 @@ from typing import Any, Final
 from idunno.base.errors import Corrupt, IdunnoError, InvalidArgument, NotFound, NotReady, Unavailable
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.times import iso_time
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.namespace import Namespace
-from idunno.coordinator.machine.permissions import check_read, may_read
-from idunno.coordinator.machine.records import Block, NodeRecord, VersionRecord
 from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.permissions import check_read, may_read
+from idunno.coordinator.state_machine.schema.records import Block, NodeRecord, VersionRecord
+from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.sdfs.core.api import (
     LIST,
     READ_BLOCK,

@@ -14,13 +14,13 @@ from typing import Final
 from idunno.base.errors import IdunnoError, InvalidArgument, Unconfirmed
 from idunno.base.ids import NodeId
 from idunno.base.times import iso_time
-from idunno.coordinator.machine.commands import Purge, RestoreTrash, SetRetention
-from idunno.coordinator.machine.leaps import Leaps, time_after
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.names import SYSTEM
-from idunno.coordinator.machine.results import Purged, Restored
-from idunno.coordinator.machine.trash import TrashEntry
 from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.commands import Purge, RestoreTrash, SetRetention
+from idunno.coordinator.state_machine.schema.names import SYSTEM
+from idunno.coordinator.state_machine.schema.results import Purged, Restored
+from idunno.coordinator.state_machine.state.leaps import Leaps, time_after
+from idunno.coordinator.state_machine.state.trash import TrashEntry
 from idunno.sdfs.core.api import (
     EMPTY_TRASH,
     LIST_TRASH,

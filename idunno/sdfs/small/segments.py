@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from idunno.base.disk import Buffer, Disk, File
 from idunno.base.errors import DiskFailed
 from idunno.base.ids import BlockId
-from idunno.coordinator.machine.records import SMALL_BYTES_MAX
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
 from idunno.sdfs.core.block_id import Offload
 
 log = logging.getLogger("idunno.sdfs")

@@ -34,7 +34,7 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import BlockId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.sdfs.core.block_id import Digest, check_block_id
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.pins import Pins

@@ -13,7 +13,7 @@ from typing import Final
 from idunno.base.disk import Disk
 from idunno.base.errors import NotFound
 from idunno.base.ids import BlockId
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.sdfs.core.block_id import Digest
 
 DIRECTORY: Final = "quarantine"

@@ -17,7 +17,7 @@ from typing import Final
 
 from idunno.base import tasks
 from idunno.base.errors import DiskFailed, NotFound
-from idunno.coordinator.machine.records import BLOCK_BYTES_MAX
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.small.scrub import SmallScrubber
 from idunno.sdfs.store.blocks import BlockStore

@@ -17,8 +17,8 @@ from typing import Final
 from idunno.base import tasks
 from idunno.base.errors import DiskFailed, IdunnoError
 from idunno.base.ids import BlockId
-from idunno.coordinator.machine.machine import Machine
 from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.machine import Machine
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.store.blocks import BlockStore
 

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 
 from idunno.base.errors import ModelFailed
-from idunno.scheduler.core.load_costs import MEMORY_BASE, guessed_memory, in_words, stay_ms
+from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, guessed_memory, in_words, stay_ms
 
 STEP: Final = 1.1
 """Needs are rounded up to the next power of this, so that small changes do not count."""

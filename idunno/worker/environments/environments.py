@@ -16,24 +16,24 @@ from weakref import WeakValueDictionary
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import ModelFile
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.ipc.last_lines import LastLines
 from idunno.models import requirements
 from idunno.models.kinds import kind
-from idunno.scheduler.core.messages import Assignment
-from idunno.scheduler.unconfined import is_trusted, refusal
+from idunno.sandbox.host.limits import megabytes
+from idunno.sandbox.host.one_shot import finished
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.scheduler.core.common.messages import Assignment
+from idunno.scheduler.state.unconfined import is_trusted, refusal
 from idunno.sdfs.core.environment_names import environment_folder, is_wheel, requirements_file
-from idunno.worker import stored_files
-from idunno.worker.code_of_models import CodeOfModels
-from idunno.worker.contracts import STORE_S
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
-from idunno.worker.helper_process import finished
-from idunno.worker.last_lines import LastLines
-from idunno.worker.sandbox.limits import megabytes
-from idunno.worker.sandboxes import Sandboxes
-from idunno.worker.stored_files import Files, on_disk
+from idunno.worker.hosting.model_code import CodeOfModels
+from idunno.worker.storage import stored_files
+from idunno.worker.storage.signatures import STORE_S
+from idunno.worker.storage.stored_files import Files, on_disk
 
 FOLDER: Final = "environments"
 RESOLVING: Final = "resolving requirements.txt"

@@ -18,10 +18,10 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from idunno.base.errors import ModelFailed
+from idunno.sandbox.host import folders
+from idunno.sandbox.host.limits import megabytes
 from idunno.worker.environments.wheel_lists import Wheel
-from idunno.worker.sandbox import folders
-from idunno.worker.sandbox.limits import megabytes
-from idunno.worker.stored_files import on_disk
+from idunno.worker.storage.stored_files import on_disk
 
 
 class Installed:

@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import ModelFailed
-from idunno.worker.code_of_models import Unresolvable
+from idunno.ipc.last_lines import LastLines
+from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.one_shot import finished
+from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.environments.pip_settings import PipSettings, pip_settings
 from idunno.worker.environments.wheel_lists import Wheel
-from idunno.worker.helper_process import finished
-from idunno.worker.last_lines import LastLines
-from idunno.worker.sandbox.limits import Limits
-from idunno.worker.sandboxes import Sandboxes
-from idunno.worker.stored_files import on_disk
+from idunno.worker.hosting.model_code import Unresolvable
+from idunno.worker.storage.stored_files import on_disk
 
 BROUGHT: Final = "brought"
 """The folder with the model's own wheels, below the one in which the resolver works."""

@@ -16,8 +16,8 @@ import msgspec
 
 from idunno.base.errors import Conflict, NotFound
 from idunno.sdfs.core.environment_names import WHEEL_LISTS
-from idunno.worker import stored_files
-from idunno.worker.stored_files import Files, on_disk
+from idunno.worker.storage import stored_files
+from idunno.worker.storage.stored_files import Files, on_disk
 
 PLATFORM: Final = f"{sys.implementation.cache_tag}-{os.uname().machine}"
 

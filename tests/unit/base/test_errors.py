@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import BY_CODE, IdunnoError, InternalError, from_code
-from idunno.cli.running import FAILED, UNKNOWN, exit_code_of
+from idunno.cli.common.running import FAILED, UNKNOWN, exit_code_of
 from idunno.wire.codec import decode_error, encode_error
 
 PAGE = Path(__file__).parents[3] / "docs" / "errors.md"

@@ -15,8 +15,8 @@ import uvloop
 from idunno.base.errors import WHEN_FULL, WHEN_MANY_OPEN, ModelFailed, when_left_out
 from idunno.base.open_files import USUAL_MAX, lower_limit, raise_limit, shortage
 from idunno.base.os_errors import reason
-from idunno.worker.model_process import ChildFactory
-from idunno.worker.sandboxes import Sandboxes
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.hosting.process import ChildFactory
 
 
 @pytest.fixture(autouse=True)

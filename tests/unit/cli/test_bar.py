@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from idunno.cli import render
-from idunno.cli.bar import drawn
-from idunno.cli.running import note
-from idunno.cli.wait_reason import WaitReason
+from idunno.cli.common import render
+from idunno.cli.common.bar import drawn
+from idunno.cli.common.running import note
+from idunno.cli.common.wait_reason import WaitReason
 
 
 class Screen(io.StringIO):

@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from idunno.models import model_toml
-from idunno.models.contract import UNTRIED, Contract, PictureRule, Port, contract_name, encode
-from idunno.worker.runtimes import BatchRejected
+from idunno.models.signature import UNTRIED, Contract, PictureRule, Port, contract_name, encode
+from idunno.runner.interface.model import BatchRejected
 from tests.unit.cli.support import Terminal
 from tests.unit.client.fake import model
 

@@ -8,7 +8,7 @@ import click
 import pytest
 
 from idunno.base.errors import PermissionDenied
-from idunno.cli import files
+from idunno.cli.commands import files
 from tests.unit.cli.support import Terminal
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from idunno.scheduler.core.api import OutputInfo, TaskCounts
+from idunno.scheduler.api.calls import OutputInfo, TaskCounts
 from tests.unit.cli.support import Terminal
 from tests.unit.client.fake import job_info, model
 from tests.unit.client.test_models_and_jobs import part

@@ -11,7 +11,7 @@ from tests.unit.cli.support import Terminal
 
 
 def test_a_cluster_on_this_machine(idunno: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from idunno.node.offline import up_and_down
+    from idunno.node.admin import up_and_down
 
     calls: list[Any] = []
 
@@ -90,7 +90,7 @@ def test_a_purge_by_yes_needs_no_directory(idunno: Terminal, cluster: Path) -> N
 
 
 def test_a_purge_on_a_terminal_is_asked_for(idunno: Terminal, cluster: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.cli.local_nodes.can_ask", lambda: True)
+    monkeypatch.setattr("idunno.cli.commands.local_nodes.can_ask", lambda: True)
     questions: list[str] = []
 
     def confirm(question: str, *, err: bool) -> bool:
@@ -124,7 +124,7 @@ def test_adopting_says_where_the_old_files_are(
     idunno: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answer = {"name": "n3", "blocks": 1, "quarantined": 0, "aside": "recovered-from-abababab"}
-    monkeypatch.setattr("idunno.node.offline.adopt.adopt", lambda *_, **__: answer)
+    monkeypatch.setattr("idunno.node.admin.adopt.adopt", lambda *_, **__: answer)
     adopted = idunno.ok("join", "10.0.0.1:7400", "--adopt", "--token", "t", "--dir", str(tmp_path))
     assert f"moved to {tmp_path}/recovered-from-abababab;" in adopted.err
 

@@ -27,7 +27,7 @@ def test_grep_prints_lines_a_summary_and_who_did_not_answer(idunno: Terminal) ->
 
 
 def test_the_bounds_of_grep_are_those_of_the_nodes() -> None:
-    from idunno.cli import logs
+    from idunno.cli.commands import logs
     from idunno.grep import engine
 
     assert (logs.CONTEXT_MAX, logs.LIMIT_MAX) == (engine.CONTEXT_LINES_MAX, engine.LIMIT_MAX)

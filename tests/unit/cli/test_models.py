@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from idunno.client.api import Cluster
-from idunno.scheduler.core.api import ModelWorker
-from idunno.scheduler.core.application_api import ModelSettings
+from idunno.scheduler.api.applications import ModelSettings
+from idunno.scheduler.api.calls import ModelWorker
 from tests.unit.cli.support import Terminal
 from tests.unit.client.fake import model
 

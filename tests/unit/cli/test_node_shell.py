@@ -11,13 +11,15 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, Unavailable
-from idunno.cli import neighbour, node_shell, running
+from idunno.cli.commands import local_join as neighbour
+from idunno.cli.commands import node_shell
+from idunno.cli.common import running
 from idunno.cli.root import cli
+from idunno.node.admin import background, init_and_join, readiness
 from idunno.node.directory import holder
 from idunno.node.directory.config import NodeConfig, parse_address, save_config
 from idunno.node.directory.identity import DirectoryLock, Identity, new_node_id, write_identity
 from idunno.node.members import self_fencing
-from idunno.node.offline import background, init_and_join, readiness
 from tests.unit.cli.support import Terminal
 
 WAITS = "import sys; sys.stdin.read()"
@@ -157,7 +159,7 @@ def test_the_shell_of_a_node_is_not_begun_in_a_shell(
     idunno: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ran: list[Path] = []
-    monkeypatch.setattr("idunno.cli.local_nodes.can_ask", lambda: True)
+    monkeypatch.setattr("idunno.cli.commands.local_nodes.can_ask", lambda: True)
     monkeypatch.setattr(running, "in_shell", True)
     monkeypatch.setattr("idunno.node.run.run", lambda path, seed: ran.append(path))
     idunno.ok("node", "run", "--shell", "--dir", str(tmp_path))

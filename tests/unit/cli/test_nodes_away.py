@@ -6,7 +6,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from idunno.cli import quorum
+from idunno.cli.common import quorum
 from idunno.client.api import Cluster
 from idunno.coordinator.api import NO_QUORUM, Attention
 from idunno.grep.messages import QueryAnswer

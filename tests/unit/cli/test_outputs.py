@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from idunno.client import local_files
+from idunno.client.files import local_files
 from tests.unit.cli.test_jobs import finishing
 
 ROWS = b"a,b\n1,2\n"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from idunno.cli.logins import _user_name
+from idunno.cli.commands.logins import _user_name
 
 CLOSED = (
     "import os, sys; os.close({descriptor}); os.execv(sys.executable, [sys.executable, '-m', 'idunno', *sys.argv[1:]])"
@@ -106,7 +106,7 @@ def test_what_an_encoding_lacks_is_shown_by_its_number_and_json_is_utf_8(tmp_pat
     program = (
         "import sys, click\n"
         "from idunno.cli import main, root, running\n"
-        "from idunno.cli.options import command\n"
+        "from idunno.cli.common.options import command\n"
         "@command('say', example='idunno say')\n"
         "def say():\n"
         "    running.result('n\\u00f6\\u7801', lambda: click.echo('n\\u00f6\\u7801 \\udcff'))\n"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from idunno.client.backups import private
+from idunno.client.admin.backups import private
 from tests.unit.cli.support import Terminal
 from tests.unit.node.remains import Remains, machine_of, put, put_small, without_waiting
 from tests.unit.node.test_restore import written

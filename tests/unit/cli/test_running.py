@@ -16,12 +16,12 @@ import pytest
 
 from idunno.base import errors
 from idunno.base.times import iso_time, parse_duration_s, parse_until
-from idunno.cli import running
-from idunno.cli.files import QUORUM_MAX
-from idunno.cli.options import Command, Group, explain_time, parse_time_ms
+from idunno.cli.commands.files import QUORUM_MAX
+from idunno.cli.common import running
+from idunno.cli.common.options import Command, Group, explain_time, parse_time_ms
+from idunno.cli.common.running import exit_code_of
 from idunno.cli.root import cli
-from idunno.cli.running import exit_code_of
-from idunno.coordinator.machine.records import COPIES_WANTED
+from idunno.coordinator.state_machine.schema.records import COPIES_WANTED
 from idunno.node.system.logs import ScreenFormatter
 from tests.unit.cli.support import Terminal
 
@@ -365,8 +365,8 @@ def test_a_printed_time_can_be_typed_back() -> None:
 
 @pytest.mark.slow
 def test_the_client_loads_neither_the_machine_nor_the_cryptography() -> None:
-    heavy = ("idunno.coordinator.machine.machine", "cryptography", "numpy")
-    program = f"import sys, idunno.client.api, idunno.client.dial; print([m for m in {heavy!r} if m in sys.modules])"
+    heavy = ("idunno.coordinator.state_machine.machine", "cryptography", "numpy")
+    program = f"import sys, idunno.client.api, idunno.client.connection.dial; print([m for m in {heavy!r} if m in sys.modules])"
     assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout == "[]\n"
 
 

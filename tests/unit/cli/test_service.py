@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from idunno.node.offline.init_and_join import init
+from idunno.node.admin.init_and_join import init
 
 
 @pytest.fixture

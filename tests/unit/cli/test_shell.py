@@ -11,7 +11,7 @@ from prompt_toolkit.input import create_pipe_input
 from prompt_toolkit.output import DummyOutput
 
 from idunno.base.errors import Unavailable
-from idunno.cli import running
+from idunno.cli.common import running
 from idunno.cli.root import cli
 from idunno.cli.shell import ClusterNames, Offer, interact, offers, quoted, split, words_of
 from tests.unit.cli.support import Terminal

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from idunno.cli import render
+from idunno.cli.common import render
 
 JOB = "3f0c2a9e41d84a05b6c1de9f0a7b2c3d"
 MOMENT = "2026-11-30T20:13:20.435Z"

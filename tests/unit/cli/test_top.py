@@ -1,7 +1,7 @@
 # `idunno top`: one screen of the cluster.
 from rich.console import Console
 
-from idunno.cli.top_screen import Picture, screen, shares
+from idunno.cli.commands.top_screen import Picture, screen, shares
 from idunno.coordinator.api import Member
 
 

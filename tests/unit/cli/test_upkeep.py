@@ -4,7 +4,7 @@ from __future__ import annotations
 import click
 import pytest
 
-from idunno.cli import upkeep
+from idunno.cli.commands import upkeep
 from tests.unit.cli.support import Terminal
 
 

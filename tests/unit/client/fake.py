@@ -13,14 +13,14 @@ import msgspec
 from idunno.base.errors import Conflict, ConnectionLost, IdunnoError, NotFound, Unavailable
 from idunno.base.ids import BlockId, NodeId
 from idunno.client.api import Cluster, open_cluster
-from idunno.client.locate import Door, Place, SocketDoor
-from idunno.client.session import Dial, Link
+from idunno.client.connection.locate import Door, Place, SocketDoor
+from idunno.client.connection.session import Dial, Link
 from idunno.coordinator import api as coordinator
-from idunno.dashboard import api as dashboard
+from idunno.features.dashboard import api as dashboard
+from idunno.features.drift import api as quality
 from idunno.grep import messages as grep
-from idunno.quality import api as quality
-from idunno.scheduler.core import api as scheduler
-from idunno.scheduler.core.application_api import SPREAD_NEWS
+from idunno.scheduler.api import calls as scheduler
+from idunno.scheduler.api.applications import SPREAD_NEWS
 from idunno.sdfs.core import api as sdfs
 from idunno.wire.calls import Actor, Call, Empty, Method, Peer, Role, pack
 from idunno.wire.rpc import LocalCaller, Server

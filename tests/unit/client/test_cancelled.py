@@ -11,9 +11,9 @@ from typing import IO, Any
 
 import pytest
 
-from idunno.client import transfer
-from idunno.client.local_files import replacing_aside
-from idunno.client.transfer import ASIDE_BYTES, sink_into, sink_of
+from idunno.client.files import transfer
+from idunno.client.files.local_files import replacing_aside
+from idunno.client.files.transfer import ASIDE_BYTES, sink_into, sink_of
 from idunno.sdfs.client.download import Sink
 
 CONTENT = b"G" * ASIDE_BYTES

@@ -4,9 +4,9 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.cluster_file import ClusterFile, ModelEntry, read, write
-from idunno.client.stage_notation import read_stage, stage_text
-from idunno.scheduler.core.application_api import Application, Stage, Variant
+from idunno.client.serving.cluster_file import ClusterFile, ModelEntry, read, write
+from idunno.client.serving.stage_notation import read_stage, stage_text
+from idunno.scheduler.api.applications import Application, Stage, Variant
 
 STAGES = {
     "digits": Stage([Variant("digits")]),

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import Conflict, ConnectionLost, InvalidArgument, NotFound, Unauthenticated, Unavailable
-from idunno.client import dial
-from idunno.client.dial import dialer, login, logout
-from idunno.client.locate import locate
+from idunno.client.connection import dial
+from idunno.client.connection.dial import dialer, login, logout
+from idunno.client.connection.locate import locate
 from idunno.coordinator.api import (
     ENROLL,
     HELLO,

@@ -16,11 +16,12 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import Conflict, Corrupt, DeadlineExceeded, InvalidArgument, NotFound, Unavailable
-from idunno.client import backups, local_files
+from idunno.client.admin import backups
+from idunno.client.admin.backups import private
 from idunno.client.api import Cluster
-from idunno.client.backups import private
-from idunno.client.local_files import check_place, replacing
-from idunno.client.transfer import source_of
+from idunno.client.files import local_files
+from idunno.client.files.local_files import check_place, replacing
+from idunno.client.files.transfer import source_of
 from idunno.coordinator.api import TAKE_BACKUP
 from idunno.sdfs.core.api import ListRow
 from tests.unit.client.fake import FakeCluster

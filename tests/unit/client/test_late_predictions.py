@@ -4,7 +4,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import DeadlineExceeded
-from idunno.client.predictions import Predictions
+from idunno.client.serving.predictions import Predictions
 
 
 async def test_what_the_node_waited_for_is_not_hidden_by_a_second_try(tmp_path):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import Corrupt, InvalidArgument, Unauthenticated, Unavailable
-from idunno.client.locate import SocketDoor, TcpDoor, home, locate, parse_address, remember
+from idunno.client.connection.locate import SocketDoor, TcpDoor, home, locate, parse_address, remember
 
 
 def node(path: Path, *, runs: bool = True) -> Path:

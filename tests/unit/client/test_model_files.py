@@ -10,8 +10,8 @@ import onnx
 import pytest
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, NotFound
-from idunno.models.contract import DEFAULT, Contract, PictureRule, Port, contract_name, encode
 from idunno.models.kinds import find_model
+from idunno.models.signature import DEFAULT, Contract, PictureRule, Port, contract_name, encode
 from tests.unit.client.fake import FakeCluster, model
 from tests.unit.client.test_models_and_jobs import play
 from tests.unit.models.test_onnx_files import model as onnx_model

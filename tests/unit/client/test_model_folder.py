@@ -6,9 +6,9 @@ import sys
 import pytest
 
 from idunno.base.errors import ModelFailed, NoQuorum
-from idunno.cli.model_folder import as_they_are
-from idunno.client import model_folder
-from idunno.client.model_folder import QUIET_S, ModelFolder
+from idunno.connectors.folder import main as model_folder
+from idunno.connectors.folder.cli import as_they_are
+from idunno.connectors.folder.main import QUIET_S, ModelFolder
 from tests.unit.worker.python_models import write
 
 CODE = "def predict(batch): return batch\n"

@@ -24,9 +24,9 @@ from idunno.base.errors import (
     Unavailable,
 )
 from idunno.client.api import Cluster
-from idunno.client.failures import FinishedJob, by_reason, failure_text
+from idunno.client.serving.failures import FinishedJob, by_reason, failure_text
 from idunno.grep.messages import QUERY, Query, QueryAnswer
-from idunno.scheduler.core.api import ModelInfo, ModelWorker, OutputInfo, TaskCounts
+from idunno.scheduler.api.calls import ModelInfo, ModelWorker, OutputInfo, TaskCounts
 from idunno.wire.calls import Call
 from tests.unit.client import fake as support
 from tests.unit.client.fake import FakeCluster, job_info, model

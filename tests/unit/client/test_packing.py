@@ -11,10 +11,10 @@ import numpy as np
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.input_kinds import kind_of_name
-from idunno.client.job_input import kind_of_file, kind_of_stored, pack_array, pack_folder, pack_paths
-from idunno.worker.inputs.opening import open_source
-from idunno.worker.inputs.rows import Budget, Picture
+from idunno.client.serving.job_input import kind_of_file, kind_of_stored, pack_array, pack_folder, pack_paths
+from idunno.inputs.common.detection import kind_of_name
+from idunno.inputs.common.rows import Budget, Picture
+from idunno.inputs.formats import open_source
 
 
 def test_the_suffix_says_the_kind() -> None:

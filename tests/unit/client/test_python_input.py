@@ -22,8 +22,8 @@ import pytest
 from PIL import Image
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.python_input import open_value
-from idunno.models.contract import Contract, Port
+from idunno.client.serving.python_input import open_value
+from idunno.models.signature import Contract, Port
 
 
 def contract(*inputs: Port) -> Contract:

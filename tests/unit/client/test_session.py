@@ -19,7 +19,7 @@ from idunno.base.errors import (
     Unauthenticated,
     Unavailable,
 )
-from idunno.client import session
+from idunno.client.connection import session
 from idunno.sdfs.core.api import DELETE, LIST, PUT_SMALL, RETAIN, Delete, List, PutSmallFile, Retain
 from idunno.wire.calls import Method
 from tests.unit.client.fake import FakeCluster

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from idunno.client.sparse import STEP_BYTES, data_in, write_sparse
+from idunno.client.files.sparse import STEP_BYTES, data_in, write_sparse
 
 
 def zeros_and_data(rng: random.Random) -> bytes:

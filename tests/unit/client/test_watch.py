@@ -6,8 +6,8 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from idunno.client import session, watch
-from idunno.client.locate import Door
+from idunno.client.connection import session, watch
+from idunno.client.connection.locate import Door
 from idunno.coordinator.api import MEMBERS, Member
 from idunno.sdfs.core.api import LIST, List
 from idunno.wire.loopback import LocalCaller, LocalLink

@@ -14,8 +14,8 @@ from idunno.base.errors import IdunnoError, NotLeader, Unavailable
 from idunno.base.ids import Index, NodeId, Term
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import Coordinator
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
 from idunno.wire.calls import A, Actor, Caller, Lane, Method, Peer, Q, Role
 from tests.unit.coordinator.world import SYSTEM, genesis
 

@@ -9,12 +9,12 @@ import sys
 from blake3 import blake3
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.applications import ApplicationRecord, StageRecord, VariantRecord
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.names import output_name
-from idunno.coordinator.machine.records import MACHINE_VERSION, MACHINE_VERSION_LEAST, ModelFile
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, MACHINE_VERSION_LEAST, ModelFile
+from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Actor
 from tests.unit.coordinator.world import (
     ADMIN,

@@ -4,9 +4,9 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, PermissionDenied
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.alias_owners import check_aliases, clashes
-from idunno.coordinator.machine.applications import ApplicationRecord
+from idunno.coordinator.state_machine.alias_owners import check_aliases, clashes
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.wire.calls import Actor, Role
 from tests.unit.coordinator.world import ALICE, BOB, World
 

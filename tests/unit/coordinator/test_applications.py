@@ -4,12 +4,12 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.applications import ApplicationRecord, StageRecord, VariantRecord
-from idunno.coordinator.machine.effects import ApplicationChanged, ModelChanged
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import ModelFile
-from idunno.coordinator.machine.registry import FAILURES_ALLOWED, VERSIONS_KEPT, Trial
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.coordinator.state_machine.state.registry import FAILURES_ALLOWED, VERSIONS_KEPT, Trial
 from idunno.node.services.status import unready_models
 from tests.unit.coordinator.world import ADMIN, BOB, N1, SYSTEM, World, block
 

@@ -9,8 +9,8 @@ import pytest
 
 from idunno.base.errors import Corrupt, IdunnoError, Incompatible, InvalidArgument, Unauthenticated
 from idunno.coordinator import backup_file as b
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
 from idunno.sdfs.core.block_id import block_id
 from tests.unit.coordinator.world import ADMIN, SYSTEM, World, token, user
 

@@ -10,9 +10,9 @@ import msgspec
 import pytest
 
 from idunno.base.errors import Exhausted, InvalidArgument
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import snapshot as snapshots
-from idunno.coordinator.machine.records import MACHINE_VERSION, ModelFile
+from idunno.coordinator.state_machine import snapshot as snapshots
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, ModelFile
 from tests.unit.coordinator.test_permissions import COMMANDS, alices_world, tag
 from tests.unit.coordinator.world import ADMIN, ALICE, N1, SYSTEM, World, block
 

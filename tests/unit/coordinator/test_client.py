@@ -28,15 +28,15 @@ from idunno.base.ids import NodeId
 from idunno.coordinator import read_rounds
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import is_idempotent
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.effects import Effect
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.names import output_name
-from idunno.coordinator.machine.records import ModelFile
-from idunno.coordinator.machine.results import PutDone, PutOpen, convert
 from idunno.coordinator.messages import PROPOSE, Propose
 from idunno.coordinator.service import CoordinatorService
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import Effect
+from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.coordinator.state_machine.schema.results import PutDone, PutOpen, convert
+from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Empty, Peer
 from idunno.wire.certificates import make_ca
 from tests.unit.coordinator.fakes import FakeCluster, until

@@ -4,10 +4,10 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.ledger import Counts
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.state.ledger import Counts
 from tests.unit.coordinator.test_ledger import fail
 from tests.unit.coordinator.world import ADMIN, SYSTEM, World, done
 

@@ -10,9 +10,9 @@ from idunno.base.errors import Conflict, DeadlineExceeded, NotFound
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import NODE_LEAVE, NODE_REMOVE, LeaveNode, RemoveDead
 from idunno.coordinator.leader.node_removal import Departures, Drained
-from idunno.coordinator.machine import commands as c
 from idunno.coordinator.messages import LEFT
 from idunno.coordinator.service import CoordinatorService
+from idunno.coordinator.state_machine.schema import commands as c
 from idunno.wire.calls import Actor, Empty, Peer, Role
 from idunno.wire.certificates import make_ca
 from tests.unit.coordinator.fakes import FakeCall, FakeCluster, FakeNode

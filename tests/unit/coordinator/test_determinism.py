@@ -17,10 +17,10 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import Corrupt, DecodeError, Incompatible
 from idunno.base.ids import Index
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import snapshot as snapshots
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import MACHINE_VERSION
+from idunno.coordinator.state_machine import snapshot as snapshots
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
 from tests.unit.coordinator.replay import history
 from tests.unit.coordinator.world import World
 

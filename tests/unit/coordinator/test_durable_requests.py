@@ -4,11 +4,11 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, Exhausted, NotFound, PermissionDenied
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import ledger
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.names import description_name, input_name, output_name
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.names import description_name, input_name, output_name
+from idunno.coordinator.state_machine.state import ledger
+from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.unit.coordinator.world import ADMIN, BOB, SYSTEM, World, done
 
 

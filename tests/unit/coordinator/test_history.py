@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from idunno.coordinator.machine import version_list
-from idunno.coordinator.machine.namespace import Namespace
-from idunno.coordinator.machine.records import VersionRecord
-from idunno.coordinator.machine.version_list import History, Versions
+from idunno.coordinator.state_machine.schema.records import VersionRecord
+from idunno.coordinator.state_machine.state import version_list
+from idunno.coordinator.state_machine.state.namespace import Namespace
+from idunno.coordinator.state_machine.state.version_list import History, Versions
 
 
 def record(number: int) -> VersionRecord:

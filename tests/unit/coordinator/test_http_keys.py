@@ -6,10 +6,10 @@ import pytest
 
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
 from idunno.coordinator.backup_file import for_a_report, without_secrets
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import roster as r
-from idunno.coordinator.machine.effects import RosterChanged
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import RosterChanged
+from idunno.coordinator.state_machine.state import roster as r
 from tests.unit.coordinator.world import ADMIN, ALICE, HOUR_MS, SYSTEM, World, key, token, user
 
 SHOP = user("shop", i=60)

@@ -6,12 +6,12 @@ import pytest
 from hypothesis import settings
 
 from idunno.base.errors import Conflict
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.effects import FileDeleted, JobChanged
-from idunno.coordinator.machine.ledger import KEPT_MS
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.names import output_name
-from idunno.coordinator.machine.records import MACHINE_VERSION, TaskRecord
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import FileDeleted, JobChanged
+from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, TaskRecord
+from idunno.coordinator.state_machine.state.ledger import KEPT_MS
 from tests.unit.coordinator.test_ledger import Jobs, fail
 from tests.unit.coordinator.world import ADMIN, N2, SYSTEM, World, block, done
 

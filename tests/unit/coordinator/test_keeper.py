@@ -12,12 +12,12 @@ from idunno.base.errors import Exhausted, InvalidArgument, Unavailable
 from idunno.base.ids import BlockId, Index, NodeId
 from idunno.consensus.core.voters import encode_voters
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.effects import Effect, JobsReplaced, ModelChanged, RosterChanged
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import SMALL_BYTES_MAX
 from idunno.coordinator.machine_snapshots import Keeper
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import Effect, JobsReplaced, ModelChanged, RosterChanged
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
+from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.unit.coordinator.replay import history
 from tests.unit.coordinator.world import ALICE, N1, World
 

@@ -7,10 +7,18 @@ import pytest
 
 from idunno.base.errors import Conflict, PermissionDenied, Unauthenticated
 from idunno.base.ids import Index
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.leaps import LEAP_MS, LEAPS_MAX, VOID_MS, Leaps, time_after, time_before, with_leap
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.trash import RetentionRule, expired
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.state.leaps import (
+    LEAP_MS,
+    LEAPS_MAX,
+    VOID_MS,
+    Leaps,
+    time_after,
+    time_before,
+    with_leap,
+)
+from idunno.coordinator.state_machine.state.trash import RetentionRule, expired
 from tests.unit.coordinator.world import ADMIN, ALICE, HOUR_MS, SYSTEM, World, token, user
 
 DAY, YEAR = 24 * HOUR_MS, 365 * 24 * HOUR_MS

@@ -12,16 +12,22 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady, PermissionDenied
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import ledger as led
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.effects import FileDeleted, JobChanged, KeepSmall, TaskCompleted, VersionMade
-from idunno.coordinator.machine.job_tasks import PART_TASKS
-from idunno.coordinator.machine.ledger import Ledger
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.names import output_name
-from idunno.coordinator.machine.records import Timing
-from idunno.coordinator.machine.results import JobResult
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import (
+    FileDeleted,
+    JobChanged,
+    KeepSmall,
+    TaskCompleted,
+    VersionMade,
+)
+from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.coordinator.state_machine.schema.results import JobResult
+from idunno.coordinator.state_machine.state import ledger as led
+from idunno.coordinator.state_machine.state.block_checks import small_block
+from idunno.coordinator.state_machine.state.job_tasks import PART_TASKS
+from idunno.coordinator.state_machine.state.ledger import Ledger
 from tests.unit.coordinator.world import ADMIN, BOB, N1, N2, SYSTEM, World, block, done, timing
 
 

@@ -8,10 +8,10 @@ import pytest
 
 from idunno.base.errors import NotFound, PermissionDenied
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import MACHINE_VERSION, ModelFile
-from idunno.coordinator.machine.registry import VERSIONS_KEPT
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, ModelFile
+from idunno.coordinator.state_machine.state.registry import VERSIONS_KEPT
 from tests.seeds import seeds
 from tests.unit.coordinator.world import ADMIN, ALICE, BOB, N1, N2, N3, SYSTEM, World, block, done
 

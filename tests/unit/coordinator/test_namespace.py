@@ -12,12 +12,12 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from idunno.base.errors import Conflict, DecodeError, Exhausted, InvalidArgument, NotFound
 from idunno.base.ids import BlockId, Index
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import namespace as ns
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.effects import FileDeleted, KeepSmall, VersionMade
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import Block
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import FileDeleted, KeepSmall, VersionMade
+from idunno.coordinator.state_machine.schema.records import Block
+from idunno.coordinator.state_machine.state import namespace as ns
+from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.unit.coordinator.world import ADMIN, ALICE, BOB, SYSTEM, World, block
 
 
@@ -256,7 +256,7 @@ def test_open_puts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_nobody_takes_the_open_puts_or_rules_of_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ns, "OPEN_PUTS_OF_ONE_MAX", 2)
-    monkeypatch.setattr("idunno.coordinator.machine.trash.RULES_OF_ONE_MAX", 2)
+    monkeypatch.setattr("idunno.coordinator.state_machine.state.trash.RULES_OF_ONE_MAX", 2)
     world = World.newest()
     for number in range(2):
         world.do(c.BeginPut(f"p{number}", "a"))

@@ -9,9 +9,9 @@ from idunno.base.errors import Conflict, ConnectionLost, InvalidArgument, NotFou
 from idunno.base.times import iso_time
 from idunno.coordinator import api
 from idunno.coordinator.leader.node_pauses import NodePauses
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import MACHINE_VERSION, Pause, may_work
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, Pause, may_work
 from idunno.wire.calls import Actor, Role
 from tests.unit.coordinator.fakes import FakeCluster
 from tests.unit.coordinator.world import ADMIN, HOUR_MS, N1, N2, N3, SYSTEM, World, node

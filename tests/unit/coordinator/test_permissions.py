@@ -10,12 +10,12 @@ import pytest
 from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.coordinator import api, messages
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import permissions
-from idunno.coordinator.machine.applications import ApplicationRecord
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.names import output_name
-from idunno.coordinator.machine.records import ModelFile
+from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
+from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Actor, Method, Role
 from tests.unit.coordinator.world import (
     ADMIN,

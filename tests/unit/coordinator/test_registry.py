@@ -7,11 +7,11 @@ import pytest
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import registry
-from idunno.coordinator.machine.effects import BlocksFreed, FileDeleted, ModelChanged
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import ModelFile, ModelRecord
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import BlocksFreed, FileDeleted, ModelChanged
+from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord
+from idunno.coordinator.state_machine.state import registry
 from tests.unit.coordinator.world import ALICE, N1, N2, N3, SYSTEM, World, block, done
 
 

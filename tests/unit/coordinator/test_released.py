@@ -10,8 +10,8 @@ import msgspec
 
 from idunno.base.ids import Index
 from idunno.consensus.core.voters import names_voters
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
 
 LOG = Path(__file__).parent / "data" / "version-4.log.xz"
 """Entries as commit c815427 wrote them: a random history, and every command once from each role."""

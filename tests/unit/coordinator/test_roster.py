@@ -7,11 +7,11 @@ import pytest
 
 from idunno.base.errors import Conflict, IdunnoError, Incompatible, InvalidArgument, NotFound, Unauthenticated
 from idunno.base.ids import Index, NodeId
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import roster as r
-from idunno.coordinator.machine.effects import RosterChanged
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import NodeRecord
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import RosterChanged
+from idunno.coordinator.state_machine.schema.records import NodeRecord
+from idunno.coordinator.state_machine.state import roster as r
 from idunno.wire.calls import Actor, Role
 from tests.unit.coordinator.world import ADMIN, HOUR_MS, N1, N2, SYSTEM, World, genesis, node, token, user
 

@@ -20,8 +20,8 @@ from idunno.base.errors import (
 from idunno.base.ids import NodeId
 from idunno.base.times import iso_time
 from idunno.coordinator import api
-from idunno.coordinator.machine.commands import RaiseVersion
 from idunno.coordinator.service import CoordinatorService
+from idunno.coordinator.state_machine.schema.commands import RaiseVersion
 from idunno.wire import certificates
 from idunno.wire.calls import Actor, Empty, Peer, Role
 from idunno.wire.http_keys import hash_key

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
 from idunno.coordinator.tables import in_slices
 from idunno.coordinator.tables.in_slices import free, in_order
 from tests.unit.coordinator.replay import history

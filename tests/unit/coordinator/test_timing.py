@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from idunno.base import latency as t
 from idunno.base.errors import InvalidArgument
-from idunno.coordinator.machine import latency as t
-from idunno.coordinator.machine.records import Timing
+from idunno.coordinator.state_machine.schema.records import Timing
 
 
 def test_bucket_bounds_rise_by_five_percent_in_whole_numbers() -> None:

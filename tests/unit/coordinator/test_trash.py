@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from idunno.base.errors import NotFound, PermissionDenied
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import namespace as ns
-from idunno.coordinator.machine import trash
-from idunno.coordinator.machine.effects import BlocksFreed, RetentionChanged
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import BlocksFreed, RetentionChanged
+from idunno.coordinator.state_machine.state import namespace as ns
+from idunno.coordinator.state_machine.state import trash
 from tests.unit.coordinator.test_namespace import small
 from tests.unit.coordinator.world import ADMIN, ALICE, BOB, SYSTEM, World, block, user
 

@@ -7,13 +7,13 @@ import pytest
 
 from idunno.base.errors import Conflict, Incompatible
 from idunno.base.ids import Index
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import snapshot as snapshots
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.effects import RosterChanged
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import MACHINE_VERSION_LEAST
-from idunno.coordinator.machine.roster import RosterState
+from idunno.coordinator.state_machine import snapshot as snapshots
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import RosterChanged
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION_LEAST
+from idunno.coordinator.state_machine.state.block_checks import small_block
+from idunno.coordinator.state_machine.state.roster import RosterState
 from tests.unit.coordinator.replay import history
 from tests.unit.coordinator.world import ADMIN, BOB, World, genesis
 

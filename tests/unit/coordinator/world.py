@@ -8,10 +8,10 @@ from typing import Any
 from blake3 import blake3
 
 from idunno.base.ids import BlockId, Index, NodeId
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.latency import timing_of
-from idunno.coordinator.machine.machine import Applied, Machine
-from idunno.coordinator.machine.records import (
+from idunno.base.latency import timing_of
+from idunno.coordinator.state_machine.machine import Applied, Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import (
     KEY_ROLE,
     MACHINE_VERSION,
     MACHINE_VERSION_LEAST,

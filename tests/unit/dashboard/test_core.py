@@ -6,11 +6,11 @@ import json
 import msgspec
 import pytest
 
-from idunno.dashboard.core.keys import COOKIE_S, LINK_S, Signer
-from idunno.dashboard.core.log_lines import newest
-from idunno.dashboard.core.snapshot import changes, seen_by
-from idunno.dashboard.core.task_bars import BARS_MAX, Computed, bars, followed
-from idunno.dashboard.core.traffic import STEP_S, STEPS, Day, Traffic
+from idunno.features.dashboard.core.keys import COOKIE_S, LINK_S, Signer
+from idunno.features.dashboard.core.log_lines import newest
+from idunno.features.dashboard.core.snapshot import changes, seen_by
+from idunno.features.dashboard.core.task_bars import BARS_MAX, Computed, bars, followed
+from idunno.features.dashboard.core.traffic import STEP_S, STEPS, Day, Traffic
 from idunno.grep.messages import Line
 from idunno.wire.calls import Actor, Role
 from tests.browser.scenes import SCENES, snapshot

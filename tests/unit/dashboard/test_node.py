@@ -8,13 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import Incompatible, NotFound
-from idunno.dashboard.core.traffic import STEP_S, Traffic
-from idunno.gateway.core import metrics
-from idunno.gateway.core.figures import BOUNDS_S, Counts, Figures
-from idunno.gateway.core.prediction import Load
-from idunno.node.dashboard.history import LOOK_S, History
-from idunno.node.dashboard.metrics import of_cluster, of_models
-from idunno.node.dashboard.snapshots import Snapshots
+from idunno.features.dashboard.core.traffic import STEP_S, Traffic
+from idunno.features.dashboard.service.history import LOOK_S, History
+from idunno.features.dashboard.service.metrics import of_cluster, of_models
+from idunno.features.dashboard.service.snapshots import Snapshots
+from idunno.gateway.inference.core.request import Load
+from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, Figures
+from idunno.gateway.protocols.common import metrics
 from idunno.node.services.status_report import members, status
 from tests.unit.coordinator.world import World
 from tests.unit.node.test_status import record, seen

@@ -9,11 +9,11 @@ from contextlib import asynccontextmanager
 import pytest
 
 from idunno.base.errors import NotReady
-from idunno.dashboard.api import LINK, WATCH
-from idunno.gateway.messages import Address
+from idunno.features.dashboard.api import LINK, WATCH
+from idunno.features.dashboard.service.sign_in import SignIns
+from idunno.gateway.control.messages import Address
 from idunno.gateway.server import HttpServer
-from idunno.node.dashboard.sign_in import SignIns
-from idunno.node.services.people_calls import PeopleCalls
+from idunno.node.gateway.user_calls import PeopleCalls
 from idunno.wire.calls import Actor, Empty, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.rpc import Server, connect_socket

@@ -2,8 +2,8 @@
 from types import SimpleNamespace
 
 from idunno.base.errors import Incompatible, Unavailable
-from idunno.diagnosis import checkup
-from idunno.diagnosis.core.api import CHECK
+from idunno.features.doctor import service as checkup
+from idunno.features.doctor.api import CHECK
 from idunno.membership.core.messages import MemberView
 from tests.unit.diagnosis.test_findings import WELL, faults
 

@@ -4,9 +4,9 @@ import socket
 import msgspec
 import pytest
 
-from idunno.diagnosis.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines
-from idunno.node.offline.init_and_join import init
-from idunno.node.offline.stopped_nodes import check_directory
+from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines
+from idunno.node.admin.init_and_join import init
+from idunno.node.admin.stopped_nodes import check_directory
 from tests.cluster.harness import free_ports
 
 WELL = Facts(

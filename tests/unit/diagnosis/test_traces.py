@@ -5,13 +5,13 @@ from types import SimpleNamespace
 import pytest
 
 from idunno.base.errors import NotFound
-from idunno.cli.trace import drawn
-from idunno.coordinator.machine.machine import Machine
-from idunno.diagnosis.core.api import TRACE, GetTrace
-from idunno.diagnosis.core.spans import parse_traceparent
-from idunno.gateway.core.history import PastRequest, Stages
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.features.doctor.api import TRACE, GetTrace
+from idunno.features.tracing.cli import drawn
+from idunno.features.tracing.core.spans import parse_traceparent
+from idunno.features.tracing.service.traces import Traces
+from idunno.gateway.inference.core.history import PastRequest, Stages
 from idunno.membership.core.messages import MemberView
-from idunno.node.services.traces import Traces
 from idunno.wire.calls import Actor, Role
 
 TRACE_ID, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"

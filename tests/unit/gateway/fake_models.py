@@ -14,18 +14,18 @@ import msgspec
 import numpy as np
 
 from idunno.base.errors import IdunnoError, NotFound
-from idunno.gateway.core.access import Key, Keys
-from idunno.gateway.core.prediction import Body, Load, Outputs, Packed, Prediction, Route, Tensor
-from idunno.gateway.tls import http_context
-from idunno.models.contract import Contract, Port
-from idunno.scheduler.core.api import LOAD, ModelInfo
-from idunno.scheduler.core.application_api import SPREAD_NEWS
+from idunno.gateway.access.core.keys import Key, Keys
+from idunno.gateway.http.tls import http_context
+from idunno.gateway.inference.core.request import Body, Load, Outputs, Packed, Prediction, Route, Tensor
+from idunno.inputs.common.rows import Budget
+from idunno.inputs.formats import open_source
+from idunno.inputs.tensors.feeds import feeds
+from idunno.models.signature import Contract, Port
+from idunno.scheduler.api.applications import SPREAD_NEWS
+from idunno.scheduler.api.calls import LOAD, ModelInfo
 from idunno.wire import certificates
 from idunno.wire.calls import Actor, Empty, Method, Role
 from idunno.wire.http_keys import hash_key, make_key
-from idunno.worker.inputs.opening import open_source
-from idunno.worker.inputs.rows import Budget
-from idunno.worker.tensors.feeds import feeds
 
 DIGITS = Contract(
     "onnx",
@@ -181,7 +181,7 @@ async def serve(port: int, dialect: str = "", folder: str = "") -> None:
     """With a `folder` as for other machines: the authority and a key are written there."""
     import socket
 
-    from idunno.gateway.messages import Address
+    from idunno.gateway.control.messages import Address
     from idunno.gateway.server import HttpServer
 
     predictions, keys = FakePredictions(), Keys()

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from idunno.gateway.connection_user import own_user
-from idunno.gateway.core import access
-from idunno.gateway.core.access import Key, Keys, WrongKeys, shown_key
-from idunno.gateway.core.tcp_table import user_of
-from idunno.gateway.messages import Address
+from idunno.gateway.access.connection_user import own_user
+from idunno.gateway.access.core import keys as access
+from idunno.gateway.access.core.keys import Key, Keys, WrongKeys, shown_key
+from idunno.gateway.access.core.tcp_table import user_of
+from idunno.gateway.control.messages import Address
 from idunno.gateway.server import HttpServer
 from idunno.wire.calls import Actor, Role
 from idunno.wire.http_keys import hash_key, make_key

@@ -10,18 +10,18 @@ import numpy as np
 import pytest
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotReady
-from idunno.gateway.api.access import Access
-from idunno.gateway.api.durable import Durable
-from idunno.gateway.api.guard import Guard
-from idunno.gateway.api.models import Models
-from idunno.gateway.api.openapi import SUMMARIES
-from idunno.gateway.api.people import People, no_node
-from idunno.gateway.api.plain import PACKED_BYTES_MAX
-from idunno.gateway.api.router import Router
-from idunno.gateway.core.access import Keys
-from idunno.gateway.core.prediction import Body, Packed, Trip
+from idunno.features.durable.routes import Durable
+from idunno.gateway.access.access import Access
+from idunno.gateway.access.clients import People, no_node
+from idunno.gateway.access.core.keys import Keys
 from idunno.gateway.http.connection import Site
+from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.memory import Memory
+from idunno.gateway.http.router import Router
+from idunno.gateway.inference.core.request import Body, Packed, Trip
+from idunno.gateway.protocols.common.models import Models
+from idunno.gateway.protocols.native.openapi import SUMMARIES
+from idunno.gateway.protocols.native.routes import PACKED_BYTES_MAX
 from idunno.gateway.server import own_routes
 from tests.unit.gateway.fake_models import FakeNode, FakePredictions
 from tests.unit.gateway.transport import Client

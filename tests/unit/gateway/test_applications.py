@@ -11,12 +11,12 @@ import numpy
 import pytest
 
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
-from idunno.gateway.core import application_runs
-from idunno.gateway.core.application_runs import Applications
-from idunno.gateway.core.cache import Cache
-from idunno.gateway.core.prediction import Body, Outputs, Prediction, Route, Tensor
-from idunno.gateway.core.stage_rows import difference, differences, likely_rows, typed
-from idunno.scheduler.core.application_api import Application, Stage, Variant
+from idunno.gateway.applications.core import runs as application_runs
+from idunno.gateway.applications.core.runs import Applications
+from idunno.gateway.applications.core.stage_rows import difference, differences, likely_rows, typed
+from idunno.gateway.inference.core.cache import Cache
+from idunno.gateway.inference.core.request import Body, Outputs, Prediction, Route, Tensor
+from idunno.scheduler.api.applications import Application, Stage, Variant
 
 MODELS = {
     "double": lambda row, version: [2 * value for value in row],

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from idunno.gateway.api.bodies import FORM, body_of
-from idunno.gateway.core.prediction import Body
-from idunno.models.contract import Contract, Port
+from idunno.gateway.inference.core.request import Body
+from idunno.gateway.protocols.common.bodies import FORM, body_of
+from idunno.models.signature import Contract, Port
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, InvalidArgument, ModelFailed, NotReady
-from idunno.gateway.core.breaker import FAILURES, PAUSE_MAX_S, PAUSE_S, QUICK_S, SLOW_S, Breaker
+from idunno.gateway.inference.core.breaker import FAILURES, PAUSE_MAX_S, PAUSE_S, QUICK_S, SLOW_S, Breaker
 from tests.unit.gateway.test_api import World
 
 

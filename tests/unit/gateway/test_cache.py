@@ -4,9 +4,9 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import DeadlineExceeded
-from idunno.gateway.core import cache
-from idunno.gateway.core.cache import max_age
-from idunno.gateway.core.prediction import WAITED, Outputs
+from idunno.gateway.inference.core import cache
+from idunno.gateway.inference.core.cache import max_age
+from idunno.gateway.inference.core.request import WAITED, Outputs
 from tests.unit.gateway.test_api import World
 
 AGE = {"cache_control": "max-age=60"}

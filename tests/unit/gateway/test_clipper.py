@@ -5,9 +5,9 @@ import math
 
 import pytest
 
-from idunno.gateway.api.clipper_admin import MODEL, NUMBER, VERSION, is_version
-from idunno.gateway.core.meters import Meter
-from idunno.scheduler.core.application_api import Application, Stage, Variant
+from idunno.gateway.protocols.clipper.admin import MODEL, NUMBER, VERSION, is_version
+from idunno.gateway.protocols.clipper.meters import Meter
+from idunno.scheduler.api.applications import Application, Stage, Variant
 
 
 def test_rates_follow_the_queries_and_fade() -> None:

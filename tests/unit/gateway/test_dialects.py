@@ -7,11 +7,11 @@ from collections.abc import Iterator
 import pytest
 
 from idunno.base.errors import IdunnoError, InvalidArgument
-from idunno.gateway.api.models import Models
-from idunno.gateway.api.router import Route
-from idunno.gateway.core.dialects import DIALECTS
+from idunno.gateway.control.messages import Address
 from idunno.gateway.http.request import Request
-from idunno.gateway.messages import Address
+from idunno.gateway.http.router import Route
+from idunno.gateway.protocols.common.models import Models
+from idunno.gateway.protocols.registry import DIALECTS
 from idunno.gateway.server import HttpServer
 from idunno.node.directory.config import http_addresses
 from tests.unit.gateway.fake_models import FakePredictions

@@ -4,7 +4,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import DecodeError
-from idunno.gateway.core.forms import FIELDS_MAX, PLAIN_BYTES_MAX, fields, plain_fields
+from idunno.gateway.http.forms import FIELDS_MAX, PLAIN_BYTES_MAX, fields, plain_fields
 
 
 def test_only_pairs_are_a_form_without_files() -> None:

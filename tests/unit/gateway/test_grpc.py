@@ -11,10 +11,10 @@ pytest.importorskip("h2")
 import h2.connection
 import h2.events
 
-from idunno.gateway.grpc.connection import GrpcConnection
-from idunno.gateway.grpc.messages import MESSAGES
+from idunno.gateway.control.messages import Address
 from idunno.gateway.http import config
-from idunno.gateway.messages import Address
+from idunno.gateway.protocols.grpc.connection import GrpcConnection
+from idunno.gateway.protocols.grpc.messages import MESSAGES
 from idunno.gateway.server import HttpServer
 from tests.unit.gateway.fake_models import FakePredictions
 from tests.unit.gateway.transport import Transport

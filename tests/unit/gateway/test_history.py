@@ -1,11 +1,11 @@
 # The last requests of a gateway, and what its node hears of them.
 from __future__ import annotations
 
-from idunno.gateway.core import history
-from idunno.gateway.core.history import NodeRequest, Stages
-from idunno.gateway.core.prediction import Trip
-from idunno.gateway.messages import Seen, encode, from_gateway
-from idunno.scheduler.core.application_api import Application, Stage, Variant
+from idunno.gateway.control.messages import Seen, encode, from_gateway
+from idunno.gateway.inference.core import history
+from idunno.gateway.inference.core.history import NodeRequest, Stages
+from idunno.gateway.inference.core.request import Trip
+from idunno.scheduler.api.applications import Application, Stage, Variant
 from tests.unit.gateway.test_api import World
 
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"

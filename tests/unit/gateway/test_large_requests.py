@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.gateway.core import oip
-from idunno.gateway.core.prediction import Route
+from idunno.gateway.inference.core.request import Route
+from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.reader_process import ReaderProcess
 from tests.unit.gateway.fake_models import DIGITS, WORDS
 from tests.unit.gateway.test_api import World

@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from idunno.gateway import neighbours
-from idunno.gateway.core.prediction import Body, Outputs, Route
-from idunno.gateway.links import End
-from idunno.gateway.messages import Meet, Predict, encode, from_gateway
-from idunno.worker.door_protocol import Answered, Ask
+from idunno.gateway.channels import outbound as neighbours
+from idunno.gateway.channels.links import End
+from idunno.gateway.control.messages import Meet, Predict, encode, from_gateway
+from idunno.gateway.inference.core.request import Body, Outputs, Route
+from idunno.ipc.inference import Answered, Ask
 from tests.unit.gateway.test_predictions import Process, Request, World, hang, next_of, world
 from tests.unit.worker.helpers import until
 

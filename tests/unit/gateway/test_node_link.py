@@ -7,10 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from idunno.gateway.messages import Listen, Look, ValidKeys, encode
-from idunno.gateway.node_link import NodeLink
+from idunno.gateway.channels.node_link import NodeLink
+from idunno.gateway.control.messages import Listen, Look, ValidKeys, encode
+from idunno.ipc.packets import DESCRIPTORS_MAX, Packets, pair
 from idunno.node.directory.config import HTTP_ADDRESSES_MAX
-from idunno.worker.packets import DESCRIPTORS_MAX, Packets, pair
 
 
 @pytest.fixture

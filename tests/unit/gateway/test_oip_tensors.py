@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import DecodeError, InvalidArgument
-from idunno.gateway.core.oip import AXES_MAX, DATATYPES, Reader, read
-from idunno.gateway.core.oip_answers import Writer
-from idunno.gateway.core.prediction import Body, Outputs, Packed, Route, Tensor
-from idunno.models.contract import Contract, Port
+from idunno.gateway.inference.core.request import Body, Outputs, Packed, Route, Tensor
+from idunno.gateway.protocols.oip.core.requests import AXES_MAX, DATATYPES, Reader, read
+from idunno.gateway.protocols.oip.core.responses import Writer
+from idunno.models.signature import Contract, Port
 
 TYPES = sorted(set(DATATYPES) - {"float16"})  # in JSON it is refused by clients
 

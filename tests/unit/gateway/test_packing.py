@@ -11,12 +11,12 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
-from idunno.gateway.core.packing import CODES, packer
-from idunno.gateway.core.prediction import ROWS_MAX, Packed, Route
-from idunno.models.contract import Contract, Port
-from idunno.worker.inputs.opening import open_source
-from idunno.worker.inputs.rows import Budget
-from idunno.worker.tensors.feeds import feeds
+from idunno.gateway.inference.core.packing import CODES, packer
+from idunno.gateway.inference.core.request import ROWS_MAX, Packed, Route
+from idunno.inputs.common.rows import Budget
+from idunno.inputs.formats import open_source
+from idunno.inputs.tensors.feeds import feeds
+from idunno.models.signature import Contract, Port
 
 
 def route(*ports: Port) -> Route:

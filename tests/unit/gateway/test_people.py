@@ -6,9 +6,9 @@ import socket
 import pytest
 
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unauthenticated
-from idunno.gateway.api.people import People, folder_of
-from idunno.node.services.people_calls import PeopleCalls
-from idunno.scheduler.core.api import UNDEPLOY
+from idunno.gateway.access.clients import People, folder_of
+from idunno.node.gateway.user_calls import PeopleCalls
+from idunno.scheduler.api.calls import UNDEPLOY
 from idunno.wire.calls import Empty
 from idunno.wire.rpc import Server, connect_socket
 from tests.unit.coordinator.world import SYSTEM, World, c, user

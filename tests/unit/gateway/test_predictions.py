@@ -10,17 +10,17 @@ import msgspec
 import pytest
 
 from idunno.base.errors import IdunnoError
-from idunno.gateway import predictions
-from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Route
-from idunno.gateway.core.routing import Pace
-from idunno.gateway.messages import DoorFree, Predict, Predicted, encode, from_gateway
-from idunno.gateway.node_link import NodeLink
-from idunno.gateway.predictions import Dispatcher
-from idunno.gateway.served import LONE
+from idunno.gateway.channels.node_link import NodeLink
+from idunno.gateway.control.messages import DoorFree, Predict, Predicted, encode, from_gateway
+from idunno.gateway.inference import dispatcher as predictions
+from idunno.gateway.inference.core.request import Body, Outputs, Packed, Prediction, Route
+from idunno.gateway.inference.core.routing import Pace
+from idunno.gateway.inference.dispatcher import Dispatcher
+from idunno.gateway.inference.pool import LONE
+from idunno.ipc.chunk_size import FIRST
+from idunno.ipc.inference import Answered, Ask, AskBody, Output, Refusal, decode_question
+from idunno.ipc.packets import Ended, Packet, Packets, pair
 from idunno.models.timeouts import TIMED_OUT
-from idunno.worker.chunk_size import FIRST
-from idunno.worker.door_protocol import Answered, Ask, AskBody, Output, Refusal, decode_question
-from idunno.worker.packets import Ended, Packet, Packets, pair
 from tests.unit.worker.helpers import until
 
 
@@ -306,7 +306,7 @@ async def test_an_answer_that_does_not_fit_fails_only_its_requests(answer: dict[
 )
 async def test_a_process_cannot_make_the_gateway_take_any_memory(monkeypatch, more, size, said) -> None:
     for name in ("HEAD_BYTES_MAX", "DATA_BYTES_MAX"):
-        monkeypatch.setattr(f"idunno.gateway.ways.{name}", 200_000)
+        monkeypatch.setattr(f"idunno.gateway.channels.channel.{name}", 200_000)
     async with world() as w:
         process = Process(w)
         request = w.submit()

@@ -4,11 +4,11 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, ModelFailed
-from idunno.gateway.core import queueing
-from idunno.gateway.core.parts import Whole
-from idunno.gateway.core.prediction import Body, Outputs, Packed, Prediction, Tensor
-from idunno.gateway.core.queueing import Queue
-from idunno.models.contract import Contract
+from idunno.gateway.inference.core import queue as queueing
+from idunno.gateway.inference.core.parts import Whole
+from idunno.gateway.inference.core.queue import Queue
+from idunno.gateway.inference.core.request import Body, Outputs, Packed, Prediction, Tensor
+from idunno.models.signature import Contract
 
 
 def rows(client: str, count: int = 1, digest: str = "d", *, values: bool = True, deadline: float = 30.0) -> Prediction:
@@ -194,7 +194,7 @@ class Answerless(Prediction):
 
 
 def test_an_answer_in_parts_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.gateway.core.parts.ANSWER_BYTES_MAX", 10)
+    monkeypatch.setattr("idunno.gateway.inference.core.parts.ANSWER_BYTES_MAX", 10)
     content = Packed((bytes(16),), 4, "d")
     prediction = Answerless("m", content, client="a", deadline=30.0)
     first, second, third, _ = Whole(prediction, content, 1).parts

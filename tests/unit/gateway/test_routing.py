@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from idunno.gateway.core.prediction import Trip
-from idunno.gateway.core.routing import Pace, Slowest, better_of_two, last_answer_s
+from idunno.gateway.inference.core.request import Trip
+from idunno.gateway.inference.core.routing import Pace, Slowest, better_of_two, last_answer_s
 
 
 def measured(way_s: float, compute_s: float = 0.01, processes: int = 1, at: float = 100.0) -> Pace:

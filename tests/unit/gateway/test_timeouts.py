@@ -1,10 +1,10 @@
 # What a model's own timeout means for requests.
 from __future__ import annotations
 
-from idunno.gateway.core.prediction import DEADLINE_MAX_S, DEADLINE_S, Route, deadline_s
-from idunno.gateway.grpc.calls import CALLS
-from idunno.gateway.grpc.messages import MESSAGES
-from idunno.models.contract import Contract
+from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, Route, deadline_s
+from idunno.gateway.protocols.grpc.calls import CALLS
+from idunno.gateway.protocols.grpc.messages import MESSAGES
+from idunno.models.signature import Contract
 
 
 def route(timeout_s: float, *others: Route) -> Route:

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from idunno.gateway import tls
-from idunno.gateway.core.access import Key, Keys
-from idunno.gateway.messages import Address
+from idunno.gateway.access.core.keys import Key, Keys
+from idunno.gateway.control.messages import Address
+from idunno.gateway.http import tls
 from idunno.gateway.server import HttpServer
 from idunno.wire import certificates
 from idunno.wire.calls import Role

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.gateway.core.prediction import Outputs
-from idunno.gateway.messages import Address
+from idunno.gateway.control.messages import Address
+from idunno.gateway.inference.core.request import Outputs
 from idunno.gateway.server import HttpServer
 from tests.unit.gateway.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from idunno.models.configs import Configs, read_configs
-from idunno.models.contract import PictureRule
+from idunno.models.signature import PictureRule
 
 IMAGENET = {"image_mean": [0.485, 0.456, 0.406], "image_std": [0.229, 0.224, 0.225]}
 HALF = {"image_mean": [0.5, 0.5, 0.5], "image_std": [0.5, 0.5, 0.5]}

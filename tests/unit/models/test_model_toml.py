@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
-from idunno.models.contract import Contract, PictureRule, Port
 from idunno.models.parts import Parts, PortParts
+from idunno.models.signature import Contract, PictureRule, Port
 
 
 def test_one_line_is_enough_for_a_model_of_one_input() -> None:

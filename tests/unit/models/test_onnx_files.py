@@ -11,7 +11,7 @@ import pytest
 from onnx import TensorProto, external_data_helper, helper, numpy_helper
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.onnx_files import DATA_FILES_MAX, data_files
+from idunno.runtimes.onnx.files import DATA_FILES_MAX, data_files
 
 
 def weight(name: str, location: str = "") -> TensorProto:

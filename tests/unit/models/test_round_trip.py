@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
-from idunno.models.contract import Contract
-from idunno.worker.runtimes.onnx_contract import contract_of
+from idunno.models.signature import Contract
+from idunno.runner.interface.signature import contract_of
 
 
 @dataclass

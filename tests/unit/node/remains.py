@@ -16,13 +16,13 @@ from idunno.consensus.core.events import HardState
 from idunno.consensus.core.messages import Entry as LogEntry
 from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import snapshot as snapshots
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import Block
+from idunno.coordinator.state_machine import snapshot as snapshots
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import Block
+from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import load_identity
-from idunno.node.offline.init_and_join import make_cluster
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.small.store import SmallStore

@@ -10,11 +10,11 @@ import pytest
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import EnrollAnswer, MemberAddress
+from idunno.node.admin import adopt as adopting
+from idunno.node.admin.adopt import adopt
+from idunno.node.admin.init_and_join import Newcomer, _newcomer
 from idunno.node.directory.config import NodeConfig, load_config
 from idunno.node.directory.identity import load_identity, load_peers, load_secrets
-from idunno.node.offline import adopt as adopting
-from idunno.node.offline.adopt import adopt
-from idunno.node.offline.init_and_join import Newcomer, _newcomer
 from idunno.node.run import run
 from idunno.wire.calls import Role
 from idunno.wire.certificates import fingerprint, is_key_of, make_ca, sign

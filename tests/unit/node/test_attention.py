@@ -3,7 +3,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from idunno.cli.attention import copies, lines
+from idunno.cli.common.attention import copies, lines
 from idunno.node.services.attention import UnreadyModel
 from idunno.node.services.status_report import LeaderView, status
 from tests.unit.node.test_status import record, seen, view

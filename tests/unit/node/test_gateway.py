@@ -14,12 +14,12 @@ import pytest
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotReady, Unavailable
 from idunno.base.ids import Index, NodeId
-from idunno.coordinator.machine.applications import Applications
-from idunno.coordinator.machine.effects import ModelChanged, RosterChanged
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import ModelRecord, WorkerRecord
-from idunno.gateway.core.access import Key
-from idunno.gateway.messages import (
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.applications import Applications
+from idunno.coordinator.state_machine.schema.effects import ModelChanged, RosterChanged
+from idunno.coordinator.state_machine.schema.records import ModelRecord, WorkerRecord
+from idunno.gateway.access.core.keys import Key
+from idunno.gateway.control.messages import (
     Call,
     Called,
     DoorCloses,
@@ -34,14 +34,15 @@ from idunno.gateway.messages import (
     encode,
     from_node,
 )
-from idunno.node.services import gateway, http_sockets
-from idunno.node.services.gateway import GatewayProcess
-from idunno.node.services.model_questions import ModelQuestions
-from idunno.node.services.people_calls import PeopleCalls
-from idunno.worker.door_protocol import Answered, AskBody, decode_answer
-from idunno.worker.door_protocol import encode as encode_question
-from idunno.worker.doors import Door, Doors
-from idunno.worker.packets import Packet, Packets, close_all
+from idunno.ipc.inference import Answered, AskBody, decode_answer
+from idunno.ipc.inference import encode as encode_question
+from idunno.ipc.packets import Packet, Packets, close_all
+from idunno.node.gateway import sockets as http_sockets
+from idunno.node.gateway import supervisor as gateway
+from idunno.node.gateway.predictions import ModelQuestions
+from idunno.node.gateway.supervisor import GatewayProcess
+from idunno.node.gateway.user_calls import PeopleCalls
+from idunno.worker.hosting.channels import Door, Doors
 from tests.unit.worker.helpers import until
 
 ME, OTHER, THIRD = NodeId("1" * 16), NodeId("2" * 16), NodeId("3" * 16)
@@ -387,7 +388,7 @@ async def test_another_node_is_asked_until_one_answers(monkeypatch: pytest.Monke
 
 
 async def test_a_request_is_told_how_long_it_waited_for_its_model(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.node.services.model_questions.TOLD_S", 0.0)
+    monkeypatch.setattr("idunno.node.gateway.predictions.TOLD_S", 0.0)
     registry = Registry()
     registry.record = record(on=(OTHER,))
     asleep = Predicted(0, code="not-ready", text="it has no process")
@@ -408,7 +409,7 @@ async def test_a_mistake_of_ours_is_an_answer_too() -> None:
 
 
 async def test_nobody_waits_for_a_node_that_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.node.services.model_questions.SILENT_S", 0.01)
+    monkeypatch.setattr("idunno.node.gateway.predictions.SILENT_S", 0.01)
     registry = Registry()
     registry.record = record(on=(ME, OTHER))
     nodes = Nodes(me=["silent"], other=[Predicted(0, b"answer")])

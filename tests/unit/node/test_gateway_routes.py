@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from idunno.base.errors import Unavailable
-from idunno.models.contract import encode
-from idunno.node.services import gateway_routes
-from idunno.node.services.gateway_routes import GatewayRoutes
-from idunno.worker.contracts import digest
-from idunno.worker.doors import Doors
+from idunno.models.signature import encode
+from idunno.node.gateway import routes as gateway_routes
+from idunno.node.gateway.routes import GatewayRoutes
+from idunno.worker.hosting.channels import Doors
+from idunno.worker.storage.signatures import digest
 from tests.unit.gateway.fake_models import DIGITS
 from tests.unit.node.test_gateway import ME, OTHER, Registry, machine_with, record
 from tests.unit.worker.helpers import until

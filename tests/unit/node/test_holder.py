@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import Conflict
+from idunno.node.admin import up_and_down
 from idunno.node.directory import identity
 from idunno.node.directory.holder import Holder, find_holder, running_nodes, signal_holder
 from idunno.node.directory.identity import DirectoryLock, Identity, new_node_id, running_pid, write_identity
-from idunno.node.offline import up_and_down
 
 HOLD = (
     "import sys; from pathlib import Path; from idunno.node.directory.identity import DirectoryLock\n"

@@ -10,9 +10,9 @@ import pytest
 from idunno.base.errors import Conflict, ConnectionLost, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import HELLO, Enroll, EnrollAnswer, HelloAnswer, MemberAddress
+from idunno.node.admin import init_and_join
 from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import load_identity, load_secrets
-from idunno.node.offline import init_and_join
 from idunno.wire import certificates
 from idunno.wire.calls import Role
 from idunno.wire.tokens import make_token

@@ -6,8 +6,8 @@ import pytest
 from idunno.base.errors import Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import MemberAddress
-from idunno.coordinator.machine.records import NodeRecord
-from idunno.coordinator.machine.roster import Roster
+from idunno.coordinator.state_machine.schema.records import NodeRecord
+from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.node.directory.identity import KnownPeers
 from idunno.node.members.known_members import Known
 from idunno.wire.calls import Role

@@ -14,13 +14,13 @@ import pytest
 from idunno.base.errors import Conflict, DeadlineExceeded, InvalidArgument, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import STATUS, UPGRADE, Member, StatusAnswer, Succession, UpgradeAnswer
-from idunno.coordinator.machine.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.node.admin import init_and_join, readiness, up_and_down
+from idunno.node.admin.background import last_words
 from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import BOOT_FILE, MADE, UP_FILE, Identity, load_identity, write_identity
 from idunno.node.members.recovered_cluster import RECOVERED_FILE, encode_succession
 from idunno.node.members.self_fencing import LEFT_PATH, has_left
-from idunno.node.offline import init_and_join, readiness, up_and_down
-from idunno.node.offline.background import last_words
 
 
 class Killed(BaseException):

@@ -12,7 +12,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.gateway.process import ToNode
 from idunno.node.system.logs import LINE_BYTES_MAX, JsonFormatter, ScreenFormatter, start_logging
-from idunno.scheduler.printed_lines import LAST_LINES
+from idunno.scheduler.state.printed_lines import LAST_LINES
 
 
 def format_one(text: str, **extra: object) -> dict[str, object]:

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import NotFound
-from idunno.coordinator.machine import commands as c
-from idunno.gateway.core.access import Key
-from idunno.gateway.messages import Call, Called, ValidKeys
-from idunno.node.services.people_calls import PeopleCalls
-from idunno.scheduler.core.api import LOAD, LoadModel, ModelInfo
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.gateway.access.core.keys import Key
+from idunno.gateway.control.messages import Call, Called, ValidKeys
+from idunno.node.gateway.user_calls import PeopleCalls
+from idunno.scheduler.api.calls import LOAD, LoadModel, ModelInfo
 from idunno.wire.calls import Actor, Method, Role
 from idunno.wire.codec import decode, encode
 from idunno.wire.local_user import local_actor

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import Unauthenticated, Unavailable
-from idunno.coordinator.machine.records import TokenRecord
+from idunno.coordinator.state_machine.schema.records import TokenRecord
 from idunno.node.services import address_check
 from idunno.node.services.address_check import NONCE_BYTES, Reach, answering, check_reachable
 from idunno.wire.calls import Actor, Peer, Role

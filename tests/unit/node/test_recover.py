@@ -13,11 +13,11 @@ import pytest
 
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.commands import AddToken, BeginPut, SetPresence
-from idunno.coordinator.machine.records import TokenRecord
+from idunno.coordinator.state_machine.schema.commands import AddToken, BeginPut, SetPresence
+from idunno.coordinator.state_machine.schema.records import TokenRecord
+from idunno.node.admin.recover import Report, recover
 from idunno.node.directory.identity import DECIDED, DirectoryLock, load_identity, load_peers, load_secrets
 from idunno.node.members.recovered_cluster import is_proved, load_succession
-from idunno.node.offline.recover import Report, recover
 from idunno.node.run import run
 from idunno.node.system import disk
 from idunno.wire.certificates import fingerprint, is_key_of, is_signed_by

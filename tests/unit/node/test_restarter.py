@@ -1,7 +1,7 @@
 # Which nodes `idunno up --restart` starts again, and when.
+from idunno.node.admin.restarter import Backoff
 from idunno.node.directory.holder import PID_FILE, has_died
 from idunno.node.directory.identity import DirectoryLock
-from idunno.node.offline.restarter import Backoff
 
 
 def test_only_a_node_that_did_not_stop_has_died(tmp_path):

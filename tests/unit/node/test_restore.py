@@ -9,12 +9,12 @@ import pytest
 
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument, Unauthenticated
 from idunno.coordinator import backup_file as b
-from idunno.coordinator.machine.commands import BeginPut, DeleteFile
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import UserRecord
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.commands import BeginPut, DeleteFile
+from idunno.coordinator.state_machine.schema.records import UserRecord
+from idunno.node.admin.restore import restore
 from idunno.node.directory.config import NodeConfig, load_config
 from idunno.node.directory.identity import DECIDED, UP_FILE, load_identity, load_peers, load_secrets
-from idunno.node.offline.restore import restore
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.certificates import is_key_of, make_ca
 from tests.unit.node.remains import START_MS, Remains, entry, machine_of, put, put_small, without_waiting
@@ -89,7 +89,7 @@ def test_what_the_trash_holds_can_be_restored_for_a_day_however_old_the_backup_i
     old.append(range(3), [(1, entry(DeleteFile("tiny")))])
     backup = written(machine_of(old.directories[0])[0], tmp_path / "backup")
     month_later_ms = START_MS + 30 * 86_400_000
-    monkeypatch.setattr("idunno.node.offline.new_cluster.now_ms", lambda: month_later_ms)
+    monkeypatch.setattr("idunno.node.admin.new_cluster.now_ms", lambda: month_later_ms)
     restore(backup, [tmp_path / "new"], new=CONFIG)
     machine, _ = machine_of(tmp_path / "new")
     assert [(thrown.name, thrown.at_ms) for thrown in machine.namespace.trash.entries.values()] == [

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from idunno.node.services.route_news import RouteNews
-from idunno.scheduler.core.application_api import HEAR_S, SPREAD_NEWS
+from idunno.node.gateway.route_updates import RouteNews
+from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import Empty, Peer
 from idunno.wire.rpc import LocalCaller, Server
 from tests.unit.coordinator.world import N1, N2, N3, SYSTEM, World

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from idunno.coordinator.machine.ledger import Ledger
+from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.node.services.status import Seat
 from tests.unit.coordinator.world import SYSTEM, World, done
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from idunno.base.errors import WHEN_LOST
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import StatusAnswer
-from idunno.coordinator.machine.records import NodeRecord, Pause
+from idunno.coordinator.state_machine.schema.records import NodeRecord, Pause
 from idunno.membership.core.messages import MemberView
 from idunno.node.services.status_report import LeaderView, Seen, status
 

@@ -6,10 +6,10 @@ import random
 import msgspec
 import pytest
 
-from idunno.cli.quality import lines
-from idunno.quality.core.days import DAYS_KEPT, PARTS_MAX, by_day, kept, report
-from idunno.quality.core.differences import differences
-from idunno.quality.core.profile import Profile, columns_of, least, mark, merged
+from idunno.features.drift.cli import lines
+from idunno.features.drift.core.days import DAYS_KEPT, PARTS_MAX, by_day, kept, report
+from idunno.features.drift.core.differences import differences
+from idunno.features.drift.core.profile import Profile, columns_of, least, mark, merged
 
 
 def usual(rng):

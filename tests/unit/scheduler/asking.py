@@ -7,10 +7,10 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core import placement
-from idunno.scheduler.core.demand import RecentDemand
-from idunno.scheduler.core.messages import Demand
-from idunno.scheduler.core.placement import Keep, State, Version, Worker
+from idunno.scheduler.core.common.messages import Demand
+from idunno.scheduler.core.placement import placement
+from idunno.scheduler.core.placement.demand import RecentDemand
+from idunno.scheduler.core.placement.placement import Keep, State, Version, Worker
 
 MB = 1_000_000
 WINDOW_MS, PHASE_MS = 10_000, 150_000

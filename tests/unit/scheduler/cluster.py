@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 from idunno.base.errors import IdunnoError, NoQuorum, NotLeader
 from idunno.base.ids import Index, NodeId, Term
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.latency import timing_of
-from idunno.coordinator.machine.machine import Machine
+from idunno.base.latency import timing_of
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
 from idunno.membership.core.events import Changed, MemberView
 from idunno.membership.core.messages import State
-from idunno.scheduler.core.config import SchedulerConfig
-from idunno.scheduler.core.messages import POLL, TASK_DONE, Held, Lease, Poll, PollAnswer, TaskDone
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.messages import POLL, TASK_DONE, Held, Lease, Poll, PollAnswer, TaskDone
 from idunno.scheduler.service import SchedulerService
 from idunno.wire.calls import Actor, Item, Method, Peer, Role
 from tests.unit.coordinator.world import genesis, timing

@@ -5,7 +5,7 @@ from bisect import bisect_right, insort
 from collections.abc import Iterable
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.queues import PLAN
+from idunno.scheduler.core.dispatch.queues import PLAN
 
 
 class Readies:

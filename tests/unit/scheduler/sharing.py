@@ -11,12 +11,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.decisions import Decisions
-from idunno.scheduler.core.dispatch import Dispatch
-from idunno.scheduler.core.fairness import WEIGHT_ONE
-from idunno.scheduler.core.leases import Answer, EndAttempt, Lease, Output, Polled
-from idunno.scheduler.core.messages import LoadedModel
-from idunno.scheduler.core.queues import JobHead
+from idunno.scheduler.core.common.decisions import Decisions
+from idunno.scheduler.core.common.messages import LoadedModel
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
+from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled
+from idunno.scheduler.core.dispatch.queues import JobHead
 from idunno.worker.core.model_memory import Key, ModelMemory
 from idunno.worker.core.task_stock import AHEAD, HELD_PER_SLOT
 from tests.unit.scheduler.ready import Readies

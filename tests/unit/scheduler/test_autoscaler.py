@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from idunno.coordinator.machine import commands as c
-from idunno.gateway.core.demand import Meter
-from idunno.scheduler.core.api import EXPLAIN, RATES, TIMES, ByModel, Explain
-from idunno.scheduler.core.messages import DEMAND, POLL, Demand, Demands, Kept, LoadedModel, Poll, PollAnswer
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.gateway.inference.core.demand import Meter
+from idunno.scheduler.api.calls import EXPLAIN, RATES, TIMES, ByModel, Explain
+from idunno.scheduler.core.common.messages import DEMAND, POLL, Demand, Demands, Kept, LoadedModel, Poll, PollAnswer
 from idunno.wire.calls import Empty
 from tests.unit.scheduler.cluster import ROOT, World, node_id
 from tests.unit.scheduler.users import deployed, planned, ready

@@ -6,10 +6,10 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine import commands as c
-from idunno.scheduler.core.api import DEPLOY, EXPLAIN, MODELS, DeployModel, Explain, FileVersion, ListModels, ModelInfo
-from idunno.scheduler.core.config import SchedulerConfig
-from idunno.scheduler.core.messages import ATTEMPT_FAILED, WORKER_REPORT, AttemptFailed, Lease, WorkerReport
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.scheduler.api.calls import DEPLOY, EXPLAIN, MODELS, DeployModel, Explain, FileVersion, ListModels, ModelInfo
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.messages import ATTEMPT_FAILED, WORKER_REPORT, AttemptFailed, Lease, WorkerReport
 from idunno.wire.calls import Role
 from tests.unit.scheduler.cluster import ANN, BOB, ROOT, World, node_id, until
 from tests.unit.scheduler.users import deployed, info, planned, submitted
@@ -247,7 +247,7 @@ async def test_an_attempt_that_finds_more_bad_queries_is_not_the_last() -> None:
 
 
 async def test_a_worker_that_could_not_set_a_model_up_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.scheduler.core.failed_setups.PAUSE_FIRST_MS", 1)
+    monkeypatch.setattr("idunno.scheduler.core.placement.failed_setups.PAUSE_FIRST_MS", 1)
 
     async with World(config=SchedulerConfig(tick_s=0.01)) as world:
         world.lead(1)

@@ -8,10 +8,10 @@ import random
 
 import pytest
 
-from idunno.coordinator.machine import commands as c
-from idunno.scheduler.core.api import DEPLOY, DeployModel, FileVersion
-from idunno.scheduler.core.config import SchedulerConfig
-from idunno.scheduler.core.messages import ATTEMPT_FAILED, WORKER_REPORT, AttemptFailed, Lease, WorkerReport
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.scheduler.api.calls import DEPLOY, DeployModel, FileVersion
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.messages import ATTEMPT_FAILED, WORKER_REPORT, AttemptFailed, Lease, WorkerReport
 from tests.seeds import seeds
 from tests.unit.coordinator.world import block
 from tests.unit.scheduler.cluster import ANN, World, node_id

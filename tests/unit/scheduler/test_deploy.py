@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.commands import Assign, Unassign
-from idunno.coordinator.machine.records import ModelRecord, NodeRecord, WorkerRecord
-from idunno.scheduler.core.failed_setups import PAUSE_FIRST_MS, PAUSE_MAX_MS, FailedSetups
-from idunno.scheduler.core.model_placement import changes, eligible, first_workers, workers_wanted
+from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
+from idunno.coordinator.state_machine.schema.records import ModelRecord, NodeRecord, WorkerRecord
+from idunno.scheduler.core.placement.failed_setups import PAUSE_FIRST_MS, PAUSE_MAX_MS, FailedSetups
+from idunno.scheduler.core.placement.holders import changes, eligible, first_workers, workers_wanted
 
 N = [NodeId(f"n{i}") for i in range(8)]
 

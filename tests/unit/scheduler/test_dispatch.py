@@ -6,11 +6,11 @@ import pytest
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.decisions import Decisions
-from idunno.scheduler.core.dispatch import GRACE_MS, LEASES_MAX, SILENT_MS, Dispatch
-from idunno.scheduler.core.leases import Answer, EndAttempt, Lease, Output, Polled
-from idunno.scheduler.core.messages import Held
-from idunno.scheduler.core.queues import PLAN, JobHead
+from idunno.scheduler.core.common.decisions import Decisions
+from idunno.scheduler.core.common.messages import Held
+from idunno.scheduler.core.dispatch.dispatch import GRACE_MS, LEASES_MAX, SILENT_MS, Dispatch
+from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled
+from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from tests.unit.scheduler.ready import Readies
 
 

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 import pytest
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.decisions import Decisions
-from idunno.scheduler.core.dispatch import Dispatch
-from idunno.scheduler.core.fairness import FairClock
-from idunno.scheduler.core.leases import Answer, Lease, Polled
-from idunno.scheduler.core.messages import Held
-from idunno.scheduler.core.queues import JobHead
+from idunno.scheduler.core.common.decisions import Decisions
+from idunno.scheduler.core.common.messages import Held
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.core.dispatch.fairness import FairClock
+from idunno.scheduler.core.dispatch.leases import Answer, Lease, Polled
+from idunno.scheduler.core.dispatch.queues import JobHead
 from tests.seeds import seeds
 from tests.unit.scheduler.ready import Readies
 

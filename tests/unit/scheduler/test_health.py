@@ -11,12 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.ledger import ATTEMPTS_ALLOWED
-from idunno.scheduler.core.decisions import Decisions
-from idunno.scheduler.core.dispatch import Dispatch
-from idunno.scheduler.core.health import PAUSE_FIRST_MS, PAUSE_MAX_MS, STRIKES, Health
-from idunno.scheduler.core.leases import Answer, Lease, Output, Polled
-from idunno.scheduler.core.queues import PATIENCE_MS, JobHead
+from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.scheduler.core.common.decisions import Decisions
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.core.dispatch.health import PAUSE_FIRST_MS, PAUSE_MAX_MS, STRIKES, Health
+from idunno.scheduler.core.dispatch.leases import Answer, Lease, Output, Polled
+from idunno.scheduler.core.dispatch.queues import PATIENCE_MS, JobHead
 from tests.unit.scheduler.ready import Readies
 
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")

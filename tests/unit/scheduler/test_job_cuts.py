@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from idunno.coordinator.machine import commands as c
-from idunno.scheduler.core.api import EXPLAIN, OUTPUTS, Explain, JobRequest
-from idunno.scheduler.core.messages import PLAN_DONE, Held, PlanDone
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.scheduler.api.calls import EXPLAIN, OUTPUTS, Explain, JobRequest
+from idunno.scheduler.core.common.messages import PLAN_DONE, Held, PlanDone
 from tests.unit.scheduler.cluster import ROOT, World, node_id
 from tests.unit.scheduler.users import deployed, info, planned, submitted
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.messages import LoadedModel
-from idunno.scheduler.loaded_models import loaded_on, waits_for_memory
+from idunno.scheduler.core.common.messages import LoadedModel
+from idunno.scheduler.state.loaded_models import loaded_on, waits_for_memory
 from tests.unit.scheduler.sharing import MB, Model, Sharing
 
 

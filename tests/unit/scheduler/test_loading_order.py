@@ -4,8 +4,8 @@ others."""
 from __future__ import annotations
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.records import ModelRecord, WorkerRecord
-from idunno.scheduler.core.assignments import Assigned, Rank
+from idunno.coordinator.state_machine.schema.records import ModelRecord, WorkerRecord
+from idunno.scheduler.core.placement.assignments import Assigned, Rank
 
 
 class World:

@@ -7,14 +7,14 @@ import pytest
 
 from idunno.base.errors import Exhausted, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import Index, NodeId
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.effects import RosterChanged
-from idunno.coordinator.machine.records import Block, ModelFile
-from idunno.scheduler import model_calls
-from idunno.scheduler.core.api import ASSIGNMENTS, MODELS, Assignments, ListAssignments, ListModels, Models, WorkerRow
-from idunno.scheduler.core.config import SchedulerConfig
-from idunno.scheduler.core.health import Health
-from idunno.scheduler.core.messages import MODEL_FILES, POLL, WORKER_REPORT, AskFiles, Poll, WorkerReport
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import RosterChanged
+from idunno.coordinator.state_machine.schema.records import Block, ModelFile
+from idunno.scheduler.api.calls import ASSIGNMENTS, MODELS, Assignments, ListAssignments, ListModels, Models, WorkerRow
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.messages import MODEL_FILES, POLL, WORKER_REPORT, AskFiles, Poll, WorkerReport
+from idunno.scheduler.core.dispatch.health import Health
+from idunno.scheduler.handlers import models as model_calls
 from idunno.wire.calls import HEADER_BYTES_MAX, pack
 from tests.unit.coordinator.world import block
 from tests.unit.scheduler.cluster import ANN, World, node_id, until

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.records import MACHINE_VERSION
-from idunno.scheduler.core.api import ASSIGNMENTS, EXPLAIN, Explain, ListAssignments, WorkerRow
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.scheduler.api.calls import ASSIGNMENTS, EXPLAIN, Explain, ListAssignments, WorkerRow
 from tests.unit.scheduler.cluster import ROOT, World, node_id, until
 from tests.unit.scheduler.users import deploy, deployed, info, planned, ready
 

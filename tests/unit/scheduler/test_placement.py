@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core import placement
-from idunno.scheduler.core.demand import Use
-from idunno.scheduler.core.placement import Keep, Move, State, Version, place
+from idunno.scheduler.core.placement import placement
+from idunno.scheduler.core.placement.demand import Use
+from idunno.scheduler.core.placement.placement import Keep, Move, State, Version, place
 from tests.seeds import seeds
 from tests.unit.scheduler.asking import MB, Asked, Asking, complaints, workers
 

@@ -1,9 +1,9 @@
 from __future__ import annotations
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.records import NodeRecord
+from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.membership.core.events import MemberView
-from idunno.scheduler.core.presence import STEADY_MS, UNSEEN_MS, Presence
+from idunno.scheduler.core.common.presence import STEADY_MS, UNSEEN_MS, Presence
 
 ME, OTHER = NodeId("n1"), NodeId("n2")
 

@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.scheduler.core.decisions import ABOUT_MAX, DECISIONS_KEPT, Decisions
-from idunno.scheduler.core.rates import BUCKET_MS, WINDOW_MS, RateWindow
-from idunno.scheduler.core.task_size import QUERIES_MAX, QUERIES_UNMEASURED, Cost, task_queries
+from idunno.scheduler.core.common.decisions import ABOUT_MAX, DECISIONS_KEPT, Decisions
+from idunno.scheduler.core.common.rates import BUCKET_MS, WINDOW_MS, RateWindow
+from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX, QUERIES_UNMEASURED, Cost, task_queries
 
 
 def test_the_rate_is_of_the_last_ten_seconds_in_machine_time() -> None:

@@ -8,10 +8,9 @@ import asyncio
 import pytest
 
 from idunno.base.errors import Conflict, NotFound, NotReady
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.records import MACHINE_VERSION
-from idunno.scheduler.core import failed_setups
-from idunno.scheduler.core.api import (
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.scheduler.api.calls import (
     DEPLOY,
     EXPLAIN,
     GET_MODEL,
@@ -31,8 +30,9 @@ from idunno.scheduler.core.api import (
     RollbackModel,
     UndeployModel,
 )
-from idunno.scheduler.core.config import SchedulerConfig
-from idunno.scheduler.core.messages import MODEL_FILES, WORKER_REPORT, AskFiles, WorkerReport
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.messages import MODEL_FILES, WORKER_REPORT, AskFiles, WorkerReport
+from idunno.scheduler.core.placement import failed_setups
 from tests.unit.scheduler.cluster import ANN, ROOT, World, node_id, until
 from tests.unit.scheduler.users import info, planned, put, submitted
 

@@ -10,14 +10,14 @@ import msgspec
 import pytest
 
 from idunno.base.errors import NoQuorum
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.records import ModelRecord, WorkerRecord
-from idunno.scheduler.core import model_placement
-from idunno.scheduler.core.assignments import Assigned
-from idunno.scheduler.core.fairness import CREDIT_GRAINS, FairClock
-from idunno.scheduler.core.queues import Queues
-from idunno.scheduler.leader import JOBS_A_TURN, Leading
-from idunno.scheduler.model_holders import MODELS_A_TURN, ModelHolders
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import ModelRecord, WorkerRecord
+from idunno.scheduler.core.dispatch.fairness import CREDIT_GRAINS, FairClock
+from idunno.scheduler.core.dispatch.queues import Queues
+from idunno.scheduler.core.placement import holders as model_placement
+from idunno.scheduler.core.placement.assignments import Assigned
+from idunno.scheduler.leader.leader import JOBS_A_TURN, Leading
+from idunno.scheduler.leader.model_holders import MODELS_A_TURN, ModelHolders
 from tests.unit.scheduler.cluster import ANN, ROOT, World, node_id, until
 from tests.unit.scheduler.users import deployed, info, planned, put
 

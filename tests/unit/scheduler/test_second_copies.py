@@ -6,8 +6,8 @@ import random
 import pytest
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.leases import Answer, EndAttempt, Lease, Output, Polled
-from idunno.scheduler.core.messages import Held, LoadedModel
+from idunno.scheduler.core.common.messages import Held, LoadedModel
+from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled
 from tests.unit.scheduler.test_dispatch import World, drops, ends, leases
 
 QUERY_US = 50_000  # a task has ten queries

@@ -14,12 +14,11 @@ from idunno.base.errors import (
     PermissionDenied,
 )
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine import ledger
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import TaskRecord
-from idunno.scheduler import job_calls, views
-from idunno.scheduler.core.api import (
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import TaskRecord
+from idunno.coordinator.state_machine.state import ledger
+from idunno.scheduler.api.calls import (
     BATCH_SIZE,
     CANCEL,
     DEPLOY,
@@ -47,8 +46,10 @@ from idunno.scheduler.core.api import (
     ModelInfo,
     UndeployModel,
 )
-from idunno.scheduler.core.dispatch import Dispatch
-from idunno.scheduler.core.messages import PLAN_DONE, WORKER_REPORT, PlanDone, WorkerReport
+from idunno.scheduler.core.common.messages import PLAN_DONE, WORKER_REPORT, PlanDone, WorkerReport
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.handlers import jobs as job_calls
+from idunno.scheduler.state import views
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Empty, Role, pack
 from tests.unit.coordinator.world import done
 from tests.unit.scheduler.cluster import ANN, BOB, ROOT, World, node_id, until

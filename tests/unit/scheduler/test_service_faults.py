@@ -13,9 +13,9 @@ from idunno.base.errors import (
     NotLeader,
     PermissionDenied,
 )
-from idunno.coordinator.machine import commands as c
-from idunno.coordinator.machine.records import Attempt
-from idunno.scheduler.core.api import (
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import Attempt
+from idunno.scheduler.api.calls import (
     ASSIGNMENTS,
     EXPLAIN,
     GET_JOB,
@@ -27,8 +27,8 @@ from idunno.scheduler.core.api import (
     ListAssignments,
     Submit,
 )
-from idunno.scheduler.core.config import SchedulerConfig
-from idunno.scheduler.core.messages import (
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.messages import (
     ATTEMPT_FAILED,
     TASK_DONE,
     WORKER_REPORT,

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 import pytest
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.ledger import ATTEMPTS_ALLOWED
-from idunno.scheduler.core import model_turns
-from idunno.scheduler.core.fairness import FairClock
-from idunno.scheduler.core.model_turns import ModelTurns
+from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.scheduler.core.dispatch import model_turns
+from idunno.scheduler.core.dispatch.fairness import FairClock
+from idunno.scheduler.core.dispatch.model_turns import ModelTurns
 from tests.seeds import seeds
 from tests.unit.scheduler.sharing import MB, Model, Sharing, some_models, task_queries
 from tests.unit.scheduler.worlds import changes, turns

@@ -1,8 +1,8 @@
 # Users of a cluster of schedulers: they put files, deploy models, submit jobs, look.
 from __future__ import annotations
 
-from idunno.coordinator.machine import commands as c
-from idunno.scheduler.core.api import (
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.scheduler.api.calls import (
     DEPLOY,
     GET_JOB,
     SUBMIT,
@@ -13,7 +13,7 @@ from idunno.scheduler.core.api import (
     ModelInfo,
     Submit,
 )
-from idunno.scheduler.core.messages import WORKER_REPORT, WorkerReport
+from idunno.scheduler.core.common.messages import WORKER_REPORT, WorkerReport
 from idunno.wire.calls import Actor
 from tests.unit.coordinator.world import block
 from tests.unit.scheduler.cluster import ANN, World

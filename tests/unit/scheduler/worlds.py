@@ -12,7 +12,7 @@ from __future__ import annotations
 import random
 import sys
 
-from idunno.scheduler.core.task_size import Cost, best_queries
+from idunno.scheduler.core.dispatch.task_size import Cost, best_queries
 from tests.unit.scheduler import asking
 from tests.unit.scheduler.sharing import MB, Sharing, some_models, task_queries
 

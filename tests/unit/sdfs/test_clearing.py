@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from idunno.base.errors import Exhausted
-from idunno.coordinator.machine.commands import AbortPut, BeginPut
+from idunno.coordinator.state_machine.schema.commands import AbortPut, BeginPut
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.core import purge_plan
 from idunno.sdfs.leader import expiry

@@ -19,8 +19,8 @@ from idunno.base.errors import (
     NotFound,
 )
 from idunno.base.ids import NodeId, Term
-from idunno.coordinator.machine.commands import RaiseVersion
-from idunno.coordinator.machine.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.commands import RaiseVersion
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.client.retry import PATIENCE_S
 from idunno.sdfs.core.api import ABORT, BEGIN, COMMIT, WRITE_BLOCK, Abort, Begin, BlockCopies, Commit, WriteBlock

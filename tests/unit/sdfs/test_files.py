@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Actor, Role

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from idunno.client.locate import Door, Place, SocketDoor
-from idunno.client.session import Link, Session
+from idunno.client.connection.locate import Door, Place, SocketDoor
+from idunno.client.connection.session import Link, Session
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.wire.calls import Peer
 from idunno.wire.loopback import LocalCaller, LocalLink

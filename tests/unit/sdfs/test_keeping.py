@@ -12,8 +12,8 @@ import pytest
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.block_checks import small_block
-from idunno.coordinator.machine.commands import (
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.commands import (
     CompleteTask,
     Deploy,
     Expire,
@@ -24,11 +24,11 @@ from idunno.coordinator.machine.commands import (
     SetRetention,
     SubmitJob,
 )
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.namespace import Namespace
-from idunno.coordinator.machine.records import MACHINE_VERSION, ModelFile, Timing, VersionRecord
-from idunno.coordinator.machine.trash import RetentionRule, TrashEntry
-from idunno.models.contract import contract_name
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, ModelFile, Timing, VersionRecord
+from idunno.coordinator.state_machine.state.block_checks import small_block
+from idunno.coordinator.state_machine.state.namespace import Namespace
+from idunno.coordinator.state_machine.state.trash import RetentionRule, TrashEntry
+from idunno.models.signature import contract_name
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.environment_names import environment_folder

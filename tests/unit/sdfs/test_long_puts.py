@@ -12,8 +12,8 @@ import pytest
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, DeadlineExceeded, Unavailable
-from idunno.coordinator.machine.commands import AbortPut, RaiseVersion, SetTimeBack
-from idunno.coordinator.machine.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.commands import AbortPut, RaiseVersion, SetTimeBack
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
 from idunno.sdfs.client import upload
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.sdfs.core.api import BEGIN, Begin

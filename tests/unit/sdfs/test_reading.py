@@ -24,7 +24,7 @@ from idunno.base.errors import (
     Unavailable,
 )
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.records import Block
+from idunno.coordinator.state_machine.schema.records import Block
 from idunno.sdfs.client.download import fetch
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.client.retry import Asker

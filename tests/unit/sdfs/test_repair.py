@@ -10,7 +10,7 @@ import pytest
 from idunno.base.disk import Space
 from idunno.base.errors import StaleTerm, Unavailable
 from idunno.base.ids import BlockId, NodeId, Term
-from idunno.coordinator.machine.commands import RemoveNode
+from idunno.coordinator.state_machine.schema.commands import RemoveNode
 from idunno.sdfs.core.api import REPAIR, Repair, RepairAnswer
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.core.messages import DROP, HAVE_BLOCK, Copy, Drop, HaveBlock

@@ -8,8 +8,8 @@ import pytest
 
 from idunno.base.disk import Space
 from idunno.base.ids import BlockId, NodeId
-from idunno.coordinator.machine.records import Block, VersionRecord
-from idunno.coordinator.machine.trash import TrashEntry
+from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
+from idunno.coordinator.state_machine.state.trash import TrashEntry
 from idunno.sdfs.core import purge_plan
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.placement import Candidate

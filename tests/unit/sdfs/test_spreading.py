@@ -6,7 +6,7 @@ import pytest
 
 from idunno.base.errors import Exhausted
 from idunno.base.ids import BlockId
-from idunno.coordinator.machine.commands import UpdateNode
+from idunno.coordinator.state_machine.schema.commands import UpdateNode
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Actor, Role
 from tests.unit.sdfs.world import Node, World, content_of, until

@@ -15,7 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import BlockId, NodeId
-from idunno.coordinator.machine.commands import AbortPut, Purge
+from idunno.coordinator.state_machine.schema.commands import AbortPut, Purge
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.core.api import COMMIT, BlockCopies, Commit
 from idunno.sdfs.core.block_id import block_id

@@ -21,9 +21,9 @@ import msgspec
 from idunno.base.disk import Also, Buffer
 from idunno.base.errors import ConnectionLost, NoQuorum, Unavailable
 from idunno.base.ids import BlockId, Index, NodeId, Term
-from idunno.coordinator.machine.commands import AddUser, Command, Entry, SetPresence, encode_entry
-from idunno.coordinator.machine.effects import KeepSmall
-from idunno.coordinator.machine.machine import Machine
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.commands import AddUser, Command, Entry, SetPresence, encode_entry
+from idunno.coordinator.state_machine.schema.effects import KeepSmall
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.sdfs.core.api import PutAnswer
 from idunno.sdfs.core.block_id import block_id

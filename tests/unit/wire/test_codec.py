@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from idunno.base.errors import BY_CODE, DecodeError, InternalError, NotFound
 from idunno.coordinator.api import EnrollAnswer, StatusAnswer
 from idunno.coordinator.messages import Proposed
-from idunno.scheduler.core.messages import PollAnswer
+from idunno.scheduler.core.common.messages import PollAnswer
 from idunno.sdfs.core.api import BeginAnswer
 from idunno.wire.calls import Role
 from idunno.wire.codec import (

@@ -17,8 +17,8 @@ from PIL import Image
 
 from idunno.base.errors import Conflict, NotFound, Unavailable
 from idunno.base.ids import BlockId
-from idunno.coordinator.machine.records import Block, ModelFile
-from idunno.scheduler.core.messages import Assignment
+from idunno.coordinator.state_machine.schema.records import Block, ModelFile
+from idunno.scheduler.core.common.messages import Assignment
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.file_client import Uploaded
 from idunno.sdfs.client.upload import Source

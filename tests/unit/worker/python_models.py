@@ -11,12 +11,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from idunno.gateway.ways import _outputs
+from idunno.gateway.channels.channel import _outputs
+from idunno.ipc.control import Count, Load, Refused, Run
+from idunno.ipc.inference import AskBody
 from idunno.models.kinds import find_model
-from idunno.worker.child import Child
-from idunno.worker.door_protocol import AskBody
-from idunno.worker.online import Online
-from idunno.worker.protocol import Count, Load, Refused, Run
+from idunno.runner.main import Child
+from idunno.runner.requests import Online
 
 HEAD = "from __future__ import annotations\nimport numpy as np\n"
 

@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Any
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.contract import Contract, Port
-from idunno.worker.inputs.opening import open_source
-from idunno.worker.inputs.rows import Budget
-from idunno.worker.tensors.feeds import feeds
+from idunno.inputs.common.rows import Budget
+from idunno.inputs.formats import open_source
+from idunno.inputs.tensors.feeds import feeds
+from idunno.models.signature import Contract, Port
 
 
 def port(shape: tuple[int | None, ...], kind: str = "float32", name: str = "x", columns: tuple[str, ...] = ()) -> Port:

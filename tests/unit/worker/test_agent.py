@@ -15,10 +15,12 @@ import pytest
 from idunno.base.disk import Buffer
 from idunno.base.errors import DiskFailed, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotLeader
 from idunno.base.ids import NodeId
-from idunno.coordinator.machine.records import Block, Timing
-from idunno.models.contract import Contract
+from idunno.coordinator.state_machine.schema.records import Block, Timing
+from idunno.ipc.control import Counted, Loaded, Ran
+from idunno.models.signature import Contract
 from idunno.node.system.disk import RealDisk, ThreadOffload
-from idunno.scheduler.core.messages import (
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.scheduler.core.common.messages import (
     AskFiles,
     Assignment,
     AttemptFailed,
@@ -33,12 +35,11 @@ from idunno.scheduler.core.messages import (
     WorkerReport,
 )
 from idunno.wire.calls import Empty, Method
-from idunno.worker import agent, model_host
+from idunno.worker import agent
 from idunno.worker.agent import Agent, WorkerConfig
-from idunno.worker.code_of_models import Unresolvable
-from idunno.worker.model_process import ChildFactory, ModelDied, Runner, RunnerFactory
-from idunno.worker.protocol import Counted, Loaded, Ran
-from idunno.worker.sandboxes import Sandboxes
+from idunno.worker.hosting import host as model_host
+from idunno.worker.hosting.model_code import Unresolvable
+from idunno.worker.hosting.process import ChildFactory, ModelDied, Runner, RunnerFactory
 from tests.unit.worker.helpers import EXAMPLES, MemoryFiles, labels, rng, until
 
 ME = NodeId("00000000000000aa")

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from idunno.base.archives import NUMBERED, PATHS_IN_COMMENTS
 from idunno.base.errors import InvalidArgument
-from idunno.worker.inputs.archives import TarArchive, ZipArchive, only_table, open_zip
-from idunno.worker.inputs.rows import Bad, Budget, Picture
+from idunno.inputs.common.archive_names import NUMBERED, PATHS_IN_COMMENTS
+from idunno.inputs.common.rows import Bad, Budget, Picture
+from idunno.inputs.images.archives import TarArchive, ZipArchive, only_table, open_zip
 from tests.unit.worker.helpers import zipped
 
 BESIDE = {

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.contract import Contract, Port
+from idunno.models.signature import Contract, Port
 from tests.unit.worker.tables import given
 
 STATES = Contract("onnx", (Port("x", "float32", (None, 3), 0), Port("h", "float32", (2, None, 4), 1)), ())

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.worker.runtimes.batch_axes import Shape, fixed_batch, input_axes, output_axis
+from idunno.runner.interface.axes import Shape, fixed_batch, input_axes, output_axis
 
 
 @pytest.mark.parametrize(

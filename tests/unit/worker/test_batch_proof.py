@@ -10,9 +10,10 @@ import onnx
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.models.contract import Contract, Port
-from idunno.worker.inputs.rows import Bad, Chunk
-from idunno.worker.runtimes import CHUNK_BYTES, Model, batch_proof, load_model
+from idunno.inputs.common.rows import Bad, Chunk
+from idunno.models.signature import Contract, Port
+from idunno.runner.batching import invariance as batch_proof
+from idunno.runner.interface.model import CHUNK_BYTES, Model, load_model
 from tests.unit.worker.helpers import endless
 
 RULES = "2:"
@@ -176,7 +177,7 @@ def test_answers_that_are_all_alike_decide_nothing(tmp_path: Path) -> None:
 
 
 def test_a_model_that_never_returns_is_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.worker.runtimes.batch_proof.PROOF_S", 0.2)
+    monkeypatch.setattr("idunno.runner.batching.invariance.PROOF_S", 0.2)
     contract = load_model("onnx", str(endless(tmp_path, always=True)), 1).contract
     assert contract.batched is None
     assert "they take too long" in contract.why

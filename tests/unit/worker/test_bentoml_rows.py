@@ -6,7 +6,7 @@ import math
 import numpy as np
 import pytest
 
-from idunno.worker.loaders.bentoml import TableRows
+from idunno.runtimes.bentoml.load import TableRows
 
 
 def entry(function, takes="ndarray"):

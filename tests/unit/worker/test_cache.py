@@ -10,8 +10,8 @@ import pytest
 
 from idunno.base.errors import Exhausted, InvalidArgument, Unavailable
 from idunno.node.system.disk import RealDisk, ThreadOffload
-from idunno.worker import cache as cache_module
-from idunno.worker.cache import Cache, Part
+from idunno.worker.storage import cache as cache_module
+from idunno.worker.storage.cache import Cache, Part
 from tests.unit.worker.helpers import MemoryFiles, until
 
 

@@ -18,15 +18,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from idunno.base.errors import DecodeError, InvalidArgument, ModelFailed
-from idunno.worker import model_process, protocol
-from idunno.worker.agent_pipe import AgentPipe
-from idunno.worker.child import Child, Work
-from idunno.worker.chunk_size import ChunkSize
-from idunno.worker.inputs import delimited
-from idunno.worker.model_process import RUNNER, ChildFactory, ChildRunner, child_environment, ending
-from idunno.worker.protocol import Count, Counted, Load, Loaded, Ran, Refused, Run, Stop
-from idunno.worker.sandbox.limits import Limits
-from idunno.worker.sandboxes import Pipes, Sandbox, Sandboxes
+from idunno.inputs.tables import delimited
+from idunno.ipc import control as protocol
+from idunno.ipc.chunk_size import ChunkSize
+from idunno.ipc.control import Count, Counted, Load, Loaded, Ran, Refused, Run, Stop
+from idunno.runner.agent_pipe import AgentPipe
+from idunno.runner.main import Child, Work
+from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
+from idunno.worker.hosting import process as model_process
+from idunno.worker.hosting.process import RUNNER, ChildFactory, ChildRunner, child_environment, ending
 from tests.unit.worker.helpers import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 
 LIMIT_S = 20.0
@@ -433,7 +434,7 @@ def test_every_state_of_a_runner_can_die() -> None:
 
 
 def test_memory_is_not_freed_while_tasks_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.worker.child.FREE_S", 0.0)  # each task takes longer than that
+    monkeypatch.setattr("idunno.runner.main.FREE_S", 0.0)  # each task takes longer than that
     reading, writing = os.pipe()
     os.write(writing, protocol.encode(Count("/x", "npy")) * 3)
     os.close(writing)
@@ -444,7 +445,7 @@ def test_memory_is_not_freed_while_tasks_wait(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_memory_is_freed_once_when_no_request_comes_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.worker.child.FREE_S", 0.01)
+    monkeypatch.setattr("idunno.runner.main.FREE_S", 0.01)
     reading, writing = os.pipe()
     asked, freed = protocol.encode(Count("/x", "npy")), []
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from idunno.coordinator.machine.records import Block, ModelFile
-from idunno.models.contract import Contract, Port, contract_name, decode, encode, rules_of
-from idunno.worker.contracts import StoredContract
+from idunno.coordinator.state_machine.schema.records import Block, ModelFile
+from idunno.models.signature import Contract, Port, contract_name, decode, encode, rules_of
+from idunno.worker.storage.signatures import StoredContract
 from tests.unit.worker.helpers import MemoryFiles, until
 from tests.unit.worker.test_agent import Processes, world
 

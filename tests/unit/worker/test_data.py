@@ -16,9 +16,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
-from idunno.worker.inputs import archives, first_rules
-from idunno.worker.inputs.opening import KINDS, open_source
-from idunno.worker.inputs.rows import Bad, Budget, Picture
+from idunno.inputs.common.rows import Bad, Budget, Picture
+from idunno.inputs.formats import KINDS, open_source
+from idunno.inputs.images import archives
+from idunno.inputs.legacy import readers as first_rules
 from tests.unit.worker.helpers import npy, png, zipped
 
 

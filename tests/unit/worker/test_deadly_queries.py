@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.coordinator.machine.records import Timing
-from idunno.worker.deadly_queries import DeadlyQueries, Processes, answer
-from idunno.worker.model_process import ModelDied
-from idunno.worker.protocol import Ran
+from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.ipc.control import Ran
+from idunno.worker.hosting.process import ModelDied
+from idunno.worker.tasks.poison_rows import DeadlyQueries, Processes, answer
 
 LIMIT_S = 300.0
 

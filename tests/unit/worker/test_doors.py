@@ -16,14 +16,14 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed, NotReady
-from idunno.models.contract import rules_of
-from idunno.worker import model_process
-from idunno.worker.door_protocol import Answered, Ask, AskBody, decode_answer, encode
-from idunno.worker.doors import Door, Doors
-from idunno.worker.inputs.rows import Array
-from idunno.worker.model_process import ChildFactory, ChildRunner
-from idunno.worker.packets import INLINE_BYTES, Ended, Packets
-from idunno.worker.sandboxes import Sandboxes
+from idunno.inputs.common.rows import Array
+from idunno.ipc.inference import Answered, Ask, AskBody, decode_answer, encode
+from idunno.ipc.packets import INLINE_BYTES, Ended, Packets
+from idunno.models.signature import rules_of
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.hosting import process as model_process
+from idunno.worker.hosting.channels import Door, Doors
+from idunno.worker.hosting.process import ChildFactory, ChildRunner
 from tests.unit.worker.helpers import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until
 from tests.unit.worker.test_missing_texts import encoder
 
@@ -235,7 +235,7 @@ async def test_only_tasks_settle_whether_queries_run_together(tmp_path: Path) ->
 
 async def test_a_process_in_which_a_request_hangs_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(model_process, "LOOK_S", 0.05)
-    monkeypatch.setattr("idunno.models.contract.CALL_S", 0.1)
+    monkeypatch.setattr("idunno.models.signature.CALL_S", 0.1)
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
         with pytest.raises(Ended, match=r"it did not answer a request within 0\.1 s"):
             await asker.files(b"[1, 2]", kind="json")

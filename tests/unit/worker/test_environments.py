@@ -13,17 +13,17 @@ from types import SimpleNamespace
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, ModelFailed, NotFound
-from idunno.coordinator.machine.machine import Machine
-from idunno.coordinator.machine.records import Block, ModelFile
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import Block, ModelFile
+from idunno.ipc.last_lines import LastLines
 from idunno.models.requirements import read_requirements
-from idunno.scheduler.core.messages import Assignment
-from idunno.worker.code_of_models import Unresolvable
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.environments import Environments, Progress
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.pip_settings import pip_settings
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
-from idunno.worker.last_lines import LastLines
-from idunno.worker.sandboxes import Sandboxes
+from idunno.worker.hosting.model_code import Unresolvable
 from tests.unit.worker.wheels import wheel
 
 

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.worker.code_of_models import Unresolvable
 from idunno.worker.environments.pip_process import is_absent
+from idunno.worker.hosting.model_code import Unresolvable
 from tests.unit.worker.test_environments import Store, installed, worker
 from tests.unit.worker.wheels import wheel
 

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from idunno.models.contract import Contract, Port
-from idunno.worker.inputs.rows import Bad, Chunk, Table
-from idunno.worker.tensors import values
-from idunno.worker.tensors.feeds import Group, feeds
+from idunno.inputs.common import values
+from idunno.inputs.common.rows import Bad, Chunk, Table
+from idunno.inputs.tensors.feeds import Group, feeds
+from idunno.models.signature import Contract, Port
 
 
 def port(shape: tuple[int | None, ...], kind: str = "float32", name: str = "x", batch: int | None = 0) -> Port:

@@ -10,10 +10,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from idunno.models.contract import rules_of
-from idunno.worker.door_protocol import Ask
-from idunno.worker.online import PASSES
-from idunno.worker.protocol import Count, Run, Settle
+from idunno.ipc.control import Count, Run, Settle
+from idunno.ipc.inference import Ask
+from idunno.models.signature import rules_of
+from idunno.runner.requests import PASSES
 from tests.unit.worker.python_models import Process, serve  # noqa: F401
 from tests.unit.worker.table_models import MODELS, deterministic, source
 from tests.unit.worker.test_batch_proof import made

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from PIL import Image
 
-from idunno.models.contract import Contract, PictureRule, Port
+from idunno.models.signature import Contract, PictureRule, Port
 from tests.unit.worker.tables import FOUR, TITANIC, contract, outcome, port
 
 PAIR = contract(port((None, 2)), port((None, 1), name="y"))

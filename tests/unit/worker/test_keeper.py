@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from idunno.scheduler.core.messages import Kept
-from idunno.worker import keeper
+from idunno.scheduler.core.common.messages import Kept
 from idunno.worker.core.cores import Cores, cores_of
 from idunno.worker.core.model_memory import ModelMemory
+from idunno.worker.hosting import keeper
 from tests.unit.worker.helpers import until
 from tests.unit.worker.test_agent import Processes
 from tests.unit.worker.test_model_loads import full_world, states

@@ -14,7 +14,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models import kinds
 from idunno.models.kinds import find_model
-from idunno.scheduler.kinds import check_kind
+from idunno.scheduler.state.kinds import check_kind
 from tests.models.reader import blocks
 from tests.unit.worker.helpers import zipped
 from tests.unit.worker.python_models import serve, write  # noqa: F401

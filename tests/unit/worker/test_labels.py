@@ -4,8 +4,8 @@ from __future__ import annotations
 import pytest
 from onnx import TensorProto, helper
 
-from idunno.worker.inputs.rows import Chunk
-from idunno.worker.runtimes import load_model
+from idunno.inputs.common.rows import Chunk
+from idunno.runner.interface.model import load_model
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import sys
 from importlib.machinery import PathFinder
 from importlib.metadata import DistributionFinder
 
-from idunno.worker.sandbox.packages import _Lender
+from idunno.sandbox.child.packages import _Lender
 
 
 def test_versions_are_found_after_the_backport_of_importlib_metadata_has_been_imported(monkeypatch):

@@ -11,11 +11,11 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.contracts import to_know
-from idunno.models.onnx_categories import categories_known
-from idunno.worker.inputs.opening import open_source
-from idunno.worker.inputs.rows import Budget, Chunk, Table
-from idunno.worker.runtimes import Answered, Model, load_model
+from idunno.client.serving.signatures import to_know
+from idunno.inputs.common.rows import Budget, Chunk, Table
+from idunno.inputs.formats import open_source
+from idunno.runner.interface.model import Answered, Model, load_model
+from idunno.runtimes.onnx.categories import categories_known
 
 RULES = "2:"
 

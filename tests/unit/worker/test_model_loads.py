@@ -12,9 +12,10 @@ import msgspec
 import pytest
 
 from idunno.base.errors import ModelFailed, NotReady
-from idunno.models.contract import Contract
-from idunno.scheduler.core.messages import Lease, LoadedModel
-from idunno.worker import model_host, model_loads
+from idunno.models.signature import Contract
+from idunno.scheduler.core.common.messages import Lease, LoadedModel
+from idunno.worker.hosting import host as model_host
+from idunno.worker.hosting import loads as model_loads
 from tests.unit.worker.helpers import until
 from tests.unit.worker.test_agent import FakeRunner, Processes, World, world
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.scheduler.core.load_costs import MEMORY_BASE, stay_ms
+from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, stay_ms
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
 
 GB = 10**9

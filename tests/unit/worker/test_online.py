@@ -9,12 +9,12 @@ from typing import Any, cast
 import numpy as np
 import pytest
 
-from idunno.models.contract import Contract, Port
-from idunno.worker import online
-from idunno.worker.door_protocol import AskBody
-from idunno.worker.online import Batch, Online
-from idunno.worker.runtimes import Answered
-from idunno.worker.tensors.feeds import Group
+from idunno.inputs.tensors.feeds import Group
+from idunno.ipc.inference import AskBody
+from idunno.models.signature import Contract, Port
+from idunno.runner import requests as online
+from idunno.runner.interface.model import Answered
+from idunno.runner.requests import Batch, Online
 from tests.unit.worker.tables import FOUR
 
 

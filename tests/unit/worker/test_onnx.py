@@ -11,12 +11,12 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed
-from idunno.worker.inputs.rows import Bad, Chunk, Picture
-from idunno.worker.runtimes import Answered, Model, load_model
-from idunno.worker.runtimes.onnx import OnnxModel
-from idunno.worker.runtimes.rejections import ALONE_MAX
-from idunno.worker.tensors.first_rules import Input, layout, row
-from idunno.worker.tensors.values import RowError
+from idunno.inputs.common.rows import Bad, Chunk, Picture
+from idunno.inputs.common.values import RowError
+from idunno.inputs.legacy.tensors import Input, layout, row
+from idunno.runner.batching.rejections import ALONE_MAX
+from idunno.runner.interface.model import Answered, Model, load_model
+from idunno.runtimes.onnx.load import OnnxModel
 from tests.unit.worker.helpers import EXAMPLES, add_one, png, save_model
 
 RULES = "2:"
@@ -63,7 +63,7 @@ def test_an_input_that_is_no_image_says_so(shape: tuple[int, ...]) -> None:
 
 
 def test_an_image_of_too_many_pixels_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.worker.tensors.first_rules.PIXELS_MAX", 63)
+    monkeypatch.setattr("idunno.inputs.legacy.tensors.PIXELS_MAX", 63)
     with pytest.raises(RowError, match="8 x 8 pixels, more than 63"):
         row(Picture(png()), wanted((1, 8, 8)))
 

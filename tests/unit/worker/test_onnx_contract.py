@@ -11,11 +11,11 @@ import msgspec
 import pytest
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.client.contracts import to_know
+from idunno.client.serving.signatures import to_know
+from idunno.inputs.common.rows import Chunk, Picture
 from idunno.models import model_toml
-from idunno.models.contract import Contract, PictureRule
-from idunno.worker.inputs.rows import Chunk, Picture
-from idunno.worker.runtimes import Answered
+from idunno.models.signature import Contract, PictureRule
+from idunno.runner.interface.model import Answered
 from tests.unit.worker.helpers import png
 from tests.unit.worker.test_batch_proof import answers, made
 

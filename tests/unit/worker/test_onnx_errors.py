@@ -11,10 +11,10 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed
-from idunno.worker.inputs.rows import Bad, Chunk
-from idunno.worker.protocol import one_line
-from idunno.worker.runtimes import load_model
-from idunno.worker.runtimes.onnx_errors import reason
+from idunno.inputs.common.rows import Bad, Chunk
+from idunno.ipc.control import one_line
+from idunno.runner.interface.model import load_model
+from idunno.runtimes.onnx.errors import reason
 from tests.unit.worker.helpers import save_model
 
 FLOATS = TensorProto.FLOAT

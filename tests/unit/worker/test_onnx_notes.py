@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from onnx import TensorProto, helper
 
-from idunno.worker.child import Child
-from idunno.worker.protocol import Count, Counted, Load
+from idunno.ipc.control import Count, Counted, Load
+from idunno.runner.main import Child
 from tests.unit.worker.test_missing_texts import encoder
 
 

@@ -9,8 +9,8 @@ import pytest
 from idunno.base.descriptors import read
 from idunno.base.errors import DecodeError
 from idunno.base.memory_files import memory_file
-from idunno.worker.doors import Door
-from idunno.worker.packets import INLINE_BYTES, Ended, Packets, close_all, pair
+from idunno.ipc.packets import INLINE_BYTES, Ended, Packets, close_all, pair
+from idunno.worker.hosting.channels import Door
 
 
 def ends() -> tuple[Packets, Packets]:
@@ -92,14 +92,14 @@ def test_what_is_no_packet_is_a_decode_error(content: bytes) -> None:
 def test_a_sender_that_cuts_its_file_harms_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     here, there = ends()
     file, data = memory_file("kept"), b"d" * 2 * INLINE_BYTES
-    monkeypatch.setattr("idunno.worker.packets.memory_file", lambda _: os.dup(file))
+    monkeypatch.setattr("idunno.ipc.packets.memory_file", lambda _: os.dup(file))
     assert here.send(b"h", [data])
     packet = there.receive()
     os.ftruncate(file, 0)
     assert bytes(packet.data) == data
 
     assert here.send(b"h", [data])
-    monkeypatch.setattr("idunno.worker.packets.read", lambda *where: os.ftruncate(file, 5) or read(*where))
+    monkeypatch.setattr("idunno.ipc.packets.read", lambda *where: os.ftruncate(file, 5) or read(*where))
     with pytest.raises(DecodeError, match="was cut"):
         there.receive()
     os.close(file)

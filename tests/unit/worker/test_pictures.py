@@ -10,12 +10,12 @@ import pytest
 from PIL import Image, ImageCms
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.contract import Contract, PictureRule, Port
-from idunno.worker.inputs.rows import Bad, Chunk, Picture
-from idunno.worker.tensors import decoding
-from idunno.worker.tensors.feeds import feeds
-from idunno.worker.tensors.pictures import default_rule, picture, settle
-from idunno.worker.tensors.values import RowError
+from idunno.inputs.common.rows import Bad, Chunk, Picture
+from idunno.inputs.common.values import RowError
+from idunno.inputs.images import decoding
+from idunno.inputs.images.preprocessing import default_rule, picture, settle
+from idunno.inputs.tensors.feeds import feeds
+from idunno.models.signature import Contract, PictureRule, Port
 from tests.unit.worker.picture_files import bmp_32, png_16, saved, tiff
 
 pytestmark = pytest.mark.filterwarnings("ignore:::PIL")  # as in the child

@@ -12,7 +12,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
-from idunno.worker.runtimes import batch_proof
+from idunno.runner.batching import invariance as batch_proof
 from tests.unit.worker.helpers import npy, png, zipped
 from tests.unit.worker.python_models import serve, write  # noqa: F401
 

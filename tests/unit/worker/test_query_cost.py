@@ -6,9 +6,9 @@ import random
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.coordinator.machine.records import Timing
-from idunno.scheduler.core.task_size import Cost, best_queries
-from idunno.worker.query_cost import QueryCost
+from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.scheduler.core.dispatch.task_size import Cost, best_queries
+from idunno.worker.hosting.query_cost import QueryCost
 
 
 class Model:

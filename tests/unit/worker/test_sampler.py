@@ -6,11 +6,11 @@ import random
 import numpy as np
 import pytest
 
-from idunno.models.contract import TEXT, Contract, Port
-from idunno.worker.doors import Door
-from idunno.worker.sample_page import ROWS, sample_of
-from idunno.worker.sampler import DAY_S, Sampler
-from idunno.worker.tensors.feeds import Group
+from idunno.features.drift.runner import DAY_S, Sampler
+from idunno.inputs.tensors.feeds import Group
+from idunno.ipc.sample_page import ROWS, sample_of
+from idunno.models.signature import TEXT, Contract, Port
+from idunno.worker.hosting.channels import Door
 
 NUMBERS = Contract("onnx", (Port("x", "float32", (None, 2), 0),), (Port("y", "float32", (None, 3), 0),))
 

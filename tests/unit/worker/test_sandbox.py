@@ -13,9 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from idunno.worker.sandbox import confine, folders, system_calls
-from idunno.worker.sandbox.limits import Limits
-from idunno.worker.sandboxes import Sandboxes
+from idunno.sandbox.child import confine, system_calls
+from idunno.sandbox.host import folders
+from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.sandboxes import Sandboxes
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_not()), reason=confine.why_not())]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from idunno.worker.slots import Slots
+from idunno.worker.tasks.slots import Slots
 
 
 async def compute(slots: Slots, what: str, done: list[str], *, ends: asyncio.Event) -> None:

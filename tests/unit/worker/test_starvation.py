@@ -5,9 +5,9 @@ import asyncio
 
 import pytest
 
-from idunno.worker.training import starvation
-from idunno.worker.training.printout import Printout
-from idunno.worker.training.starvation import LOOK_S, Times
+from idunno.features.training.service import starvation
+from idunno.features.training.service.output import Printout
+from idunno.features.training.service.starvation import LOOK_S, Times
 
 
 @pytest.mark.virtual_time

@@ -17,10 +17,12 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument, Unavailable
-from idunno.models.contract import Contract
-from idunno.worker.inputs import json_files, record_file, streams
-from idunno.worker.inputs.json_files import JsonLines
-from idunno.worker.inputs.rows import Budget
+from idunno.inputs.common import decompression as streams
+from idunno.inputs.common import record_file
+from idunno.inputs.common.rows import Budget
+from idunno.inputs.tables import json_files
+from idunno.inputs.tables.json_files import JsonLines
+from idunno.models.signature import Contract
 from tests.unit.worker.tables import FOUR, NAMED, ONE, TEXT, TITANIC, TOKENS, WHOLE, contract, outcome, port
 from tests.unit.worker.tables import given as read
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from idunno.worker.runtimes.tensors import written
+from idunno.runner.tensors import written
 
 
 def test_texts_stay_texts_however_they_come() -> None:

@@ -7,9 +7,9 @@ LIBRARIES = ("torch", "ts", "ts.context", "ts.metrics.metric_cache_yaml_impl", "
 
 
 def test_a_body_does_not_decide_in_which_form_its_neighbours_come() -> None:
-    importlib.import_module("idunno.worker.loaders.python")  # what it loads must outlive the patch
+    importlib.import_module("idunno.runtimes.python.load")  # what it loads must outlive the patch
     with patch.dict(sys.modules, dict.fromkeys(LIBRARIES, MagicMock())):
-        loader = importlib.import_module("idunno.worker.loaders.torchserve")
+        loader = importlib.import_module("idunno.runtimes.torchserve.load")
 
     def handler(requests, context):
         if any(isinstance(one["body"], list) for one in requests):

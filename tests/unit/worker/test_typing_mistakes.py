@@ -3,7 +3,7 @@
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.contract import UNTRIED
+from idunno.models.signature import UNTRIED
 from tests.unit.worker.python_models import HEAD, serve, write  # noqa: F401
 
 

@@ -19,7 +19,7 @@ import pyarrow.feather
 import pyarrow.parquet as pq
 import pytest
 
-from idunno.models.contract import Contract, Port
+from idunno.models.signature import Contract, Port
 from tests.unit.worker.helpers import npy
 from tests.unit.worker.tables import (
     FOUR,

@@ -1,0 +1,248 @@
+# idunno/cli/commands/applications.py: the commands about applications and trials, and the file that holds
+# all models and applications.
+from __future__ import annotations
+
+import json
+import math
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from idunno.cli.commands.models import say_deployed
+from idunno.cli.common import render
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, command, group, settings
+from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+    from idunno.client.serving.declarations import Change
+    from idunno.scheduler.api.applications import Application, ApplicationFigures, Variant, VariantFigures
+
+SIGNS = {"add": "+", "change": "~", "remove": "-"}
+
+
+@group("app", example="idunno app ls")
+def app() -> None:
+    """Applications: names under which models answer one after another, side by side, or in time."""
+
+
+@command("ls", example="idunno app ls")
+def app_ls() -> None:
+    """List the applications, and the models that have a version on trial."""
+    rows = work(lambda cluster: cluster.applications())
+    cells = [(one.name, _stages(one), _settings(one), one.owner, one.reason) for one in rows]
+    columns = ["name", "stages", "settings", "owner", "reason"]
+    result(rows, lambda: render.table(columns, cells, spare=("reason", "owner", "settings"), reason="reason"))
+
+
+@command("show", example="idunno app show reader")
+@click.argument("name", type=MODEL)
+def app_show(name: str) -> None:
+    """Show the application NAME, or the trial of that model: how often each variant has answered,
+    and how often a canary or shadow answered otherwise."""
+    import msgspec
+
+    async def body(cluster: Cluster) -> list[tuple[Application, ApplicationFigures]]:
+        found = await cluster.applications(name) or [await cluster.application(name)]
+        return [(one, await cluster.application_figures(one)) for one in found]
+
+    found = work(body)
+    documents = [msgspec.to_builtins(one) | {"figures": figures} for one, figures in found]
+
+    def show() -> None:
+        for one, figures in found:
+            _show(one, figures)
+
+    result(documents[0] | ({"model_trial": documents[1]} if len(found) > 1 else {}), show)
+
+
+@command("set", example="idunno app set reader scale digits@1=90,digits@2=10 --latency-ms 20 --default 0")
+@click.argument("name", type=MODEL)
+@click.argument("stages", nargs=-1, required=True, type=TEXT, metavar="STAGE...")
+@click.option("--latency-ms", type=click.FloatRange(min=0.001), metavar="MS", help="Answer within this time.")
+@click.option(
+    "--default", type=TEXT, metavar="VALUE", help="The answer if the models are late or away: JSON or a text."
+)
+@click.option(
+    "--input-type",
+    type=click.Choice(["bytes", "integers", "floats", "doubles", "strings"]),
+    help="Refuse other requests.",
+)
+@click.option("--cache", type=Duration(), metavar="T", help="Give equal requests the same answer for so long.")
+@click.option("--durable", is_flag=True, help="Requests survive the loss of nodes.")
+@click.option("--label", "labels", multiple=True, type=TEXT, metavar="KEY=TEXT", help="A note of your own.")
+def app_set(
+    name: str,
+    stages: tuple[str, ...],
+    latency_ms: float | None,
+    default: str | None,
+    input_type: str | None,
+    cache: float | None,
+    durable: bool,
+    labels: tuple[str, ...],
+) -> None:
+    """Make or replace the application NAME. The answer of each STAGE is the input of the next.
+
+    \b
+    digits                   the version that serves
+    digits@1=90,digits@2=10  by weights
+    digits,new=shadow        new is asked, too, and compared
+    forest+boost             both, and their answers as one object
+    cat:cats,else:others     chosen by the answer of the stage before
+    animals/label            only this part of the answer
+    """
+
+    async def body(cluster: Cluster) -> tuple[bool, Application]:
+        changed = await cluster.set_application(
+            name,
+            stages,
+            latency_ms=latency_ms or 0.0,
+            default=_value(default),
+            input_type=input_type or "",
+            cache_s=math.ceil(cache or 0),
+            durable=durable,
+            labels=dict(label.partition("=")[::2] for label in labels),
+        )
+        if any(info.model == name for info in await cluster.models()):
+            note(f"predictions of {name} now go to the application; jobs and /v2 still ask the model {name}")
+        return changed, await cluster.application(name)
+
+    changed, made = work(body)
+    if made.reason:
+        note(made.reason)
+    result(made, lambda: click.echo(render.printable(f"{name}{'' if changed else ' is unchanged'}: {_stages(made)}")))
+
+
+@command("rm", example="idunno app rm reader")
+@click.argument("name", type=MODEL)
+def app_rm(name: str) -> None:
+    """Remove the application NAME. Its models stay."""
+
+    async def body(cluster: Cluster) -> None:
+        if (await cluster.application(name)).trial:
+            raise usage(f"{name} is a model with a version on trial: `idunno rollback {name}` gives that up")
+        await cluster.remove_application(name)
+
+    work(body)
+    result({"name": name}, lambda: click.echo(f"{name} removed"))
+
+
+@command("promote", example="idunno promote digits")
+@click.argument("name", type=MODEL)
+@click.option("--canary", type=click.IntRange(1, 99), metavar="PERCENT", help="Give it only so many of the requests.")
+def promote(name: str, canary: int | None) -> None:
+    """Let the version of the model NAME that is on trial serve. `idunno rollback NAME` gives it
+    up."""
+    began = time.monotonic()
+    info = work(lambda cluster: cluster.promote(name, canary or 100))
+    if canary:
+        note(f"version {info.version} is on trial with {canary} % of the requests")
+    say_deployed(info, began)
+
+
+@command("apply", example="idunno apply cluster.toml")
+@click.argument("file", type=LOCAL)
+@click.option("--prune", is_flag=True, help="Also remove your models and applications that FILE does not name.")
+@click.option("--yes", is_flag=True, help="Prune without asking.")
+@click.option("--dry-run", is_flag=True, help="Only print the difference.")
+def apply(file: str, prune: bool, yes: bool, dry_run: bool) -> None:
+    """Print how the cluster differs from the TOML file FILE, and make it so. `idunno export` writes
+    such a file."""
+
+    def agreed(changes: list[Change]) -> bool:
+        say = note if settings().json else click.echo
+        for one in changes:
+            say(render.printable(f"{SIGNS[one.action]} {one.kind} {one.name}{one.what and f': {one.what}'}"))
+        removed = sum(one.action == "remove" for one in changes)
+        if removed and not yes and not dry_run:
+            if not can_ask():
+                raise usage(f"--prune would remove {removed}, and nobody can be asked: add --yes")
+            agree(f"Remove {removed} for good?")
+        return True
+
+    changes = work(lambda cluster: cluster.apply(file, prune=prune, dry_run=dry_run, agreed=agreed))
+    done = f"{render.counted(len(changes), 'change')} {'to make' if dry_run else 'made'}"
+    document = {"changes": changes, "applied": not dry_run}
+    result(document, lambda: click.echo(done if changes else "nothing to change"))
+
+
+@command("export", example="idunno export > cluster.toml")
+@click.argument("file", type=LOCAL, required=False)
+@click.option("--models", type=LOCAL, metavar="DIR", help="Fetch the models' files into DIR, for another cluster.")
+def export(file: str | None, models: str | None) -> None:
+    """Print all models and applications as TOML, or write them to FILE, for `idunno apply`."""
+    import tomllib
+
+    from idunno.client.serving.declarations import RENUMBERED
+
+    if file is not None:
+        protect_inputs(Path(file))
+    text = work(lambda cluster: cluster.export(file, models=models))
+    if RENUMBERED in text:
+        note("applications that name versions by number are only comments: see the end of the file")
+    result(tomllib.loads(text), lambda: click.echo(f"{file} written\n" if file else text, nl=False))
+
+
+def _value(text: str | None) -> Any:
+    if text is None:
+        return None
+    try:
+        value = json.loads(text)
+    except ValueError:
+        return text
+    if value is None:
+        raise usage("--default null cannot be told from no default: choose another value")
+    return value
+
+
+def _stages(application: Application) -> str:
+    from idunno.client.serving.stage_notation import stage_text
+
+    return " > ".join(map(stage_text, application.stages)) or "no model"
+
+
+def _settings(application: Application) -> str:
+    from idunno.client.serving.cluster_file import application_fields, toml
+
+    if application.trial:
+        return "trial"
+    fields = application_fields(application)
+    return ", ".join(f"{key} = {toml(value)}" for key, value in fields.items() if key not in ("stages", "labels"))
+
+
+def _show(application: Application, figures: ApplicationFigures) -> None:
+    from idunno.scheduler.api.applications import VariantFigures
+
+    labels = ", ".join(f"{key} = {text}" for key, text in application.labels.items())
+    lines = [f"{application.name}: {_stages(application)}", _settings(application), labels, application.reason]
+    lines.append(f"{figures.answered} answered, {figures.defaults} of them by the default; {figures.failed} failed")
+    click.echo("\n".join(render.printable(line) for line in lines if line))
+    counted = {(one.stage, one.model, one.version): one for one in figures.variants}
+    rows = []
+    for number, stage in enumerate(application.stages, 1):
+        for variant in stage.variants:
+            key = number, variant.model, variant.version
+            rows.append(_row(variant, counted.get(key) or VariantFigures(*key), stage.mode))
+    columns = ["stage", "variant", "gets", "answered", "failed", "passed by", "mean ms"]
+    columns += ["compared", "different", "deviating"] if any(one.compared for one in figures.variants) else []
+    if rows:
+        render.table(columns, [row[: len(columns)] for row in rows])
+    if figures.unreachable:
+        note(f"the figures of {', '.join(figures.unreachable)} are missing")
+    if application.trial:
+        note(f"`idunno promote {application.name}` lets it serve, `idunno rollback {application.name}` gives it up")
+
+
+def _row(variant: Variant, one: VariantFigures, mode: str) -> tuple[object, ...]:
+    gets = {"join": "all", "choose": variant.when or "else"}.get(mode, f"weight {variant.weight}")
+    mean_ms = round(1000 * one.seconds / one.answered, 2) if one.answered else None
+    counts = one.answered, one.failed, one.skipped, mean_ms, one.compared, one.different, one.deviating
+    return one.stage, str(variant), "shadow" if variant.shadow else gets, *counts
+
+
+for _command in (app_ls, app_show, app_set, app_rm):
+    app.add_command(_command)
+
+COMMANDS = [promote, app, apply, export]

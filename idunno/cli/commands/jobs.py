@@ -1,0 +1,336 @@
+# idunno/cli/commands/jobs.py: the commands about jobs, from their input to their results.
+from __future__ import annotations
+
+import os
+import sys
+import time
+from contextlib import aclosing
+from heapq import merge
+from io import BytesIO
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any
+
+import click
+
+from idunno.base.errors import ModelFailed
+from idunno.base.os_errors import naming
+from idunno.cli.common import render
+from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, command, settings
+from idunno.cli.common.running import STDOUT, note, protect_inputs, result, seconds_since, usage, work
+from idunno.cli.common.wait_reason import WaitReason
+from idunno.features.training.cli import cancel_training, refuse_training, trainings_as_jobs
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+    from idunno.client.serving.failures import FinishedJob
+    from idunno.client.serving.jobs import Job
+    from idunno.scheduler.api.calls import JobInfo
+
+STREAM = "-"
+
+
+@command("infer", example="idunno infer digits images.zip --output answers.jsonl")
+@click.argument("model", type=MODEL)
+@click.argument("data", type=LOCAL, nargs=-1, required=True, metavar="INPUT...")
+@click.option("--batch-size", type=BATCH, metavar="B", help="Queries per task. [default: the model's]")
+@click.option(
+    "--output", type=LOCAL, metavar="FILE", help="Write the results to FILE, one JSON line per query; - prints them."
+)
+@click.option("--no-wait", is_flag=True, help="Submit the job, and do not wait for it.")
+def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str | None, no_wait: bool) -> None:
+    """Run INPUT through MODEL as a job, and print the answer if it is one query.
+
+    INPUT is a folder, an archive, a table, an array, one or more images, or sdfs:NAME for a file
+    that is already stored.
+    """
+    if no_wait and output:
+        raise usage("--output needs the results: leave out --no-wait, or fetch them later with `idunno results`")
+    if output == STREAM and settings().json:
+        raise usage("--output - and --json both write to standard output: `idunno results JOB --json` prints an array")
+    if output is not None:
+        _check_output(output, data)
+    given = _input(data)
+    began = time.monotonic()
+
+    async def submit(cluster: Cluster) -> Job:
+        with render.bar(f"{data[0]}: sending", in_bytes=True) as sent:
+            return await cluster.infer(model, given, batch_size=batch_size or 0, sent=sent)
+
+    async def submitted(cluster: Cluster) -> JobInfo:
+        return await (await submit(cluster)).info()
+
+    async def finished(cluster: Cluster) -> tuple[FinishedJob, bytes]:
+        job = await submit(cluster)
+        note(f"job {job.id}")
+        return await _finished(cluster, job.id, output)
+
+    if no_wait:
+        new = work(submitted)
+        result(_job_result(new, None, seconds_since(began)), lambda: _show_submitted(new))
+        return
+    info, answer = work(finished)
+    if output != STREAM and (info.state == "cancelled" or not _has_results(info)):
+        output = None  # nothing was written
+    document = _finished_result(info, output, seconds_since(began))
+    if settings().json:
+        import msgspec
+
+        document["answer"] = msgspec.Raw(answer.rstrip()) if answer else None
+    result(document, lambda: _show_job(info, output, answer))
+    _check(info, whole=True)
+
+
+def _check_output(output: str, data: tuple[str, ...] = ()) -> None:
+    """Raises UsageError if `output` is one of the inputs, OSError if it cannot be written."""
+    from idunno.client.files.local_files import check_place
+    from idunno.client.serving.job_input import files_read
+
+    protect_inputs(STDOUT if output == STREAM else Path(output), files_read(data))
+    if output != STREAM:
+        check_place(Path(output))
+
+
+def _input(data: tuple[str, ...]) -> str | list[str]:
+    """The input in the form that the client accepts. Several files must be images; any other file
+    is a whole input by itself."""
+    from idunno.client.serving.job_input import kind_of_file, stored_name
+
+    if len(data) == 1:
+        return data[0]
+    for one in data:
+        if stored_name(one) or os.path.isdir(one) or kind_of_file(Path(one)) != "image":
+            raise usage(f"{one} is not a local image: give several images, or one input of another kind")
+    return list(data)
+
+
+async def _finished(cluster: Cluster, job: str, output: str | None) -> tuple[FinishedJob, bytes]:
+    """Wait for a job, and write its results to `output`. Without `output`, returns the line of its
+    only query."""
+    from asyncio import CancelledError
+
+    answer = BytesIO()
+    try:
+        info = await _wait(cluster, job)
+        if output == STREAM:
+            with naming("standard output"):
+                await _copy_results(cluster, job, sys.stdout.buffer)
+                sys.stdout.buffer.flush()
+        elif output is not None and info.state != "cancelled" and _has_results(info):
+            await _write_results(cluster, job, output)
+        elif info.queries == 1:
+            await _copy_results(cluster, job, answer)
+    except CancelledError:
+        note(f"job {job} goes on: `idunno results {job}` waits for it, `idunno cancel {job}` stops it")
+        raise
+    except OSError as error:
+        if error.filename is not None:  # the error is about FILE, not about a connection
+            note(f"job {job} is finished and its results are kept: `idunno results {job} --output FILE`")
+        raise
+    return info, answer.getvalue()
+
+
+def _has_results(info: JobInfo) -> bool:
+    """A job that ended before its input was read has none, and must not empty an existing file."""
+    return info.state == "success" or info.queries > 0
+
+
+async def _wait(cluster: Cluster, job: str) -> FinishedJob:
+    with render.bar(f"job {job[:8]}") as bar:
+        why = WaitReason(bar)
+
+        def progress(info: JobInfo) -> None:
+            if bar is not None:
+                bar(info.done, info.queries)
+            _tell(why, info)
+
+        return await cluster.wait(job, progress)
+
+
+def _tell(why: WaitReason, info: JobInfo) -> None:
+    goes_on = info.tasks.waiting > 0 or info.finished is not None  # some worker has a task, however slow it is
+    why.heard((info.state, info.done, info.tasks.success, info.tasks.failed), "" if goes_on else info.reason)
+
+
+async def _write_results(cluster: Cluster, job: str, output: str) -> None:
+    from idunno.client.files.local_files import replacing
+
+    with replacing(Path(output)) as file:
+        await _copy_results(cluster, job, file)
+
+
+async def _copy_results(cluster: Cluster, job: str, file: IO[bytes]) -> None:
+    why = WaitReason()
+    async with aclosing(cluster.result_lines(job, lambda info: _tell(why, info))) as lines:
+        async for line in lines:
+            file.write(line)
+
+
+def _job_result(info: JobInfo, output: str | None, seconds: float) -> dict[str, Any]:
+    """The fields for --json. Failed queries have an error, or no answer in a finished job."""
+    tasks = info.tasks
+    succeeded = info.done - info.errors
+    finished = info.state in ("success", "failed", "cancelled")
+    return {
+        "job": info.job,
+        "model": info.model,
+        "queries": info.queries,
+        "tasks": tasks.ready + tasks.waiting + tasks.success + tasks.failed,
+        "succeeded": succeeded,
+        "failed": info.queries - succeeded if finished else info.errors,
+        "seconds": seconds,
+        "output": output,
+        "state": info.state,
+    }
+
+
+def _finished_result(job: FinishedJob, output: str | None, seconds: float) -> dict[str, Any]:
+    return _job_result(job, output, seconds) | {"failures": job.failures, "note": job.note}
+
+
+def _show_submitted(info: JobInfo) -> None:
+    click.echo(info.job)
+    note(f"job {info.job} is {info.state}: `idunno results {info.job}` waits for its results")
+
+
+def _show_job(info: FinishedJob, output: str | None, answer: bytes = b"") -> None:
+    text = f"job {info.job}: {info.succeeded} of {info.queries} queries succeeded"
+    if output == STREAM:
+        note(text)
+    elif answer:
+        click.echo(answer, nl=False)
+    else:
+        click.echo(f"{text}; results {f'in {output}' if output else f'with `idunno results {info.job}`'}")
+
+
+def _check(job: FinishedJob, *, whole: bool) -> None:
+    """Tell the user how many queries failed and why, and the job's note.
+
+    Raises ModelFailed if no query succeeded. With `whole`, also if the job as a whole did not
+    succeed.
+    """
+    from idunno.client.serving.failures import failure_text
+
+    if job.note:
+        note(job.note)
+    text = f"job {job.job}: {failure_text(job)}"
+    if job.state != "success":
+        tasks = f"{render.counted(job.tasks.failed, 'task')} failed, " if job.tasks.failed else ""
+        answered = f"{tasks}{job.done} of {job.queries} queries answered"
+        text = f"job {job.job} {job.state} ({answered}): {job.reason or 'no reason was given'}"
+    elif not job.queries:
+        note(f"job {job.job}: its input contains no queries: is it empty, or only a table's header?")
+        return
+    elif not job.failed:
+        return
+    if job.succeeded == 0 or (whole and job.state != "success"):
+        raise ModelFailed(text)
+    note(text)
+
+
+@command("jobs", example="idunno jobs --all")
+@click.option("--all", "everybody", is_flag=True, help="Show everybody's jobs.")
+def jobs(everybody: bool) -> None:
+    """List your jobs and trainings, how far each one is, and what it waits for."""
+
+    async def body(cluster: Cluster) -> list[JobInfo]:
+        found = await cluster.jobs(all=everybody)
+        return list(merge(found, await trainings_as_jobs(cluster, everybody=everybody), key=lambda row: row.submitted))
+
+    rows = work(body)
+    result(
+        rows,
+        lambda: render.table(
+            ["job", "client", "model", "state", "queries", "done", "errors", "submitted", "kept until", "reason"],
+            [
+                (
+                    row.job,
+                    row.client,
+                    row.model,
+                    row.state,
+                    row.queries,
+                    row.done,
+                    row.errors,
+                    row.submitted,
+                    row.kept_until,
+                    row.reason,
+                )
+                for row in rows
+            ],
+            ids=("job", "reason"),
+            spare=("kept until", "reason", "client", "submitted", "errors"),
+            reason="reason",
+        ),
+    )
+
+
+@command("cancel", example="idunno cancel 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")
+@click.argument("job", type=JOB)
+def cancel(job: str) -> None:
+    """Stop JOB, or a training. The results that a job already has are kept."""
+    if job.startswith("train-"):
+        cancel_training(job)
+        return
+    info = work(lambda cluster: cluster.cancel(job))
+    result(info, lambda: click.echo(f"job {info.job}: {info.state}, {info.done} of {info.queries} queries answered"))
+
+
+@command("forget", example="idunno forget 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")
+@click.argument("job", type=JOB)
+def forget(job: str) -> None:
+    """Remove the finished JOB and its outputs."""
+    refuse_training(job)
+    whole = work(lambda cluster: cluster.forget(job))
+    result({"job": whole}, lambda: click.echo(f"job {whole} forgotten"))
+
+
+@command("results", example="idunno results 3f0c2a9e41d84a05b6c1de9f0a7b2c3d --output answers.jsonl")
+@click.argument("job", type=JOB)
+@click.option("--output", type=LOCAL, metavar="FILE", help="Write them to FILE instead of standard output.")
+@click.option("--list", "listed", is_flag=True, help="List the job's output files in SDFS instead.")
+def results(job: str, output: str | None, listed: bool) -> None:
+    """Print the results of JOB, one JSON line per query, in input order. It waits for those that
+    are still missing."""
+    refuse_training(job)
+    if listed:
+        names = [part.name for part in work(lambda cluster: cluster.outputs(job)) if part.name]
+        result(names, lambda: click.echo("\n".join(names), nl=bool(names)))
+        return
+    if output is None or output == STREAM:
+        with naming("standard output"):
+            _check(work(lambda cluster: _print_results(cluster, job, as_array=settings().json)), whole=False)
+        return
+    _check_output(output)
+    began = time.monotonic()
+
+    async def body(cluster: Cluster) -> FinishedJob:
+        if await cluster._is_input_of(job, Path(output)):
+            raise usage(f"writing to {output} would overwrite the input of job {job}: name another file")
+        info = await _wait(cluster, job)
+        if _has_results(info):
+            await _write_results(cluster, job, output)
+        return info
+
+    info = work(body)
+    written = output if _has_results(info) else None
+    result(_finished_result(info, written, seconds_since(began)), lambda: _show_job(info, written))
+    _check(info, whole=False)
+
+
+async def _print_results(cluster: Cluster, job: str, *, as_array: bool) -> FinishedJob:
+    stdout = sys.stdout.buffer
+    if not as_array:
+        await _copy_results(cluster, job, stdout)
+        stdout.flush()
+        return await cluster.wait(job)
+    before = b"["
+    why = WaitReason()
+    async with aclosing(cluster.result_lines(job, lambda info: _tell(why, info))) as lines:
+        async for line in lines:
+            stdout.write(before + line.rstrip(b"\n"))
+            before = b",\n"
+    stdout.write(b"]\n" if before != b"[" else b"[]\n")
+    stdout.flush()
+    return await cluster.wait(job)
+
+
+COMMANDS = [infer, jobs, cancel, forget, results]

@@ -1,0 +1,107 @@
+# idunno/cli/commands/local_join.py: lets a new node join through a node that runs on this machine, so that
+# the user needs neither an address nor a token.
+from __future__ import annotations
+
+import contextlib
+import socket
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, IdunnoError, Unavailable
+
+TOKEN_S: Final = 600.0
+"""How long the token is valid. It is used at once."""
+END_S: Final = 5.0
+"""How long its end may take. The user waits meanwhile, perhaps for a cluster that does not
+answer."""
+PORTS_MAX: Final = 20
+"""How many ports are tried to find one that is free for both TCP and UDP."""
+
+
+class Neighbour(msgspec.Struct, frozen=True):
+    address: str
+    token: str  # for one more node
+    token_id: str
+
+
+def find_neighbour(where: str | None, timeout_s: float | None) -> Neighbour:
+    """Find the node or cluster of the directory `where`. None: the cluster whose nodes run on this
+    machine.
+
+    Raises IdunnoError.
+    """
+    import asyncio
+
+    from idunno.cli.common import running
+
+    async def ask() -> Neighbour:
+        async with await running.connect(where or str(_running()), timeout_s) as cluster:
+            token = await cluster.new_token("node", ttl_s=round(TOKEN_S))
+            me = (await cluster.status()).node
+            address = next(row.address for row in await cluster.members() if me == row.name)
+            return Neighbour(address, token.token, token.id)
+
+    return asyncio.run(ask())
+
+
+def end_token(where: str | None, beside: Neighbour) -> None:
+    """Revoke the neighbour's token, which the new node has used. Otherwise others could use it for
+    TOKEN_S."""
+    import asyncio
+
+    from idunno.cli.common import running
+
+    async def revoke() -> None:
+        async with await running.connect(where or str(_running()), END_S) as cluster:
+            await cluster.revoke_token(beside.token_id)
+
+    try:
+        asyncio.run(revoke())
+    except IdunnoError as error:
+        running.note(f"the token {beside.token_id} was not revoked, and is valid for {TOKEN_S / 60:.0f} min: {error}")
+
+
+def _running() -> Path:
+    """The directory of a node that runs on this machine.
+
+    Raises Unavailable if there is none, Conflict if nodes of several clusters run here.
+    """
+    from idunno.node.directory.holder import running_nodes
+    from idunno.node.directory.identity import load_identity
+
+    first = {load_identity(node).cluster: node for node in reversed(running_nodes())}
+    if not first:
+        raise Unavailable(
+            "no node is running on this machine: start one, or give the ADDRESS of a member and --token TOKEN"
+        )
+    if len(first) > 1:
+        raise Conflict(
+            f"nodes of {len(first)} clusters are running on this machine: give the directory of "
+            f"one of them as ADDRESS: {', '.join(str(node) for node in sorted(first.values()))}"
+        )
+    return next(iter(first.values()))
+
+
+def free_address(member: str) -> str:
+    """This machine as `member` (HOST:PORT) sees it, with a free port. Raises Unavailable."""
+    from idunno.node.directory.config import parse_address
+
+    try:
+        family, _, _, _, address = socket.getaddrinfo(*parse_address(member), type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, socket.SOCK_DGRAM) as way:
+            way.connect(address)  # sends nothing: the system only chooses the route, and so our address
+            host = way.getsockname()[0]
+        for _ in range(PORTS_MAX):
+            with socket.socket(family, socket.SOCK_STREAM) as tcp, socket.socket(family, socket.SOCK_DGRAM) as udp:
+                tcp.bind((host, 0))
+                port = tcp.getsockname()[1]
+                with contextlib.suppress(OSError):  # the port is in use for UDP
+                    udp.bind((host, port))
+                    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    except OSError as error:
+        raise Unavailable(
+            f"this machine has no route to {member} ({error.strerror}): give --listen HOST:PORT"
+        ) from None
+    raise Unavailable(f"no port of {host} is free for TCP and UDP: give --listen HOST:PORT")

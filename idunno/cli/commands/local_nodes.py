@@ -1,0 +1,311 @@
+# idunno/cli/commands/local_nodes.py: the commands that make, start and stop the nodes of this machine.
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import click
+
+from idunno.cli.common import render, running
+from idunno.cli.common.options import LOCAL, TEXT, Count, command, group, settings
+from idunno.cli.common.running import agree, can_ask, note, result, usage
+from idunno.features.dashboard import cli as dashboard
+
+
+def _home() -> Path:
+    from idunno.client.connection.locate import home
+
+    return home(os.environ)
+
+
+def local_directory(given: str | None) -> Path:
+    """The directory for `up` or `down`: --dir, or else the cluster that all other commands use.
+
+    Raises UsageError if that is an address.
+    """
+    from idunno.client.connection.locate import expanded
+
+    if given is not None:
+        return expanded(given).absolute()
+    written = settings().cluster
+    chosen = written or os.environ.get("IDUNNO_CLUSTER") or str(_home() / "local")
+    path = expanded(chosen).absolute()
+    if not path.is_dir() and re.fullmatch(r"[^/]*:[0-9]+", chosen):
+        named = f"--cluster {chosen}" if written else f"$IDUNNO_CLUSTER is {chosen}, which"
+        raise usage(f"{named} is an address; a cluster on this machine is a directory: name it with --dir")
+    return path
+
+
+def _how_to_reach(path: Path) -> str:
+    """What to type so that commands without --cluster find the cluster in `path`; "" if they do."""
+    from idunno.client.connection.locate import expanded, export_line, remember
+
+    at_home = _home()
+    if expanded(os.environ.get("IDUNNO_CLUSTER") or at_home / "local").absolute() == path:
+        return ""
+    with suppress(OSError):  # a home that cannot be written to: only a hint in later errors is lost
+        remember(at_home, path)
+    return export_line(path)
+
+
+@command("up", example="idunno up --nodes 5")
+@click.option("--nodes", type=Count(min=1), metavar="N", help="How many node processes. [default: 5]")
+@click.option("--dir", "directory", type=LOCAL, metavar="DIR", help="The cluster's directory. [default: WHERE]")
+@click.option("--port", type=click.IntRange(1, 65535), metavar="PORT", help="The first node's port. [default: 7400]")
+@click.option(
+    "--http",
+    type=click.IntRange(1, 65535),
+    metavar="PORT",
+    help="Its port for HTTP. [default: a free one from 8000 on]",
+)
+@click.option("--restart", is_flag=True, help="Start nodes again when they die, until `idunno down`.")
+@click.option("--models", type=LOCAL, metavar="DIR", help="Deploy what lies in DIR, and what is copied there later.")
+def up(
+    nodes: int | None, directory: str | None, port: int | None, http: int | None, restart: bool, models: str | None
+) -> None:
+    """Start a cluster on this machine, or those of its nodes that are not running, and wait until
+    it is ready."""
+    from idunno.connectors.folder import cli as model_folder
+    from idunno.node.admin import up_and_down
+
+    path = local_directory(directory)
+    folder = None if models is None else model_folder.checked(models, path)
+    answer = up_and_down.up(path, nodes, port, http, restart=restart)
+    if folder is not None:
+        answer["models"] = model_folder.deploy_folder(path, folder)
+    first = next((member["name"] for member in answer["members"] if member["http"]), "")
+    answer["dashboard"] = first and dashboard.link_of(path / first if (path / first).is_dir() else path)
+    export = "" if directory is None and settings().cluster is None else _how_to_reach(path)
+
+    def show() -> None:
+        columns = ["name", "id", "address", "state", "role"]
+        cells = [[member[column] for column in columns] for member in answer["members"]]
+        render.table(columns, cells, spare=("id", "role"))
+        if answer["started"]:
+            note(f"{render.counted(answer['started'], 'node')} started in {answer['seconds']:.1f} s; data in {path}")
+        else:
+            note(f"all nodes of {path} are running already")
+        if address := next((member["http"] for member in answer["members"] if member["http"]), ""):
+            note(f"models answer at http://{address.split()[0]}/models/NAME, on every node")
+        if answer["dashboard"]:
+            note(f"dashboard: {answer['dashboard']}")
+        if answer["restart"]:
+            note("nodes that die are started again, until `idunno down`")
+        if export:
+            note(f"for other commands to find it: `{export}`")
+        if answer["held_back"]:
+            note(f"the machine version stays {answer['machine_version']}: {answer['held_back']}")
+        for name in answer["gone"]:
+            note(f"{name} is not a member any more and was not started; {path / name} may be deleted")
+        for name in answer["outlived"]:
+            note(
+                f"{name} was not started: its cluster was recovered without it; to bring it back "
+                "with its blocks: `idunno token new --role node`, then `idunno join "
+                f"{answer['members'][0]['address']} --adopt --token TOKEN --dir "
+                f"{shlex.quote(str(path / name))}`"
+            )
+
+    result(answer, show)
+
+
+@command("down", example="idunno down")
+@click.option("--dir", "directory", type=LOCAL, metavar="DIR", help="The cluster's directory. [default: WHERE]")
+@click.option("--purge", is_flag=True, help="Delete DIR afterwards, with all data of the cluster.")
+@click.option("--yes", is_flag=True, help="Do not ask before deleting.")
+def down(directory: str | None, purge: bool, yes: bool) -> None:
+    """Stop the cluster of this machine. Its data stays, and `idunno up` starts it again."""
+    from idunno.base.errors import Conflict
+    from idunno.node.admin import up_and_down
+    from idunno.node.directory.holder import ELSEWHERE
+
+    where = local_directory(directory)
+    what = _purged(where, named=directory is not None, yes=yes) if purge else ""
+    answer = up_and_down.down(where, purge)
+    result(answer, lambda: click.echo(_stopped(answer, where, what)))
+    if answer["elsewhere"]:
+        names = ", ".join(answer["elsewhere"])
+        kept = "; nothing was stopped or deleted" if purge else ""
+        raise Conflict(f"some nodes of {where} run {ELSEWHERE}: {names}; stop them there{kept}")
+
+
+def _purged(where: Path, *, named: bool, yes: bool) -> str:
+    """Ask the user to agree to a purge. Returns what it deletes. Raises InvalidArgument, Exit."""
+    from idunno.base.errors import InvalidArgument
+    from idunno.node.admin.purge import content
+
+    found = content(where)
+    counts = [render.counted(found.nodes, "node")]
+    counts += [render.counted(found.files, "file")] if found.files is not None else []
+    what = f"{', '.join(counts)}, {'' if found.whole else 'more than '}{render.size(found.bytes)}"
+    what += f", and {render.size(found.log_bytes)} that the replicated log holds or reserves" if found.log_bytes else ""
+    if yes:
+        return what
+    if can_ask():
+        agree(f"Delete the cluster in {where} with all its data ({what})?")
+    elif not named:
+        raise InvalidArgument(
+            f"there is no terminal to ask whether to delete the cluster in {where} ({what}): to "
+            f"delete it, run `idunno down --purge --dir {shlex.quote(str(where))}`"
+        )
+    return what
+
+
+def _stopped(answer: dict[str, Any], where: Path, what: str) -> str:
+    done = answer["stopped"] + answer["killed"]
+    text = f"{render.counted(done, 'node')} of {where} stopped" if done else f"no node of {where} was stopped"
+    text += f", {answer['killed']} of them killed" if answer["killed"] else ""
+    if answer["purged"]:
+        text += f"; its data was deleted: {what}"
+        text += f"; {where} was kept, because it contains other files" if where.exists() else ""
+    return text
+
+
+@command("init", example="idunno init --dir /var/lib/idunno --listen 192.168.1.10:7400")
+@click.option(
+    "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
+)
+@click.option("--listen", required=True, type=TEXT, metavar="HOST:PORT", help="Where the node listens, TCP and UDP.")
+@click.option("--name", type=TEXT, metavar="NAME", help="The node's name. [default: host name and port]")
+@click.option(
+    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address at which others reach it, if that differs."
+)
+def init(directory: str, listen: str, name: str | None, advertise: str | None) -> None:
+    """Make a new cluster and its first node's directory, and print a token to join it."""
+    from idunno.node.admin import init_and_join
+
+    answer = init_and_join.init(Path(directory).absolute(), listen, name, advertise or "")
+
+    def show() -> None:
+        click.echo(answer["token"])
+        note(f"start it with `idunno node run --dir {shlex.quote(directory)}`; others join with")
+        note(f"  idunno join {advertise or listen} --token TOKEN --dir DIR --listen HOST:PORT")
+
+    result(answer, show)
+
+
+@command("join", example="idunno join 192.168.1.10:7400 --token TOKEN --dir /var/lib/idunno --listen 192.168.1.11:7400")
+@click.argument("address", type=TEXT, required=False)
+@click.option(
+    "--token", type=TEXT, metavar="TOKEN", help="A token from `idunno init` or `idunno token new --role node`."
+)
+@click.option(
+    "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
+)
+@click.option(
+    "--listen", type=TEXT, metavar="HOST:PORT", help="Where the node listens, TCP and UDP. [default: a free port]"
+)
+@click.option("--name", type=TEXT, metavar="NAME", help="The node's name. [default: host name and port]")
+@click.option(
+    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address at which others reach it, if that differs."
+)
+@click.option(
+    "--adopt", is_flag=True, help="DIR belongs to a stopped node of another cluster: keep its blocks and settings."
+)
+def join(
+    address: str | None,
+    token: str | None,
+    directory: str,
+    listen: str | None,
+    name: str | None,
+    advertise: str | None,
+    adopt: bool,
+) -> None:
+    """Make this machine a member of the cluster that has a node at ADDRESS (HOST:PORT).
+
+    Without ADDRESS, it joins the cluster whose nodes run on this machine. ADDRESS may also be the
+    directory of one of them. Neither needs a token.
+    """
+    from idunno.cli.commands.local_join import end_token, find_neighbour, free_address
+    from idunno.client.connection.locate import expanded
+    from idunno.node.admin import init_and_join
+
+    path, beside, where = Path(directory).absolute(), None, address
+    if address is None or expanded(address).is_dir():
+        beside = find_neighbour(address, settings().timeout_s)
+        address, token = beside.address, token or beside.token
+    if token is None:
+        raise usage("--token TOKEN is missing")
+    try:
+        if adopt:
+            _adopt(address, token, path, listen, name, advertise)
+            return
+        answer = init_and_join.join(address, token, path, listen or free_address(address), name, advertise or "")
+    finally:
+        if beside is not None:
+            end_token(where, beside)
+    result(
+        answer,
+        lambda: click.echo(
+            f"{answer['name']} has joined; start it with `idunno node run --dir {shlex.quote(directory)}`"
+        ),
+    )
+
+
+def _adopt(
+    address: str, token: str, directory: Path, listen: str | None, name: str | None, advertise: str | None
+) -> None:
+    from idunno.node.admin.adopt import adopt
+
+    answer = adopt(address, token, directory, listen=listen, name=name, advertise=advertise)
+
+    def show() -> None:
+        click.echo(
+            f"{answer['name']} has joined with {render.counted(answer['blocks'], 'block')}; "
+            f"start it: `idunno node run --dir {shlex.quote(str(directory))}`"
+        )
+        if answer["quarantined"]:
+            spoilt = render.counted(answer["quarantined"], "block")
+            note(f"the contents of {spoilt} did not match the name: moved to {directory}/quarantine")
+        note(f"the old data was moved to {directory / answer['aside']}; delete it when you no longer need it")
+
+    result(answer, show)
+
+
+@group("node", example="idunno node run --dir /var/lib/idunno")
+def node() -> None:
+    """Run one node of a cluster."""
+
+
+@command("run", example="idunno node run --dir /var/lib/idunno")
+@click.option(
+    "--dir",
+    "directory",
+    type=LOCAL,
+    required=True,
+    metavar="DIR",
+    help="The node's directory, made by `init` or `join`.",
+)
+@click.option("--seed", type=TEXT, metavar="HOST:PORT", help="A member to ask first. [default: those it knows]")
+@click.option("--shell", is_flag=True, help="On a terminal: open its shell too; leaving that stops the node.")
+@click.pass_context
+def node_run(ctx: click.Context, directory: str, seed: str | None, shell: bool) -> None:
+    """Run a node in the foreground. Ctrl-C stops it: it gives its tasks back, and keeps its data
+    and membership."""
+    path = Path(directory).absolute()
+    if shell and can_ask() and not running.in_shell:
+        from idunno.cli.commands.node_shell import run_with_shell
+
+        root = ctx.find_root().command
+        assert isinstance(root, click.Group)
+        ctx.exit(run_with_shell(path, seed, root))
+    if running.in_shell:
+        from idunno.node.run import run
+
+        run(path, seed)
+        return
+    # The node replaces this process, so that it does not keep the command line in memory for
+    # months.
+    sys.stdout.flush()
+    # -P: Python imports nothing from the user's current directory.
+    arguments = [sys.executable, "-P", "-m", "idunno.node", "--dir", str(path)]
+    os.execv(sys.executable, arguments + (["--seed", seed] if seed is not None else []))
+
+
+node.add_command(node_run)
+
+COMMANDS = [up, down, init, join, node]

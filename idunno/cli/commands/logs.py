@@ -1,0 +1,141 @@
+# idunno/cli/commands/logs.py: `idunno grep`.
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from idunno.cli.common import render
+from idunno.cli.common.options import NODE, Moment, Text, command, settings
+from idunno.cli.common.running import json_line, note, work
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+    from idunno.grep.messages import Line, QueryAnswer
+
+LEVELS = ("debug", "info", "warning", "error")
+CONTEXT_MAX = 100
+"""Lines around a match."""
+LIMIT_MAX = 100_000
+
+
+@command("grep", example="idunno grep -i 'task failed' --since 10m --node n2")
+@click.argument("pattern", type=Text(empty=True))
+@click.option("-c", "--count", "count_only", is_flag=True, help="Print only how many lines match on each node.")
+@click.option("-i", "--ignore-case", is_flag=True, help="Ignore the difference between upper and lower case.")
+@click.option("-v", "--invert", is_flag=True, help="Print the lines that do not match.")
+@click.option(
+    "-A", "after", type=click.IntRange(0, CONTEXT_MAX), metavar="N", help="Print N lines after each match too."
+)
+@click.option(
+    "-B", "before", type=click.IntRange(0, CONTEXT_MAX), metavar="N", help="Print N lines before each match too."
+)
+@click.option("-C", "around", type=click.IntRange(0, CONTEXT_MAX), default=0, metavar="N", help="Both.")
+@click.option(
+    "--since", type=Moment(), metavar="T", help="Only lines since then: ISO time (UTC), or how long ago (10m)."
+)
+@click.option("--until", type=Moment(past=False), metavar="T", help="Only lines until then.")
+@click.option(
+    "--level", type=click.Choice(LEVELS, case_sensitive=False), default=None, help="Only lines of this level and above."
+)
+@click.option("--node", "nodes", type=NODE, multiple=True, metavar="N", help="Only this node; may be repeated.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, LIMIT_MAX),
+    default=10_000,
+    show_default=True,
+    help="At most this many lines per node.",
+)
+@click.option("--by-time", is_flag=True, help="Merge the lines of all nodes by their times, when all have come.")
+@click.option(
+    "--files",
+    type=Text(),
+    metavar="GLOB",
+    help="For admins: search these files of each machine instead. A relative path begins at the node's logs.",
+)
+def grep(
+    pattern: str,
+    count_only: bool,
+    ignore_case: bool,
+    invert: bool,
+    after: int | None,
+    before: int | None,
+    around: int,
+    since: int | None,
+    until: int | None,
+    level: str | None,
+    nodes: tuple[str, ...],
+    limit: int,
+    by_time: bool,
+    files: str | None,
+) -> None:
+    """Search the logs of all nodes for a regular expression. Of a node that is gone, the last
+    lines are found in the copies that others keep."""
+    found: list[Line] = []
+    as_json = settings().json
+
+    def heard(lines: list[Line]) -> None:
+        if as_json:
+            found.extend(lines)  # at most `limit` a node
+            return
+        for line in lines:
+            mark = "-" if line.context else ":"
+            about = "(gone) " if line.gone else f"{render.printable(line.file)}: " if files else ""
+            click.echo(f"{line.node}{mark}{line.line}{mark} {about}{render.printable(line.text)}")
+
+    async def body(cluster: Cluster) -> QueryAnswer:
+        return await cluster.grep(
+            pattern,
+            heard,
+            ignore_case=ignore_case,
+            invert=invert,
+            count_only=count_only,
+            before=around if before is None else before,
+            after=around if after is None else after,
+            since_ms=since,
+            until_ms=until,
+            level=level or "",
+            nodes=nodes,
+            limit=limit,
+            by_time=by_time,
+            files=files or "",
+        )
+
+    answer = work(body)
+    if as_json:
+        json_line(_document(found, answer))
+    elif count_only:
+        for node, count in sorted(answer.counts.items()):
+            click.echo(f"{node}: {count}{' (gone)' if node in answer.gone else ''}")
+    _summary(answer)
+    if files and not answer.counts:  # otherwise a mistyped path would pass for a file without matches
+        raise click.ClickException(f"no node has searched {files}")
+
+
+def _document(found: list[Line], answer: QueryAnswer) -> dict[str, Any]:
+    matches: list[dict[str, Any]] = []
+    for line in found:
+        match: dict[str, Any] = {"node": line.node, "file": line.file, "line": line.line, "text": line.text}
+        matches.append(match | {mark: True for mark in ("context", "gone") if getattr(line, mark)})
+    return {
+        "matches": matches,
+        "counts": answer.counts,
+        "unreachable": sorted(answer.unreachable),
+        "seconds": answer.seconds,
+        "truncated": answer.truncated,
+        "gone": answer.gone,
+    }
+
+
+def _summary(answer: QueryAnswer) -> None:
+    parts = [
+        f"{node} {count} in {answer.node_seconds.get(node, 0.0):.3f} s" for node, count in sorted(answer.counts.items())
+    ]
+    found = render.counted(sum(answer.counts.values()), "match", "matches")
+    note(f"{found} ({', '.join(parts) or 'no node has searched'}) in {answer.seconds:.3f} s")
+    if answer.truncated:
+        note("not all are shown: give a narrower pattern or a larger --limit")
+    for node, why in sorted(answer.unreachable.items()):
+        note(f"no answer from {node}: {render.printable(why)}")
+    for node, copy in answer.gone.items():
+        note(f"{node} is gone: only its last lines, until {copy.until}, were searched, in the copy on {copy.holder}")

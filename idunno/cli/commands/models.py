@@ -1,0 +1,354 @@
+# idunno/cli/commands/models.py: the commands that deploy models, and that answer questions about them and
+# their work.
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from idunno.base.errors import IdunnoError, Incompatible, NotFound
+from idunno.cli.common import render
+from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, Count, command
+from idunno.cli.common.running import note, result, seconds_since, usage, work
+from idunno.cli.common.wait_reason import WaitReason
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+    from idunno.scheduler.api.applications import ModelSettings
+    from idunno.scheduler.api.calls import Explanation, ModelInfo, WorkerRow
+
+SLOW_S: Final = 10.0
+"""A deploy that has taken so long tells at once why a worker has given up."""
+
+
+@command("deploy", example="idunno deploy digits digits.onnx --workers 3")
+@click.argument("name", type=MODEL)
+@click.argument("path", type=LOCAL)
+@click.option("--workers", type=Count(min=1), metavar="N", help="Workers that serve it. [default: all]")
+@click.option("--batch-size", type=BATCH, metavar="B", help="Queries per task. [default: by measured cost]")
+@click.option(
+    "--weight",
+    type=click.FloatRange(min=0.001, max=1000),
+    default=1.0,
+    metavar="W",
+    help="Its share of the query rate.",
+)
+@click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Keep it loaded on so many workers.")
+@click.option("--max-workers", type=Count(min=1), metavar="N", help="Use at most so many workers.")
+@click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
+@click.option("--canary", type=click.IntRange(1, 99), metavar="PERCENT", help="Try it on so many of the requests.")
+@click.option("--shadow", is_flag=True, help="Try it on all requests, but answer with the version that serves.")
+def deploy(
+    name: str,
+    path: str,
+    workers: int | None,
+    batch_size: int | None,
+    weight: float,
+    min_workers: int,
+    max_workers: int | None,
+    api: str,
+    canary: int | None,
+    shadow: bool,
+) -> None:
+    """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
+
+    PATH is a model's file or folder: ONNX, a .py with load(folder) and predict(batch), or what
+    scikit-learn, XGBoost, LightGBM, PyTorch, TensorFlow, MLflow, BentoML, MLServer or TorchServe
+    have saved. A .toml file of the same name says what the model's own files do not.
+    example:echo, example:iris and example:diabetes come with idunno.
+    """
+    if max_workers and max(workers or 0, min_workers) > max_workers:
+        raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers asked for")
+    if canary and shadow:
+        raise usage("a canary answers, a shadow does not: give --canary or --shadow")
+    began = time.monotonic()
+    shown: dict[str, str] = {}
+
+    why, said_lines = WaitReason(), list[str]()
+
+    def told(line: str) -> None:
+        said_lines.append(line)  # a step of an installation is progress, too
+        note(line)
+
+    def progress(info: ModelInfo) -> None:
+        why.heard((info, len(said_lines)), info.reason)
+        for worker in info.workers:
+            if shown.get(worker.node) != worker.state:
+                shown[worker.node] = worker.state
+                note(f"{worker.node}: {worker.state}")
+        # A deploy that fails soon gives each reason once, in its error.
+        for failure in info.failures if info.state != "failed" and time.monotonic() - began > SLOW_S else ():
+            if failure not in said_lines:
+                told(failure)
+
+    async def body(cluster: Cluster) -> ModelInfo:
+        from idunno.models.signature import UNTRIED
+
+        with suppress(NotFound, Incompatible):  # the model is new, or the nodes are of an older release
+            given = workers or 0, batch_size or 0, weight, min_workers, max_workers or 0
+            if dropped := _dropped_options(await cluster.model_settings(name), given):
+                note(f"the version that serves has {dropped}: a new one has that only if it is given again")
+        with render.bar(f"{name}: sending", in_bytes=True) as sent:
+            info = await cluster.deploy(
+                name,
+                path,
+                workers=workers or 0,
+                batch_size=batch_size or 0,
+                weight=weight,
+                workers_min=min_workers,
+                workers_max=max_workers or 0,
+                api=api,
+                canary=canary or 0,
+                shadow=shadow,
+                sent=sent,
+                progress=progress,
+                told=told,
+            )
+        with suppress(IdunnoError):  # the model is deployed all the same
+            if (said := (await cluster.contract(name)).why).startswith(UNTRIED):
+                note(_untried(info, said.removeprefix(f"{UNTRIED}: ")))
+        return info
+
+    info = work(body)
+    for worker in info.workers:
+        if worker.error:
+            note(f"{worker.node} could not set it up: {render.printable(worker.error)}")
+    if len(info.workers) < (asked := max(workers or 0, min_workers)):
+        nodes = render.counted(len(info.workers), "node")
+        note(f"{asked} workers were asked for, but only {nodes} can hold {info.model} now")
+    if canary or shadow:
+        note(
+            f"version {info.version} is on trial: `idunno app show {name}` compares it, `idunno promote {name}` lets it "
+            f"serve, `idunno rollback {name}` gives it up"
+        )
+    say_deployed(info, began)
+
+
+def _untried(info: ModelInfo, why: str) -> str:
+    """The note on a version that has answered no made-up query."""
+    if reason := why.partition("the model rejected a batch of ")[2].partition(": ")[2]:
+        what = f"it does not take made-up ones, as is usual for a model of categories or ids ({reason})"
+    else:
+        what = f"made-up ones gave no answer ({why})"
+    back = f"; `idunno rollback {info.model}` goes back" if info.version > 1 else ""
+    return (
+        f"no query has tried version {info.version} yet: {what}. Try one with `idunno predict {info.model}`, or name "
+        f"an `example` in model.toml{back}"
+    )
+
+
+def _dropped_options(before: ModelSettings, given: tuple[float, ...]) -> str:
+    """The options of the version before that are now left at their defaults."""
+    defaults = {"--workers": 0, "--batch-size": 0, "--weight": 1, "--min-workers": 0, "--max-workers": 0}
+    had = before.workers, before.batch_size, before.weight, before.workers_min, before.workers_max
+    options = zip(defaults.items(), had, given, strict=True)
+    return " ".join(f"{option} {old}" for (option, default), old, new in options if old != new == default)
+
+
+def say_deployed(info: ModelInfo, began: float) -> None:
+    from idunno.scheduler.api.calls import outage_in_words
+
+    if info.outage_s:
+        note(outage_in_words(info.outage_s))
+    ready = [worker.node for worker in info.workers if worker.state == "ready"]
+    document = {
+        "model": info.model,
+        "version": info.version,
+        "state": info.state,
+        "workers": ready,
+        "seconds": seconds_since(began),
+    }
+    result(document, lambda: click.echo(f"{info.model} version {info.version} is {info.state} on {', '.join(ready)}"))
+
+
+@command("rollback", example="idunno rollback digits")
+@click.argument("name", type=MODEL)
+@click.option("--to", type=Count(min=1), metavar="V", help="The version to serve. [default: the one before]")
+def rollback(name: str, to: int | None) -> None:
+    """Let the version of the model NAME that served before serve again.
+
+    A second rollback goes further back. `idunno models NAME` lists the versions.
+    """
+    began = time.monotonic()
+    info = work(lambda cluster: cluster.rollback(name, to))
+    say_deployed(info, began)
+
+
+@command("undeploy", example="idunno undeploy digits")
+@click.argument("name", type=MODEL)
+def undeploy(name: str) -> None:
+    """Stop serving the model NAME."""
+    work(lambda cluster: cluster.undeploy(name))
+    result({"model": name}, lambda: click.echo(f"{name} undeployed"))
+
+
+@command("models", example="idunno models digits")
+@click.argument("name", type=MODEL, required=False)
+@click.option("--toml", "as_toml", is_flag=True, help="Print what NAME takes and gives as a model.toml.")
+def models(name: str | None, as_toml: bool) -> None:
+    """List the models, their states and their workers; with NAME, tell what that model takes and
+    gives."""
+    if name is not None:
+        from idunno.cli.common.signatures import show_contract
+
+        show_contract(name, as_toml=as_toml)
+        return
+    if as_toml:
+        raise usage("--toml is about one model: `idunno models NAME --toml`")
+    rows, lost = work(_models)
+    result(
+        [_model_json(row) for row in rows],
+        lambda: render.table(
+            ["model", "version", "state", "workers", "batch size", "weight", "runtime", "reason"],
+            [
+                (
+                    row.model,
+                    row.version,
+                    row.state,
+                    _serving(row),
+                    row.batch_size or "auto",
+                    row.weight,
+                    row.runtime,
+                    row.reason,
+                )
+                for row in rows
+            ],
+            spare=("reason", "runtime", "weight", "batch size"),
+            reason="reason",
+        ),
+    )
+    if lost is not None:
+        note("this is what one node last heard, and may be out of date")
+        raise lost
+
+
+async def _models(cluster: Cluster) -> tuple[list[ModelInfo], Exception | None]:
+    from idunno.cli.common.quorum import QuorumLost, with_quorum
+
+    try:
+        return await with_quorum(cluster, cluster.models()), None
+    except QuorumLost as error:
+        return await cluster.models(own=True), error
+
+
+def _serving(info: ModelInfo) -> list[str]:
+    return [worker.node for worker in info.workers if worker.state != "failed"]
+
+
+def _model_json(info: ModelInfo) -> dict[str, Any]:
+    return {
+        "model": info.model,
+        "version": info.version,
+        "state": info.state,
+        "workers": _serving(info),
+        "batch_size": info.batch_size,
+        "weight": info.weight,
+        "runtime": info.runtime,
+        "reason": info.reason,
+        "failures": info.failures,
+    }
+
+
+@command("rates", example="idunno rates")
+def rates() -> None:
+    """Show each model's query rate over the last 10 s, its queries done, and how far apart the
+    rates are."""
+    answer = work(lambda cluster: cluster.rates())
+
+    def show() -> None:
+        render.table(
+            ["model", "rate/s", "queries done", "workers", "waiting"],
+            [(row.model, row.rate, row.queries_done, row.workers, row.waiting) for row in answer.models],
+        )
+        click.echo(f"spread {answer.spread:.1%}")
+
+    result(answer, show)
+
+
+@command("times", example="idunno times digits")
+@click.argument("model", type=MODEL)
+def times(model: str) -> None:
+    """Show how many seconds a query of MODEL takes."""
+    answer = work(lambda cluster: cluster.times(model))
+    names = ("mean", "std", "median", "p90", "p95", "p99")
+    result(
+        answer,
+        lambda: render.table(
+            ["model", "count", *names],
+            [(answer.model, answer.count, *(f"{getattr(answer, name):.6f}" for name in names))],
+        ),
+    )
+
+
+@command("batch-size", example="idunno batch-size digits 64")
+@click.argument("model", type=MODEL)
+@click.argument("size", type=BATCH, metavar="B")
+def batch_size(model: str, size: int) -> None:
+    """Give the tasks of MODEL B queries each from now on."""
+    info = work(lambda cluster: cluster.batch_size(model, size))
+    result(
+        _model_json(info),
+        lambda: click.echo(f"{info.model}: {render.counted(info.batch_size, 'query', 'queries')} per task"),
+    )
+
+
+@command("assignments", example="idunno assignments")
+def assignments() -> None:
+    """Show which models each worker holds, and which task it runs since when."""
+    rows = work(lambda cluster: cluster.assignments())
+    columns = ["node", "role", "state", "models", "task", "since"]
+    columns += ["paused"] if any(row.paused for row in rows) else []
+    # Of interest only where a worker has not loaded all that it holds.
+    columns[4:4] = ["loaded", "memory"] if any(row.memory and len(row.loaded) < len(row.models) for row in rows) else []
+    cells = [[_cell(row, column) for column in columns] for row in rows]
+    spare = ("paused", "memory", "loaded", "since", "state")
+    result(rows, lambda: render.table(columns, cells, ids=("task",), spare=spare, reason="paused"))
+
+
+def _cell(row: WorkerRow, column: str) -> object:
+    if column == "memory":
+        return f"{render.size(row.memory_used)} of {render.size(row.memory)}" if row.memory else ""
+    return getattr(row, column)
+
+
+@command("explain", example="idunno explain digits")
+@click.argument("what", type=ANY, metavar="MODEL|JOB|NODE")
+def explain(what: str) -> None:
+    """Explain a model, job or node: the last decisions about it with their numbers, and what it
+    waits for."""
+    from idunno.cli.common.quorum import with_quorum
+
+    async def body(cluster: Cluster) -> Explanation:
+        from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
+
+        answer = await with_quorum(cluster, cluster.explain(what))
+        with suppress(IdunnoError):  # the explanation is complete without this advice
+            is_waiting = any(row.model == what and row.waiting for row in (await cluster.rates()).models)
+            if is_waiting and could_merge(await cluster.contract(what)):
+                note(f"rows are waiting for {what}, which gets each request in a call of its own; {HOW_TO_MERGE}")
+        return answer
+
+    answer = work(body)
+
+    def show() -> None:
+        click.echo(f"{render.printable(answer.what)}: {render.printable(answer.waits_for) or 'waits for nothing'}")
+        if answer.decisions:
+            rows = [(row.time, row.times, row.about, row.why) for row in reversed(answer.decisions)]
+            render.table(["time", "times", "about", "why"], rows, ids=("about", "why"), spare=("about",), reason="why")
+
+    result(answer, show)
+
+
+COMMANDS = [
+    deploy,
+    rollback,
+    undeploy,
+    models,
+    rates,
+    times,
+    batch_size,
+    assignments,
+    explain,
+]

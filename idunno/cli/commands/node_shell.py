@@ -1,0 +1,96 @@
+# idunno/cli/commands/node_shell.py: runs a node for as long as the user is in its shell (`idunno node run
+# --shell`).
+#
+# Rule: the node is a process of its own, so that Ctrl-C ends a command and not the node. The node
+#       stops when this process ends.
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import click
+
+from idunno.base.errors import IdunnoError, Unavailable
+from idunno.cli.common.running import note, run
+
+START_S: Final = 30.0
+"""How long to wait for the node's first answer. To read a long log takes longer, and then the
+prompt comes first."""
+STOP_S: Final = 15.0
+"""How long to wait for the node's end. A node stops within 10 s."""
+LOOK_AGAIN_S: Final = 0.1
+
+
+def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
+    """Run the node of `directory` until the user leaves its shell.
+
+    Returns the shell's exit status. Raises IdunnoError.
+    """
+    from idunno.node.admin.background import spawn
+    from idunno.node.directory.config import load_config
+    from idunno.node.directory.identity import DirectoryLock, load_identity
+    from idunno.node.members.self_fencing import farewell, has_left
+    from idunno.node.services import announcements
+
+    identity, config = load_identity(directory), load_config(directory)
+    free = DirectoryLock(directory)
+    free.take()  # otherwise a process that runs this node already would answer for the new one
+    free.release()
+    process = spawn(directory, *(["--seed", seed] if seed is not None else []), attended=True)
+    say: Callable[[str], None] = note
+    try:
+        answers = _until_it_answers(directory, process)
+        about = f"node {config.name} {'is running' if answers else 'is still starting'} at {config.address}"
+        note(f"{about}, member of cluster {identity.cluster[:8]}, data in {directory}")
+        note("This is its shell: leaving it stops the node.")
+        status = run(["--cluster", str(directory), "shell"], root)
+        if has_left(directory):
+            note(farewell(config.name, identity.cluster, directory))
+            say = announcements.silent  # it would say "its membership stays", which is false now
+        else:
+            _check(directory, process)
+        return status
+    finally:
+        _stop(config.name, process, say)
+
+
+def _until_it_answers(directory: Path, process: subprocess.Popen[bytes]) -> bool:
+    """Whether the node answers within START_S. Raises Unavailable if it has ended."""
+    from idunno.node.admin.readiness import look
+    from idunno.node.run import run_async
+
+    end_s = time.monotonic() + START_S
+    while time.monotonic() < end_s:
+        _check(directory, process)
+        if not isinstance(run_async(look(directory)), IdunnoError):
+            return True
+        time.sleep(LOOK_AGAIN_S)
+    return False
+
+
+def _check(directory: Path, process: subprocess.Popen[bytes]) -> None:
+    """Raises Unavailable if the node has ended."""
+    from idunno.node.admin.background import last_words
+
+    if process.poll() is not None:
+        raise Unavailable(last_words(directory).removeprefix("error: "))
+
+
+def _stop(name: str, process: subprocess.Popen[bytes], say: Callable[[str], None]) -> None:
+    from idunno.node.services import announcements
+
+    assert process.stdin is not None
+    process.stdin.close()
+    if process.poll() is not None:
+        return
+    say(announcements.stopping(name))
+    try:
+        process.wait(STOP_S)
+        say(announcements.stopped(name))
+    except (subprocess.TimeoutExpired, KeyboardInterrupt):
+        process.kill()
+        process.wait()
+        say(f"node {name} was killed; its data and its membership stay")

@@ -1,0 +1,28 @@
+# idunno/cli/commands/top.py: `idunno top`.
+from __future__ import annotations
+
+import sys
+
+import click
+
+from idunno.cli.common.options import command, settings
+from idunno.cli.common.running import result, work
+
+
+@command("top", example="idunno top")
+@click.option(
+    "--every", type=click.IntRange(1, 3600), default=1, show_default=True, metavar="SECONDS", help="Between two looks."
+)
+def top(every: int) -> None:
+    """Show machines, models and jobs live, until q is pressed. Without a terminal: show them
+    once."""
+    from rich.console import Console
+
+    from idunno.cli.commands.top_loop import look, watch
+    from idunno.cli.commands.top_screen import screen
+
+    if sys.stdin.isatty() and sys.stdout.isatty() and not settings().json:
+        work(lambda cluster: watch(cluster, every))
+        return
+    picture = work(look)
+    result(picture, lambda: Console(width=None if sys.stdout.isatty() else 200).print(screen(picture, None)))

@@ -1,0 +1,113 @@
+# idunno/cli/commands/top_loop.py: asks the cluster for `idunno top`, and reads the keys.
+#
+# Rule 1: what cannot be asked is named on the screen, and the rest is still shown. So `top` goes on
+#         through elections, and while the cluster is down.
+# Rule 2: the terminal is as it was when the command ends, however it ends, and during Ctrl-Z.
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import sys
+import termios
+import tty
+from collections.abc import Awaitable, Iterator
+from typing import Final, TypeVar
+
+from rich.console import Console
+from rich.live import Live
+
+from idunno.base.errors import IdunnoError, PermissionDenied
+from idunno.cli.commands.top_screen import Picture, screen
+from idunno.client.api import Cluster
+from idunno.scheduler.api.calls import JobInfo
+
+ASK_S: Final = 2.0
+QUIT_KEYS: Final = b"qQ\x04"
+
+T = TypeVar("T")
+
+
+async def look(cluster: Cluster) -> Picture:
+    problems: list[str] = []
+
+    async def ask(question: Awaitable[T]) -> T | None:
+        try:
+            async with asyncio.timeout(ASK_S):
+                return await question
+        except TimeoutError:
+            problems.append(f"no answer within {ASK_S:g} s; see `idunno doctor`")
+        except IdunnoError as error:
+            problems.append(str(error))
+        return None
+
+    status, members = await asyncio.gather(ask(cluster.status()), ask(cluster.members()))
+    if status is None or status.scheduler is None:  # only a scheduler knows the rest
+        return Picture(status, members or [], problems=problems[:1])
+    workers, rates, models, jobs = await asyncio.gather(
+        ask(cluster.assignments()), ask(cluster.rates()), ask(cluster.models()), ask(_jobs(cluster))
+    )
+    rows = rates.models if rates is not None else []
+    return Picture(status, members or [], workers or [], models or [], rows, jobs or [], problems[:1])
+
+
+async def _jobs(cluster: Cluster) -> list[JobInfo]:
+    """All that the user may see."""
+    try:
+        return await cluster.jobs(all=True)
+    except PermissionDenied:
+        return await cluster.jobs()
+
+
+async def watch(cluster: Cluster, every_s: float) -> None:
+    """Show the cluster until the user presses q."""
+    console, loop = Console(), asyncio.get_running_loop()
+
+    async def draw() -> None:
+        while True:
+            live.update(screen(await look(cluster), console.height), refresh=True)
+            await asyncio.sleep(every_s)
+
+    def pressed() -> None:
+        try:
+            keys = os.read(sys.stdin.fileno(), 64)
+        except OSError:  # the terminal has closed
+            keys = b""
+        if not keys or any(key in QUIT_KEYS for key in keys):
+            drawing.cancel()
+
+    def suspend() -> None:
+        terminal.close()
+        os.kill(os.getpid(), signal.SIGSTOP)
+        take_terminal()
+
+    def take_terminal() -> None:
+        terminal.enter_context(_single_keys())
+        terminal.enter_context(live)
+
+    live = Live(console=console, screen=True, auto_refresh=False)
+    with contextlib.ExitStack() as terminal:
+        take_terminal()
+        drawing = asyncio.create_task(draw())
+        loop.add_signal_handler(signal.SIGTSTP, suspend)
+        loop.add_reader(sys.stdin.fileno(), pressed)
+        try:
+            await asyncio.wait([drawing])
+        finally:
+            loop.remove_signal_handler(signal.SIGTSTP)
+            loop.remove_reader(sys.stdin.fileno())
+            drawing.cancel()
+    if not drawing.cancelled():
+        drawing.result()
+
+
+@contextlib.contextmanager
+def _single_keys() -> Iterator[None]:
+    before = termios.tcgetattr(sys.stdin)
+    tty.setcbreak(sys.stdin)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(termios.error):  # the terminal has closed
+            termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)

@@ -1,0 +1,133 @@
+# idunno/cli/commands/top_screen.py: lays out one screen of `idunno top`.
+#
+# Rule: when the screen is too short, each table keeps its rows that matter most: machines that are
+#       not well, the busiest models, the oldest jobs.
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from rich.console import Group, RenderableType
+from rich.text import Text
+
+from idunno.cli.common import attention, render
+from idunno.coordinator.api import Member, StatusAnswer
+from idunno.scheduler.api.calls import JobInfo, ModelInfo, ModelRate, WorkerRow
+
+COLOURS: Final = {"active": "green", "deployed": "green", "failed": "red", "now": "red", "running": "none"}
+"""Of states and levels. All others are yellow."""
+DECISIONS_SHOWN: Final = 4
+PROGRESS_WIDTH: Final = 20
+
+
+class Picture(msgspec.Struct, frozen=True):
+    """The cluster at one moment."""
+
+    status: StatusAnswer | None
+    members: list[Member]
+    workers: list[WorkerRow] = []
+    models: list[ModelInfo] = []
+    rates: list[ModelRate] = []
+    jobs: list[JobInfo] = []
+    problems: list[str] = []  # why parts are missing
+
+
+class _Section(NamedTuple):
+    titles: Sequence[str]
+    rows: Sequence[Sequence[str]]
+
+
+def screen(picture: Picture, height: int | None) -> RenderableType:
+    """`height`: the lines of the terminal; None: there is no limit, and no key to press."""
+    parts: list[RenderableType] = [*_head(picture, is_live=height is not None)]
+    sections = [one for one in (_machines(picture), _models(picture), _jobs(picture)) if one.rows]
+    wanted = [len(section.rows) for section in sections]
+    room = wanted if height is None else shares(wanted, height - len(parts) - 2 * len(sections))
+    for section, lines in zip(sections, room, strict=True):
+        shown = section.rows if lines >= len(section.rows) else section.rows[: max(0, lines - 1)]
+        parts += [Text(), *_table(section.titles, shown)]
+        if len(shown) < len(section.rows):
+            parts.append(_line(f"and {len(section.rows) - len(shown)} more", "dim"))
+    return Group(*parts)
+
+
+def shares(wanted: Sequence[int], lines: int) -> list[int]:
+    """Equal parts of `lines`. What one does not need goes to the others."""
+    given = [0] * len(wanted)
+    for place, index in enumerate(sorted(range(len(wanted)), key=wanted.__getitem__)):
+        given[index] = min(wanted[index], max(0, lines - sum(given)) // (len(wanted) - place))
+    return given
+
+
+def _line(text: str, style: str = "") -> Text:
+    return Text(render.printable(text), style, no_wrap=True, overflow="ellipsis")
+
+
+def _head(picture: Picture, *, is_live: bool) -> list[Text]:
+    status = picture.status
+    lines = [_line(f"idunno  {time.strftime('%H:%M:%S')}{'  (q quits)' if is_live else ''}", "bold")]
+    if status is not None:
+        lines[0].append(render.printable(f"  asked {status.node}, scheduler {status.scheduler or 'none'}"), "not bold")
+        lines.append(_line("healthy", "green") if status.healthy else _line(f"not healthy: {status.why}", "red"))
+        tasks = f"{status.queue.get('ready', 0):,} tasks wait, {status.queue.get('waiting', 0):,} are on workers"
+        lines.append(_line(f"{render.counted(status.files, 'file')}, {attention.copies(status)}; {tasks}"))
+        for entry in status.attention[:DECISIONS_SHOWN]:
+            lines.append(
+                _line(f"{entry.level}: {entry.title}; next: {entry.command}", COLOURS.get(entry.level, "yellow"))
+            )
+        if (more := len(status.attention) - DECISIONS_SHOWN) > 0:
+            lines.append(_line(f"and {more} more: idunno status", "dim"))
+    return lines + [_line(f"not all is shown: {problem}", "yellow") for problem in picture.problems]
+
+
+def _table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> list[Text]:
+    """Lines are cut at their ends when the screen is narrow."""
+    widths = [max(len(row[place]) for row in (titles, *rows)) for place in range(len(titles) - 1)] + [0]
+    lines = [_line("  ".join(title.ljust(width) for title, width in zip(titles, widths, strict=True)), "bold")]
+    for row in rows:
+        lines.append(_line("  ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)).rstrip()))
+        state = titles.index("state")
+        start = sum(widths[:state]) + 2 * state
+        lines[-1].stylize(COLOURS.get(row[state], "yellow"), start, start + widths[state])
+    return lines
+
+
+def _machines(picture: Picture) -> _Section:
+    workers = {row.node: row for row in picture.workers}
+    rows = []
+    for member in sorted(picture.members, key=lambda member: member.state == "active" and not member.problem):
+        worker = workers.get(member.name) or WorkerRow(member.name, member.role, [], None, None)
+        memory = f"{render.size(worker.memory_used)} of {render.size(worker.memory)}" if worker.memory else ""
+        state = "paused" if member.paused and member.state == "active" else member.state
+        task = render.short_ids(worker.task or "")
+        rows.append([member.name, state, member.role, task, memory, member.problem or ", ".join(worker.loaded)])
+    return _Section(("machine", "state", "role", "task", "memory of models", "loaded"), rows)
+
+
+def _models(picture: Picture) -> _Section:
+    rates = {row.model: row for row in picture.rates}
+    pairs = [(model, rates.get(model.model) or ModelRate(model.model, 0.0, 0, 0, 0)) for model in picture.models]
+    pairs.sort(key=lambda pair: (pair[0].state != "failed", -pair[1].rate, -pair[1].waiting))
+    rows = [
+        [
+            f"{model.model} v{model.version}",
+            model.state,
+            f"{rate.rate:,.1f}",
+            f"{rate.waiting:,}",
+            model.reason or ", ".join(worker.node for worker in model.workers if worker.state == "ready"),
+        ]
+        for model, rate in pairs
+    ]
+    return _Section(("model", "state", "queries/s", "waiting", "workers"), rows)
+
+
+def _jobs(picture: Picture) -> _Section:
+    rows = []
+    for job in picture.jobs:
+        if job.finished is None:
+            bar = "#" * (PROGRESS_WIDTH * job.done // max(1, job.queries))
+            progress = f"[{bar:<{PROGRESS_WIDTH}}] {job.done:,} of {job.queries:,} {job.reason}"
+            rows.append([render.short_ids(job.job), job.model, job.state, progress])
+    return _Section(("job", "model", "state", "progress"), rows)

@@ -1,0 +1,205 @@
+# idunno/cli/commands/upkeep.py: the commands retain, trash, repair and scrub: how long files are kept, and
+# whether all copies are there.
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from idunno.cli.common import render
+from idunno.cli.common.options import ANY, NODE, PREFIX, Count, Duration, command, group
+from idunno.cli.common.running import can_ask, note, result, usage, work
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+    from idunno.client.files.folders import FolderRestored
+    from idunno.sdfs.core.api import RestoreAnswer
+
+
+@command("retain", example="idunno retain logs/ --versions 10 --age 7d")
+@click.argument("prefix", type=PREFIX)
+@click.option("--versions", type=Count(min=1), metavar="N", help="Keep the last N versions of each file.")
+@click.option(
+    "--age", type=Duration(), metavar="TIME", help="Keep versions that were replaced less than TIME ago, e.g. 7d."
+)
+@click.option(
+    "--none",
+    "none",
+    is_flag=True,
+    help="Remove the rule for PREFIX: everything is kept. An admin removes all users' rules for it.",
+)
+def retain(prefix: str, versions: int | None, age: float | None, none: bool) -> None:
+    """Set and show how many versions of the files below PREFIX are kept. A version goes when it is
+    beyond each limit given."""
+    if none and (versions is not None or age is not None):
+        raise usage("give either --none, or --versions and --age")
+    show = not none and versions is None and age is None
+    rows = work(lambda cluster: cluster.retain(prefix, versions=versions or 0, age_s=age or 0.0, show=show))
+    document = [
+        {
+            "prefix": row.prefix,
+            "owner": row.owner or None,
+            "versions": row.versions or None,
+            "age": row.age_ms / 1000 or None,
+        }
+        for row in rows
+    ]
+    shown = [row | {"age": None if row["age"] is None else f"{row['age']:,g} s"} for row in document]
+    result(
+        document, lambda: render.table(["prefix", "owner", "versions", "age"], [list(row.values()) for row in shown])
+    )
+    if prefix and not prefix.endswith("/") and not show and not none:
+        note(f"this is for all names that begin with {prefix}, not for those below {prefix}/ alone")
+
+
+@group("trash", example="idunno trash restore notes.txt")
+def trash() -> None:
+    """See and restore what was deleted or has expired. It is kept for a day."""
+
+
+@command("ls", example="idunno trash ls logs/")
+@click.argument("prefix", type=PREFIX, default="")
+def trash_ls(prefix: str) -> None:
+    """List what can be restored, oldest first."""
+    rows = work(lambda cluster: cluster.trash(prefix))
+    result(
+        rows,
+        lambda: render.table(
+            ["name", "versions", "size", "deleted", "by", "purged"],
+            [
+                (row.name, row.versions, row.size, row.deleted, "retention" if row.expired else row.by, row.purged)
+                for row in rows
+            ],
+            spare=("deleted", "by", "versions"),
+        ),
+    )
+
+
+@command("restore", example="idunno trash restore notes.txt")
+@click.argument("name", type=ANY)
+def trash_restore(name: str) -> None:
+    """Bring back all versions of NAME; NAME/ brings back every file below it."""
+    from idunno.base.errors import NotFound
+
+    if name.endswith("/"):
+        _restore_folder(name)
+        return
+
+    async def body(cluster: Cluster) -> RestoreAnswer:
+        try:
+            return await cluster.restore(name)
+        except NotFound:
+            if await cluster.trash(f"{name}/"):
+                raise NotFound(
+                    f"{name} is a folder; to restore everything below it: `idunno trash restore {name}/`"
+                ) from None
+            raise
+
+    answer = work(body)
+    result(answer, lambda: click.echo(f"{answer.name}: {render.counted(answer.versions, 'version')} restored"))
+
+
+def _restore_folder(name: str) -> None:
+    from idunno.base.errors import Conflict
+
+    async def body(cluster: Cluster) -> FolderRestored:
+        with render.bar(name) as progress:
+            return await cluster.restore_folder(name, progress=progress)
+
+    answer = work(body)
+    document = {
+        "files": len(answer.files),
+        "versions": sum(file.versions for file in answer.files),
+        "refused": {file: str(error) for file, error in answer.refused.items()},
+    }
+    result(document, lambda: click.echo(f"{render.counted(len(answer.files), 'file')} below {name} restored"))
+    if answer.refused:
+        why, kept = next(iter(answer.refused.values())), render.counted(len(answer.refused), "file")
+        raise Conflict(f"{kept} below {name} could not be restored, the first because: {why}")
+
+
+@command("empty", example="idunno trash empty logs/")
+@click.argument("prefix", type=PREFIX, required=False)
+def trash_empty(prefix: str | None) -> None:
+    """Delete your files in the trash for good: those whose names begin with PREFIX, or all."""
+    if prefix == "":  # an empty prefix would empty all of the trash
+        raise usage("PREFIX is empty; is a variable unset? To empty all of your trash leave it out")
+    if prefix and not prefix.endswith("/") and can_ask():
+        rows = work(lambda cluster: cluster.trash(prefix))
+        # The user has most likely forgotten the / after the name of a folder.
+        if beside := [row.name for row in rows if row.name != prefix and not row.name.startswith(f"{prefix}/")]:
+            more = f" and {len(beside) - 1} more" if len(beside) > 1 else ""
+            example = render.printable(beside[0])
+            click.confirm(
+                f"{example}{more} would be deleted, too: empty all that begins with {prefix}?", abort=True, err=True
+            )
+    answer = work(lambda cluster: cluster.empty_trash(prefix or ""))
+    document = {"versions": answer.versions, "size": answer.size}
+    gone = render.counted(answer.versions, "version")
+    result(
+        document,
+        lambda: click.echo(f"{gone}, {render.size(answer.size)}, deleted for good"),
+    )
+
+
+for _command in (trash_ls, trash_restore, trash_empty):
+    trash.add_command(_command)
+
+
+@command("repair", example="idunno repair")
+def repair() -> None:
+    """Show which blocks lack copies, how much is still to be copied, about how long that takes, and
+    each node's disk."""
+    import msgspec
+
+    from idunno.base.errors import WHEN_FULL
+
+    answer = work(lambda cluster: cluster.repair())
+
+    def show() -> None:
+        about = "time unknown" if answer.seconds is None else f"about {answer.seconds:.0f} s"
+        if answer.recovering:
+            click.echo("recovering: not every present node has reported to this scheduler yet")
+        if answer.blocks:
+            missing = render.counted(answer.copies, "copy is", "copies are")
+            short = f"{missing} missing, of {render.counted(answer.blocks, 'block')}"
+            click.echo(f"{short}; {render.size(answer.bytes)} to be copied, {about}; {answer.running} under way")
+            if answer.begins_s:
+                click.echo(
+                    f"the next copies begin in {answer.begins_s:.0f} s: while 3 copies are left, "
+                    "a short absence is waited out"
+                )
+            waits = answer.bytes or answer.running or answer.waiting_for or answer.recovering
+            if not waits and answer.blocks > answer.lost_blocks:
+                away = [node.node for node in answer.nodes if node.presence != "present"]
+                steps = [f"start {', '.join(away)} again"] if away else []
+                steps += [WHEN_FULL] if not away or any(node.problem for node in answer.nodes) else ["add a node"]
+                click.echo(f"no other node can take them now: {', or '.join(steps)}")
+        elif not answer.recovering:
+            click.echo("every block has its copies")
+        if answer.waiting_for:
+            click.echo(f"waiting for {', '.join(answer.waiting_for)} to come back")
+        if answer.lost_blocks:
+            files = ", ".join(render.printable(name) for name in answer.lost_files)
+            lost = render.counted(answer.lost_blocks, "block")
+            click.echo(f"{lost} without a copy on a present node: {files}")
+        render.table(
+            ["node", "presence", "blocks", "free", "rotten", "problem"],
+            [(n.node, n.presence, n.blocks, render.size(n.free_bytes), n.rotten, n.problem) for n in answer.nodes],
+        )
+
+    result(msgspec.to_builtins(answer), show)
+
+
+@command("scrub", example="idunno scrub n2")
+@click.argument("node", type=NODE, required=False)
+def scrub(node: str | None) -> None:
+    """Make NODE (by default all) read again all that it stores, at its set rate. Damaged blocks are
+    replaced."""
+    answer = work(lambda cluster: cluster.scrub(node or ""))
+    for why in answer.failed:
+        note(f"not started on {why}")
+    result(answer, lambda: click.echo(f"started on {', '.join(answer.nodes) or 'no node'}; see `idunno repair`"))
+
+
+COMMANDS = [retain, trash, repair, scrub]

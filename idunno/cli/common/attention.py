@@ -1,0 +1,25 @@
+# idunno/cli/common/attention.py: prints the list of what needs a decision.
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from idunno.cli.common import render
+
+if TYPE_CHECKING:
+    from idunno.coordinator.api import Attention, StatusAnswer
+
+
+def lines(entries: Sequence[Attention]) -> Iterator[str]:
+    """Three lines for each entry: what, why, and the next command."""
+    for entry in entries:
+        yield f"{entry.level:<11} {render.printable(entry.title)}"
+        yield f"{'':<11} {render.printable(entry.why)}"
+        yield f"{'':<11} next: {render.printable(entry.command)}"
+
+
+def copies(status: StatusAnswer) -> str:
+    """Only a scheduler counts them, so without one 0 does not mean that all are there."""
+    if status.scheduler is None:
+        return "missing copies are not known"
+    return f"{status.copies_missing} copies missing"

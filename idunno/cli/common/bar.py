@@ -1,0 +1,45 @@
+# idunno/cli/common/bar.py: the progress bar. render.py loads this only if there is a terminal.
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator
+
+from rich.console import Console, RenderableType
+from rich.progress import (
+    BarColumn,
+    DownloadColumn,
+    MofNCompleteColumn,
+    Progress,
+    ProgressColumn,
+    TextColumn,
+    TimeElapsedColumn,
+    TimeRemainingColumn,
+    TransferSpeedColumn,
+)
+from rich.text import Text
+
+
+class _Bar(Progress):
+    line = ""
+
+    def get_renderables(self) -> Iterable[RenderableType]:
+        yield from super().get_renderables()
+        if self.line:
+            yield Text(self.line)
+
+    def __call__(self, done: int, total: int) -> None:
+        self.update(self.task_ids[0], completed=done, total=total or None)
+
+    def below(self, text: str) -> None:
+        self.line = text
+
+
+@contextlib.contextmanager
+def drawn(what: str, *, in_bytes: bool) -> Iterator[_Bar]:
+    """Show a progress bar on standard error while the block runs."""
+    counts: list[ProgressColumn] = [DownloadColumn(), TransferSpeedColumn()] if in_bytes else [MofNCompleteColumn()]
+    times: list[ProgressColumn] = [TimeElapsedColumn(), TimeRemainingColumn()]
+    columns = [TextColumn("{task.description}", markup=False), BarColumn(), *counts, *times]
+    with _Bar(*columns, console=Console(stderr=True), transient=True) as bar:
+        bar.add_task(what, total=None)
+        yield bar

@@ -1,0 +1,315 @@
+# idunno/cli/common/options.py: the options and types of arguments that all commands share.
+#
+# Rule 1: --json, --cluster and --timeout are options of every command and every group, so they may
+#         stand anywhere. The one nearest to the end wins.
+# Rule 2: every command's help ends in an example. `command` does not accept one without it.
+# Rule 3: this module and the command modules import nothing heavy at their top, so that `idunno
+#         --help` answers at once.
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final, TypeVar
+
+import click
+
+from idunno.base.times import DURATION_MAX_S, parse_duration_s, parse_until
+
+_META: Final = "idunno.settings."
+COUNT_MAX: Final = 2**31 - 1
+"""The largest count. The cluster decides what is too many; this limit only makes sure that the
+number can be sent."""
+AHEAD_MS: Final = 60_000
+"""A time may be this far ahead of this machine's clock, because a node may have printed it, and
+clocks differ."""
+_SECONDS: Final = "%Y-%m-%dT%H:%M:%S"
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The common options of the command that runs."""
+
+    json: bool
+    cluster: str | None
+    timeout_s: float | None
+
+
+def settings() -> Settings:
+    meta = click.get_current_context().meta
+    return Settings(bool(meta.get(_META + "json")), meta.get(_META + "cluster"), meta.get(_META + "timeout"))
+
+
+def parse_time_ms(text: str, now_ms: int) -> int:
+    """An ISO time (UTC if it names no zone), or a duration before now, in ms since 1970."""
+    moment = _moment(text)
+    if moment is not None and text.strip().isdigit():
+        raise ValueError(
+            f"{text[:40]} may be a date or a number of seconds: write {moment:%Y-%m-%d}, or {text.strip()[:40]}s"
+        )
+    if moment is not None:
+        return round((moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)).timestamp() * 1000)
+    try:
+        ago_s = parse_duration_s(text)
+    except ValueError:
+        raise ValueError(
+            f"{text[:40]!r} is not a time: write 2026-11-20T14:00:00Z, or how long ago: 45s, 30m, 12h, 1d"
+        ) from None
+    if ago_s > DURATION_MAX_S:
+        raise ValueError(f"{text[:40]} is more than 100 years ago")
+    return now_ms - round(ago_s * 1000)
+
+
+def explain_time(text: str, now_ms: int, *, past: bool) -> str:
+    """A hint about an ISO time that the user may have meant differently; "" when there is none.
+
+    Users type what the clock on their wall shows, but a time without a zone is UTC. `past`: only a
+    time up to now makes sense. Then a time without a zone that lies in the future raises
+    ValueError, because the user meant another zone.
+    """
+    moment = _moment(text)
+    if moment is None:
+        return ""
+    is_future = past and parse_time_ms(text, now_ms) > now_ms + AHEAD_MS
+    now = datetime.fromtimestamp(now_ms // 1000, UTC)
+    if moment.tzinfo is not None:
+        return f"{text} is in the future: this machine's clock shows {now:{_SECONDS}}Z" if is_future else ""
+    here = moment.astimezone()  # read as a time in this machine's zone
+    if is_future:
+        raise ValueError(
+            f"{text} is taken as UTC, and so it is in the future: now it is {now:{_SECONDS}}Z; for this machine's time "
+            f"write {here.isoformat()}"
+        )
+    if not here.utcoffset():
+        return ""
+    meant = moment.replace(tzinfo=UTC).astimezone()
+    return f"{text} is taken as UTC, {meant:%H:%M:%S} here; for this machine's time write {here.isoformat()}"
+
+
+def _moment(text: str) -> datetime | None:
+    try:
+        return datetime.fromisoformat(text.strip())
+    except ValueError:
+        return None
+
+
+class Duration(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+    """A duration in seconds, above zero."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if isinstance(value, float):
+            return value
+        try:
+            seconds = parse_duration_s(str(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        if seconds <= 0:
+            self.fail(f"{value} is too short: give more than 0", param, ctx)
+        if seconds > DURATION_MAX_S:
+            self.fail(f"{value} is more than 100 years", param, ctx)
+        return seconds
+
+
+class Moment(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+    """A time, in ms since 1970. `past`: a time later than now makes no sense."""
+
+    name = "time"
+
+    def __init__(self, *, past: bool = True) -> None:
+        self._past = past
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        import time
+
+        if isinstance(value, int):
+            return value
+        now_ms = time.time_ns() // 1_000_000
+        try:
+            at_ms = parse_time_ms(str(value), now_ms)
+            told = explain_time(str(value), now_ms, past=self._past)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        if told:
+            click.echo(told, err=True)
+        return at_ms
+
+
+class Until(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+    """When something ends: a later moment in this machine's time zone, or how long from now."""
+
+    name = "time"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> datetime | timedelta:
+        if isinstance(value, datetime | timedelta):
+            return value
+        try:
+            return parse_until(str(value), datetime.now().astimezone())
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+
+
+class Named(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+    """A name of something in the cluster. The shell completes it with names of this `kind`. Only a
+    prefix may be empty."""
+
+    def __init__(self, kind: str) -> None:
+        self.name = kind  # file | prefix | model | job | node | any
+        self.kind = kind
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        text = sendable(str(value), self, param, ctx)
+        return text if self.kind == "prefix" else given(text, self, param, ctx)
+
+
+class Text(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+    """Any text that can be sent. It may be empty only where that means something."""
+
+    name = "text"
+
+    def __init__(self, *, empty: bool = False) -> None:
+        self._empty = empty
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        text = sendable(str(value), self, param, ctx)
+        return text if self._empty else given(text, self, param, ctx)
+
+
+class LocalPath(click.Path):
+    """A local path. Opening it later shows whether it exists and may be read, and reports that as
+    an error of its own."""
+
+    def __init__(self) -> None:
+        super().__init__(path_type=str, readable=False)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        given(os.fspath(value), self, param, ctx)  # an empty path would mean the current directory
+        return super().convert(value, param, ctx)
+
+
+class Count(click.IntRange):
+    """A number of something, at least `min`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        number: int = super().convert(value, param, ctx)
+        if number > COUNT_MAX:
+            self.fail(f"{number} is more than {COUNT_MAX:,}", param, ctx)
+        return number
+
+
+def sendable(text: str, kind: click.ParamType, param: click.Parameter | None, ctx: click.Context | None) -> str:  # type: ignore[type-arg]
+    """`text` itself. It is wrong usage if its bytes on the command line were not UTF-8, because
+    everything is sent as UTF-8."""
+    try:
+        text.encode()
+    except UnicodeEncodeError as error:
+        byte = ord(text[error.start]) & 0xFF  # os.fsdecode keeps bytes that it cannot decode like this
+        kind.fail(f"{text[:40]!r} is not UTF-8: its character {error.start + 1} is the byte 0x{byte:02x}", param, ctx)
+    return text
+
+
+def given(text: str, kind: click.ParamType, param: click.Parameter | None, ctx: click.Context | None) -> str:  # type: ignore[type-arg]
+    """`text` itself. It is wrong usage if it looks like the result of an unset variable in a
+    script.
+
+    "$UNSET" leaves an empty text, and `--dir $UNSET` takes the option after it as its value.
+    Neither is what the user meant.
+    """
+    if not text:
+        kind.fail("it is empty; is a variable unset?", param, ctx)
+    options = ctx.command.params if ctx is not None and isinstance(param, click.Option) else []
+    if any(text in option.opts for option in options if isinstance(option, click.Option)):
+        kind.fail(f"{text} is an option; is a variable before it unset?", param, ctx)
+    return text
+
+
+FILE, PREFIX, MODEL, JOB, NODE, ANY = (Named(kind) for kind in ("file", "prefix", "model", "job", "node", "any"))
+LOCAL: Final = LocalPath()
+TEXT: Final = Text()
+BATCH: Final = Count(min=1)
+
+
+def _remember(ctx: click.Context, param: click.Parameter, value: Any) -> None:
+    if value is not None and value is not False:
+        assert param.name is not None
+        ctx.meta[_META + param.name] = value
+
+
+def _common() -> list[click.Parameter]:
+    return [
+        click.Option(
+            ["--json", "json"],
+            is_flag=True,
+            expose_value=False,
+            callback=_remember,
+            help="Print one JSON document on standard output, and nothing else.",
+        ),
+        click.Option(
+            ["--cluster"],
+            type=TEXT,
+            metavar="WHERE",
+            expose_value=False,
+            callback=_remember,
+            help="The directory of a cluster or node, or HOST:PORT after a login. [default: "
+            "$IDUNNO_CLUSTER, ~/.idunno/local, the only login]",
+        ),
+        click.Option(
+            ["--timeout"],
+            type=Duration(),
+            metavar="SECONDS",
+            expose_value=False,
+            callback=_remember,
+            help="Give up after this long, e.g. 30 or 5m.",
+        ),
+    ]
+
+
+def _epilog(example: str) -> str:
+    return f"\b\nExample:\n  {example}"
+
+
+class Command(click.Command):
+    def __init__(self, name: str | None, *, example: str, **attributes: Any) -> None:
+        super().__init__(name, epilog=_epilog(example), **attributes)
+        self.example = example
+        self.params.extend(_common())
+
+
+class Group(click.Group):
+    def __init__(
+        self, name: str | None = None, *, example: str, no_args_is_help: bool = False, **attributes: Any
+    ) -> None:
+        # If the command is missing, a group reports that in one line, like every other error.
+        super().__init__(name, epilog=_epilog(example), no_args_is_help=no_args_is_help, **attributes)
+        self.example = example
+        self.params.extend(_common())
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Show whole sentences. Click would cut each of them to one line."""
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, brief_help(found)) for name, found in sorted(self.commands.items())])
+
+
+def brief_help(command: click.Command) -> str:
+    """The sentence that says what a command does. It is never cut."""
+    return command.get_short_help_str(limit=10_000)
+
+
+def command(name: str, *, example: str, **attributes: Any) -> Callable[[F], Command]:
+    """Make a command of this name. `example` is a whole line that a user could type."""
+
+    def decorate(function: F) -> Command:
+        return click.command(name, cls=Command, example=example, **attributes)(function)
+
+    return decorate
+
+
+def group(name: str, *, example: str, **attributes: Any) -> Callable[[F], Group]:
+    def decorate(function: F) -> Group:
+        return click.group(name, cls=Group, example=example, **attributes)(function)
+
+    return decorate

@@ -1,0 +1,152 @@
+# idunno/cli/common/signatures.py: shows what a model takes and gives (`idunno models NAME`).
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from idunno.cli.common import render
+from idunno.cli.common.running import result, work
+from idunno.features.drift import cli as quality
+from idunno.models.signature import DEFAULT, UNTRIED, batching_note, call_timeout_s
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+    from idunno.client.serving.signatures import ModelContract
+    from idunno.features.drift.api import Quality
+    from idunno.models.signature import PictureRule, Port
+
+NAMES_SHOWN: Final = 8
+"""Of columns and labels. `--json` has all of them."""
+
+
+def show_contract(model: str, *, as_toml: bool) -> None:
+    from idunno.cli.common.quorum import with_quorum
+
+    async def body(cluster: Cluster) -> tuple[ModelContract, Quality | None]:
+        found = await with_quorum(cluster, cluster.contract(model))
+        return found, None if as_toml else await quality.if_allowed(cluster, model)
+
+    found, days = work(body)
+    if as_toml:
+        from idunno.models.model_toml import write
+
+        text = write(found)
+        result(text, lambda: click.echo(text, nl=False))
+        return
+    result(_json(found) | {"quality": days}, lambda: click.echo("\n".join(map(render.printable, _page(found, days)))))
+
+
+def _json(found: ModelContract) -> dict[str, Any]:
+    """All fields, those with default values too."""
+    from msgspec.structs import asdict
+
+    parts = asdict(found)
+    order = ("model", "version", "state", "kind", "inputs", "outputs", "batched", "why", "versions")
+    document = {name: parts.pop(name) for name in order} | parts
+    document["inputs"] = [asdict(port) for port in found.inputs]
+    document["outputs"] = [asdict(port) for port in found.outputs]
+    document["picture"] = asdict(found.picture) if found.picture is not None else None
+    return document
+
+
+def _page(found: ModelContract, days: Quality | None) -> Iterator[str]:
+    from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
+
+    yield f"{found.model} version {found.version} ({found.kind}) is {found.state}"
+    if others := [str(version) for version in found.versions if version != found.version]:
+        yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
+    unknown = found.sources.get("missing")
+    for what, ports in (("takes", found.inputs), ("gives", found.outputs)):
+        yield f"{what}{_source(found, 'inputs' if what == 'takes' else 'outputs')}"
+        yield from (f"  {_port(port, is_input=what == 'takes')}" for port in ports)
+        if what == "takes" and unknown:
+            yield f"  a missing text stays empty: {unknown}"
+    if found.picture is not None:
+        yield f"pictures{_source(found, 'picture')}"
+        yield from (f"  {step}" for step in picture_steps(found.picture))
+    elif any(port.meaning == "picture" for port in found.inputs):
+        yield "pictures"
+        how = found.sources.get("picture", "it is not known how to prepare them")
+        yield f"  {how}" if found.inputs[0].type == "bytes" else f"  not taken: {how}"
+    if found.labels:
+        yield f"labels{_source(found, 'labels')}"
+        best = f"the best {found.top_k} of " if found.top_k else ""
+        yield f"  {best}{len(found.labels):,}: {_names(found.labels)}"
+    yield "queries"
+    together = {
+        True: "run together",
+        False: "run one at a time",
+        None: "the first real ones decide if they run together",
+    }
+    why = "" if found.batched and found.why.startswith(UNTRIED) else found.why
+    yield f"  {together[found.batched]}{why and f': {why}'}"
+    if found.missing_apart:
+        yield f"  {batching_note(found)}"
+    if found.whole and (found.missing_apart or not found.batched):
+        yield "  that is for jobs: each request is one call"
+    elif could_merge(found):
+        yield f"  each request gets a call of its own; {HOW_TO_MERGE}"
+    elif found.batched and found.merged:
+        yield "  different requests may share a call"
+    yield f"  a call may take {call_timeout_s(found):g} s"
+    if found.batch:
+        yield f"  a run takes exactly {render.counted(found.batch, 'query', 'queries')}"
+    yield from quality.lines(days)
+    yield f"`idunno models {found.model} --toml` prints this as a model.toml, in which you may change it"
+
+
+def _source(found: ModelContract, part: str) -> str:
+    source = found.sources.get(part)
+    return f" ({source if source == DEFAULT else f'from {source}'})" if source else ""
+
+
+def _port(port: Port, *, is_input: bool) -> str:
+    text = f"{port}: {port.meaning}" if is_input else str(port)
+    if port.missing is not None:
+        text += f", a missing one is {json.dumps(port.missing, ensure_ascii=False)}"
+    return f"{text}, in this order: {_names(port.columns)}" if port.columns else text
+
+
+def _names(names: Sequence[str]) -> str:
+    more = len(names) - NAMES_SHOWN
+    between = "; " if any("," in name for name in names) else ", "
+    return between.join(names[:NAMES_SHOWN]) + (f" and {more:,} more" if more > 0 else "")
+
+
+def picture_steps(rule: PictureRule) -> Iterator[str]:
+    """What is done to a picture, in order."""
+    if rule.channels:
+        yield {"L": "made grey", "BGR": "channels in the order blue, green, red"}.get(rule.channels, "as RGB")
+    by = f" ({rule.resample})"
+    if rule.shortest_edge:
+        most = f", the longer at most {rule.longest_edge}" if rule.longest_edge else ""
+        yield f"resized so that the shorter edge has {rule.shortest_edge} pixels{most}{by}"
+    elif rule.longest_edge:
+        yield f"resized so that the longer edge has {rule.longest_edge} pixels{by}"
+    if rule.size:
+        yield f"resized to {_size(rule.size)}{by}"
+    if rule.letterbox:
+        yield f"resized to fit into {_size(rule.letterbox)}, with grey {rule.fill} around it{by}"
+    if rule.crop:
+        yield f"cut to the {_size(rule.crop)} in the middle"
+    if rule.scale != 1.0:
+        factor = f"divided by {1 / rule.scale:.6g}" if rule.scale < 1 else f"multiplied by {rule.scale:g}"
+        yield f"values 0 to 255 {factor}"
+    else:
+        yield "values left at 0 to 255"
+    if rule.mean:
+        yield f"less the mean {_numbers(rule.mean)}"
+    if rule.deviation:
+        yield f"divided by the deviation {_numbers(rule.deviation)}"
+
+
+def _size(size: tuple[int, int]) -> str:
+    height, width = (str(side) if side else "in proportion" for side in size)
+    return f"height {height}, width {width}"
+
+
+def _numbers(numbers: Sequence[float]) -> str:
+    return ", ".join(f"{number:g}" for number in numbers)

@@ -1,0 +1,302 @@
+# idunno/client/admin/operations.py: client methods about the cluster itself: members, status, tokens,
+# users, logs.
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import DecodeError, InvalidArgument
+from idunno.base.ids import begun_by
+from idunno.base.times import parse_until
+from idunno.client.connection.base import Base, Deadline, new_request
+from idunno.coordinator.api import (
+    CLOCK,
+    HTTP_KEY_NEW,
+    MEMBER_EVENTS,
+    MEMBERS,
+    NODE_LEAVE,
+    NODE_PAUSE,
+    NODE_REMOVE,
+    NODE_RESUME,
+    REQUESTS_PER_S,
+    SET_CLOCK,
+    STATUS,
+    TOKEN_LIST,
+    TOKEN_NEW,
+    TOKEN_REVOKE,
+    UPGRADE,
+    UPGRADE_CHECK,
+    USER_REVOKE,
+    USERS,
+    ById,
+    ClockAnswer,
+    GoneNode,
+    LeaveNode,
+    Member,
+    MemberEvent,
+    Members,
+    NewHttpKey,
+    NewHttpKeyAnswer,
+    NewToken,
+    NewTokenAnswer,
+    NodePause,
+    PauseNode,
+    RemoveDead,
+    ResumeNode,
+    SetClock,
+    Status,
+    StatusAnswer,
+    TokenRow,
+    Upgrade,
+    UpgradeAnswer,
+    UserRow,
+)
+from idunno.grep.by_time import by_time as merged
+from idunno.grep.messages import QUERY, QUERY_FILES, Line, LineBatch, Query, QueryAnswer
+from idunno.wire.calls import Empty
+
+LEAVE_S: Final = 3_600.0
+"""The limit for a node to leave. All its copies are moved meanwhile: 180 GB at 50 MB/s."""
+GREP_S: Final = 300.0
+"""The limit for a search over all logs. Their size is bounded, so minutes are plenty."""
+TOKEN_ROLES: Final = ("node", "admin", "user", "reader")
+
+
+class Matches(QueryAnswer, frozen=True, kw_only=True):
+    """The result of a search. It iterates over the lines, and has their number for each node."""
+
+    matches: list[Line]  # empty when the lines were given to `heard`
+
+    def __iter__(self) -> Iterator[Line]:
+        return iter(self.matches)
+
+    def __len__(self) -> int:
+        return len(self.matches)
+
+
+class Operations(Base):
+    _nodes: Mapping[str, int] = {}
+    """The number of members in each state, as this client last heard."""
+    _scheduler: str | None = None
+
+    async def members(self) -> list[Member]:
+        """List the nodes as the one that answers sees them.
+
+        >>> [row.name for row in await cluster.members() if row.state == "active"]
+        """
+        return await self._look(self._deadline())
+
+    async def _look(self, deadline: Deadline) -> list[Member]:
+        found = (await self._ask(MEMBERS, Members(), deadline)).members
+        self._nodes = Counter(member.state for member in found)
+        self._scheduler = next((member.name for member in found if member.role == "scheduler"), None)
+        return found
+
+    async def member_events(self) -> list[MemberEvent]:
+        """List the last changes of the nodes' states as the one that answers saw them.
+
+        >>> await cluster.member_events()
+        """
+        return (await self._ask(MEMBER_EVENTS, Empty())).events
+
+    async def status(self) -> StatusAnswer:
+        """Tell whether the cluster is healthy and if not why, with counts of all that it has.
+
+        >>> (await cluster.status()).healthy
+        """
+        answer = await self._ask(STATUS, Status())
+        self._nodes, self._scheduler = answer.members, answer.scheduler
+        return answer
+
+    async def new_token(self, role: str, *, ttl_s: int = 86_400) -> NewTokenAnswer:
+        """Make a token: for role "node" to join, for "admin", "user" and "reader" to log in.
+
+        Its text is shown this once. Raises InvalidArgument.
+
+        >>> (await cluster.new_token("user", ttl_s=3_600)).token
+        """
+        if role not in TOKEN_ROLES:
+            raise InvalidArgument(f"there are no tokens for the role {role!r}: choose one of {', '.join(TOKEN_ROLES)}")
+        return await self._ask(TOKEN_NEW, NewToken(role, ttl_s, new_request()))
+
+    async def new_http_key(
+        self, user: str, *, role: str = "", requests_per_s: int = REQUESTS_PER_S
+    ) -> NewHttpKeyAnswer:
+        """Make a key with which programs act as `user` over HTTP, until it is revoked.
+
+        A name that is free becomes a user with `role`, by default "user". `requests_per_s` is what
+        each node answers for the key; 0: no limit. Its text is shown this once. Raises
+        InvalidArgument, Conflict.
+
+        >>> (await cluster.new_http_key("web-shop")).token
+        """
+        return await self._change_routes(HTTP_KEY_NEW, NewHttpKey(user, new_request(), role, requests_per_s))
+
+    async def tokens(self) -> list[TokenRow]:
+        """List the tokens, without their secrets.
+
+        >>> await cluster.tokens()
+        """
+        return (await self._ask(TOKEN_LIST, Empty())).tokens
+
+    async def revoke_token(self, token_id: str) -> str:
+        """Make a token invalid. The nodes and users that have used it stay. Returns its whole id.
+
+        The beginning of its id is enough. Raises NotFound, or InvalidArgument when several ids
+        begin like that.
+
+        >>> await cluster.revoke_token("5f3a9c")
+        """
+        ids = [row.id for row in await self.tokens()]
+        whole = (token_id if token_id in ids else begun_by(token_id, ids, "token")) or token_id
+        await self._change_routes(TOKEN_REVOKE, ById(whole, new_request()))
+        return whole
+
+    async def users(self) -> list[UserRow]:
+        """List the users that have a certificate.
+
+        >>> [row.name for row in await cluster.users()]
+        """
+        return (await self._ask(USERS, Empty())).users
+
+    async def revoke_user(self, name: str) -> None:
+        """End a user's certificate and connections. The name stays taken; a second time frees it.
+
+        >>> await cluster.revoke_user("alice")
+        """
+        await self._change_routes(USER_REVOKE, ById(name, new_request()))
+
+    async def leave(self, node: str) -> GoneNode:
+        """Have a node leave for good, and wait until its copies are on other nodes.
+
+        Raises NotFound, Conflict.
+
+        >>> (await cluster.leave("n3")).text
+        """
+        return await self._ask(NODE_LEAVE, LeaveNode(node, new_request()), self._deadline(LEAVE_S))
+
+    async def remove(self, node: str) -> GoneNode:
+        """Take a node that is down and does not come back out of the cluster.
+
+        Raises NotFound, Conflict (the node is up).
+
+        >>> await cluster.remove("n3")
+        """
+        return await self._ask(NODE_REMOVE, RemoveDead(node, new_request()))
+
+    async def pause(self, node: str, until: str | datetime | timedelta | None = None) -> NodePause:
+        """Give a node no more work, until a moment or for a while; without `until`, until `resume`.
+
+        Tasks that it has end there, and it still serves files. A text is a moment in this machine's
+        time zone ("18:00", "2026-12-24 08:00") or a duration ("2h"). Raises NotFound,
+        InvalidArgument, Conflict (the cluster needs an upgrade).
+
+        >>> (await cluster.pause("n3", "2h")).until
+        """
+        try:
+            end = parse_until(until, datetime.now().astimezone()) if isinstance(until, str) else until
+        except ValueError as error:
+            raise InvalidArgument(str(error)) from None
+        until_ms = for_ms = 0
+        if isinstance(end, timedelta):
+            for_ms = round(end.total_seconds() * 1000)
+        elif end is not None:
+            until_ms = round(end.timestamp() * 1000)
+        if end is not None and max(until_ms, for_ms) <= 0:
+            raise InvalidArgument(f"{until} is over: a pause ends later than now")
+        return await self._ask(NODE_PAUSE, PauseNode(node, new_request(), until_ms, for_ms))
+
+    async def resume(self, node: str) -> NodePause:
+        """Give a paused node work again. One that is not paused stays as it is. Raises NotFound.
+
+        >>> await cluster.resume("n3")
+        """
+        return await self._ask(NODE_RESUME, ResumeNode(node, new_request()))
+
+    async def upgrade(self, *, check: bool = False) -> UpgradeAnswer:
+        """Raise the cluster's machine version to the newest that all nodes know.
+
+        With `check` nothing is raised: the answer tells whether it can be. Raises Conflict with the
+        nodes that are not ready.
+
+        >>> (await cluster.upgrade(check=True)).ready
+        """
+        return await self._ask(UPGRADE_CHECK if check else UPGRADE, Upgrade(check, new_request()))
+
+    async def clock(self, *, mend: bool = False) -> ClockAnswer:
+        """Compare the cluster's time with the nodes' clocks.
+
+        If the cluster's time is ahead, `mend` sets it back to the clocks.
+
+        >>> (await cluster.clock()).why
+        """
+        if mend:
+            return await self._ask(SET_CLOCK, SetClock(new_request()))
+        return await self._ask(CLOCK, Empty())
+
+    async def grep(
+        self,
+        pattern: str,
+        heard: Callable[[list[Line]], None] | None = None,
+        *,
+        ignore_case: bool = False,
+        invert: bool = False,
+        count_only: bool = False,
+        before: int = 0,
+        after: int = 0,
+        since_ms: int | None = None,
+        until_ms: int | None = None,
+        level: str = "",
+        nodes: Sequence[str] = (),
+        limit: int = 10_000,
+        by_time: bool = False,
+        files: str = "",
+    ) -> Matches:
+        """Search the logs of all nodes for a regular expression.
+
+        The answer iterates over the lines. With `heard` it has only the counts: `heard` is called
+        with lists of lines as they come. `limit` bounds the lines of each node. Lines with `gone`
+        are from the copy of a node that gave no answer. `by_time` merges the lines, when all have
+        come. `files`, for admins, is a shell pattern of files to search instead. Raises
+        InvalidArgument, PermissionDenied.
+
+        >>> for line in await cluster.grep("leader", since_ms=1_790_000_000_000):
+        ...     print(line.node, line.text)
+        """
+        query = Query(
+            pattern=pattern,
+            ignore_case=ignore_case,
+            invert=invert,
+            count_only=count_only,
+            before=before,
+            after=after,
+            since_ms=since_ms,
+            until_ms=until_ms,
+            level=level,
+            nodes=list(nodes),
+            limit=limit,
+            files=files,
+        )
+        deadline = self._deadline(GREP_S)
+        matches: list[Line] = []
+        async with self.session.open(
+            QUERY_FILES if files else QUERY, query, timeout_s=deadline.left_s("grep")
+        ) as stream:
+            while (item := await stream.receive()) is not None:
+                try:
+                    batch = msgspec.msgpack.decode(item.note, type=LineBatch)
+                except msgspec.MsgspecError as error:
+                    raise DecodeError(
+                        f"{len(item.note)} bytes of grep's answer are not valid lines: {error}"
+                    ) from error
+                (matches.extend if by_time or heard is None else heard)(batch.lines)
+            answer = await stream.answer()
+        if by_time:
+            matches = merged(matches)
+            if heard is not None:
+                heard(matches)
+        return Matches(**msgspec.structs.asdict(answer), matches=matches if heard is None else [])

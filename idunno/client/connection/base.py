@@ -1,0 +1,114 @@
+# idunno/client/connection/base.py: the base of all groups of client methods: the session, the file client, and
+# time limits.
+#
+# Rule 1: every method has a time limit: the cluster's `timeout_s` if one was given, otherwise the
+#         default for its kind.
+# Rule 2: each intention of the caller has one request id. The retries in the layers below keep it.
+from __future__ import annotations
+
+import asyncio
+import logging
+import uuid
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from idunno.base.errors import WHEN_LOST, DeadlineExceeded, IdunnoError, NoQuorum
+from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
+from idunno.wire.calls import A, Empty, Method, Q
+
+if TYPE_CHECKING:
+    from idunno.client.connection.session import Session
+    from idunno.sdfs.client.file_client import FileClient
+
+log = logging.getLogger("idunno.client")
+
+QUESTION_S: Final = 30.0
+"""The limit for a question, or a change that is one command. Several elections fit into it."""
+TRANSFER_S: Final = 3_600.0
+"""The limit for a file or folder. It is enough for 360 GB at 100 MB/s."""
+DEPLOY_S: Final = 300.0
+"""The limit for all workers to fetch and set up a model."""
+JOB_S: Final = 86_400.0
+"""The limit for waiting for a job. The job goes on after that."""
+POLL_S: Final = 10.0
+"""The length of one long poll. It is short, so that it does not hold up a node that is about to
+stop."""
+POLL_MARGIN_S: Final = 0.5
+"""A poll near the end of the time waits this much less, so that its answer still arrives."""
+POLL_PAUSE_S: Final = 0.1
+"""The pause after a poll that returned at once without news. It bounds how often a server can make
+us ask."""
+
+
+def new_request() -> str:
+    return uuid.uuid4().hex
+
+
+class Deadline:
+    """The time limit of one method call."""
+
+    def __init__(self, given_s: float | None, default_s: float) -> None:
+        self.total_s = default_s if given_s is None else given_s
+        self._is_default = given_s is None
+        self._loop = asyncio.get_running_loop()
+        self._end_s = self._loop.time() + self.total_s
+
+    def renew_default(self) -> None:
+        """Begin the time again, unless the caller has chosen it."""
+        if self._is_default:
+            self._end_s = self._loop.time() + self.total_s
+
+    def left_s(self, what: str = "the request") -> float:
+        """The seconds that are left. If none are, raises DeadlineExceeded, which names `what`."""
+        left_s = self._end_s - self._loop.time()
+        if left_s <= 0:
+            raise DeadlineExceeded(f"{what} took more than {self.total_s:g} s: give a longer timeout")
+        return max(0.001, round(left_s, 3))  # rounded, because users see it
+
+
+class Base:
+    def __init__(self, session: Session, files: FileClient, timeout_s: float | None) -> None:
+        self.session = session
+        self._file_client = files
+        self._timeout_s = timeout_s
+
+    @property
+    def file_client(self) -> FileClient:
+        """Files as streams, ranges and pages, for code that is built on the client (idunno.fs)."""
+        return self._file_client
+
+    def _deadline(self, default_s: float = QUESTION_S) -> Deadline:
+        return Deadline(self._timeout_s, default_s)
+
+    async def _ask(self, method: Method[Q, A], request: Q, deadline: Deadline | None = None) -> A:
+        deadline = deadline or self._deadline()
+        return await self.session.call(method, request, timeout_s=deadline.left_s(method.name))
+
+    async def _change_routes(self, method: Method[Q, A], request: Q) -> A:
+        """As `_ask`, for a change of what gateways answer, or to whom."""
+        answer = await self._ask(method, request)
+        await self._spread_news()
+        return answer
+
+    async def _spread_news(self) -> None:
+        """Wait until every node knows what has been changed, since the caller may ask any next."""
+        try:
+            await self.session.call(SPREAD_NEWS, Empty(), timeout_s=2 * HEAR_S)
+        except IdunnoError as error:  # the change is made all the same, and reaches them by the log
+            log.debug("not every node may know of the change yet: %s", error)
+
+    async def _poll(self, method: Method[Q, A], request: Callable[[float], Q], deadline: Deadline) -> A | None:
+        """Make one long poll with `request(wait_s)`.
+
+        Returns None when the time is over. The caller then reports what it waited for.
+        """
+        try:
+            left_s = deadline.left_s()
+            wait_s = max(0.0, min(POLL_S, left_s - POLL_MARGIN_S))
+            return await self.session.call(method, request(wait_s), timeout_s=left_s)
+        except DeadlineExceeded:
+            return None  # a poll changes nothing, and the session repeated it until the time was over
+        except NoQuorum as error:
+            if WHEN_LOST in str(error):
+                raise
+            return None  # only the caller's own time has run out, during the last read

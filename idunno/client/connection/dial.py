@@ -1,0 +1,274 @@
+# idunno/client/connection/dial.py: connects to a node through a "door" (an address or a socket), and gets the
+# certificate that a remote door needs (`idunno login`).
+#
+# Rule 1: the first answer of an unknown server is not trusted. It brings a CA, which must have the
+#         fingerprint that the token carries. The token itself is sent only over a second
+#         connection, verified under that CA.
+# Rule 2: a client that connects through a Unix socket does not load the cryptography, which would
+#         cost 10 MiB and 50 ms for nothing.
+# Rule 3: a login is either complete or not there. Its files are written aside and renamed together,
+#         and only this user can read them (0700, 0600).
+# Rule 4: the key is on disk before the cluster hears of it. If a full disk or a kill ends the login
+#         half-way, the cluster may have given the name to that key already, and no other user has
+#         the key. The next login with that name goes on with the key, and gets the same
+#         certificate.
+# Rule 5: a user who logs in again under the same name shows the same key, and so stays the same
+#         user to the cluster. A key is used again only if the cluster still accepts its
+#         certificate, because a revoked one may have been stolen.
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import shutil
+import ssl
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import msgspec
+
+from idunno.base.errors import (
+    Conflict,
+    IdunnoError,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    Unauthenticated,
+    Unavailable,
+    Unconfirmed,
+)
+from idunno.base.ids import check_label
+from idunno.base.os_errors import naming
+from idunno.client.connection.locate import (
+    LOGIN_FILE,
+    Door,
+    Login,
+    Place,
+    SocketDoor,
+    login_directory,
+    logins,
+    parse_address,
+)
+from idunno.client.connection.session import Dial, Link
+from idunno.coordinator.api import ENROLL, HELLO, MEMBERS, Enroll, EnrollAnswer, Hello, Members
+from idunno.wire.attempts import Attempts
+from idunno.wire.rpc import connect_tcp, connect_unix
+
+
+def dialer(place: Place) -> Dial:
+    """Return the function that opens the doors of `place`."""
+    context: ssl.SSLContext | None = None
+
+    async def dial(door: Door, timeout_s: float) -> Link:
+        nonlocal context
+        if isinstance(door, SocketDoor):
+            return await connect_unix(str(door.path), timeout_s=timeout_s)
+        if context is None:
+            from idunno.wire.certificates import client_context
+
+            assert place.login is not None, "a TCP door without a login"
+            login = place.login
+            try:
+                ca_pem = (login / "ca.pem").read_bytes()
+            except OSError as error:
+                raise Unauthenticated(
+                    f"{login}: {error.strerror}; run `idunno login {door.host}:{door.port} --token TOKEN` again"
+                ) from None
+            context = client_context(str(login / "client.pem"), str(login / "client.key"), ca_pem)
+        try:
+            return await connect_tcp(door.host, door.port, context, expect=None, timeout_s=timeout_s)
+        except Unauthenticated as error:
+            raise Unauthenticated(
+                f"{error}; if that cluster was recovered or made again, run `idunno login "
+                f"{door.host}:{door.port} --token TOKEN`"
+            ) from None
+
+    return dial
+
+
+async def login(address: str, token: str, name: str, at_home: Path, timeout_s: float) -> Login:
+    """Get a certificate for this user from the cluster at `address`, and keep it below `at_home`.
+
+    Raises InvalidArgument (a damaged token), Unauthenticated (a token that is another cluster's,
+    expired or revoked), Unavailable.
+    """
+    from idunno.wire.certificates import client_context, fingerprint, make_csr, make_key_and_csr
+    from idunno.wire.tokens import parse_token
+
+    host, port = parse_address(address)
+    parsed = parse_token(token)
+    check_label("user", name)
+    first = await connect_tcp(host, port, client_context(None, None, None), expect=None, timeout_s=timeout_s)
+    try:
+        hello = await first.call(HELLO, Hello(), timeout_s=timeout_s)
+    except Unconfirmed as error:  # a question changes nothing
+        raise Unavailable(str(error)) from None
+    finally:
+        await first.close()
+    if fingerprint(hello.ca_pem) != parsed.ca_fingerprint:
+        raise Unauthenticated(f"{address} does not belong to the cluster that this token is for: check the address")
+    directory = login_directory(at_home, host, port)
+    begun = _Begun(directory, parsed.ca_fingerprint, name)
+
+    def connect(context: ssl.SSLContext) -> Awaitable[Link]:
+        return connect_tcp(host, port, context, expect=None, timeout_s=timeout_s)
+
+    known_key = await _key_in_use(at_home, name, hello.ca_pem, connect, timeout_s)
+    key_pem, csr_pem = begun.key(
+        lambda: make_key_and_csr(name) if known_key is None else (known_key, make_csr(known_key, name))
+    )
+    request = Enroll(token=token, csr_pem=csr_pem, name=name)
+    try:
+        answer = await _enrolled(host, port, client_context(None, None, hello.ca_pem), request, timeout_s)
+    except IdunnoError as error:
+        if begun.is_new and not error.may_have_happened:
+            begun.end()
+        if isinstance(error, Conflict):
+            raise Conflict(
+                f"{error}; log in under another name: `idunno login {address} --token TOKEN --name {name}-2`"
+            ) from None
+        raise
+    about = Login(answer.cluster, answer.name, answer.role, address, answer.members)
+    files = {
+        "ca.pem": hello.ca_pem,
+        "client.pem": answer.certificate_pem,
+        "client.key": key_pem,
+        LOGIN_FILE: msgspec.json.format(msgspec.json.encode(about)),
+    }
+    _keep(directory, files)
+    begun.end()
+    return about
+
+
+async def _key_in_use(
+    at_home: Path, name: str, ca_pem: bytes, connect: Callable[[ssl.SSLContext], Awaitable[Link]], timeout_s: float
+) -> bytes | None:
+    """The key of an earlier login to that cluster under that name, if its certificate still opens
+    the door (rule 5)."""
+    from idunno.wire.certificates import client_context
+
+    for directory in _logins_of(at_home, name, ca_pem):
+        try:
+            link = await connect(client_context(str(directory / "client.pem"), str(directory / "client.key"), ca_pem))
+            try:
+                await link.call(MEMBERS, Members(), timeout_s=timeout_s)
+            finally:
+                await link.close()
+            return (directory / "client.key").read_bytes()
+        except (FileNotFoundError, InvalidArgument, Unauthenticated, PermissionDenied):
+            continue  # it is damaged, or no longer valid
+    return None
+
+
+def _logins_of(at_home: Path, name: str, ca_pem: bytes) -> list[Path]:
+    """The directories of this user's logins under `name` to the cluster with that CA.
+
+    Damaged ones are left out, because a new login repairs them.
+    """
+    found = []
+    for directory in sorted(at_home.glob("logins/[!.]*")):
+        try:
+            about = msgspec.json.decode((directory / LOGIN_FILE).read_bytes(), type=Login)
+            if about.name == name and (directory / "ca.pem").read_bytes() == ca_pem:
+                found.append(directory)
+        except (FileNotFoundError, msgspec.MsgspecError):
+            continue
+    return found
+
+
+def logout(address: str, at_home: Path) -> Login:
+    """Delete the login for `address`, with its key. Raises NotFound, OSError."""
+    found = {about.address: about for about in logins(at_home)}
+    if address not in found:
+        known = f"you have logged in to {', '.join(found)}" if found else "you have not logged in to any cluster"
+        raise NotFound(f"no login for {address[:80]}: {known}")
+    shutil.rmtree(login_directory(at_home, *parse_address(address)))
+    return found[address]
+
+
+class _Key(msgspec.Struct, frozen=True):
+    """The key of a login that is under way."""
+
+    ca_fingerprint: bytes
+    name: str
+    key_pem: bytes
+    csr_pem: bytes
+
+
+class _Begun:
+    """The file that a login keeps while it is under way (rule 4)."""
+
+    def __init__(self, directory: Path, ca_fingerprint: bytes, name: str) -> None:
+        self.is_new = False  # True: the cluster cannot know of the key yet
+        self._path = directory.with_name(f".{directory.name}.key")
+        self._ca_fingerprint, self._name = ca_fingerprint, name
+
+    def key(self, make: Callable[[], tuple[bytes, bytes]]) -> tuple[bytes, bytes]:
+        """The key and the certificate request of a login that was cut off, or else new ones from
+        `make`.
+
+        Raises OSError.
+        """
+        try:
+            before = msgspec.msgpack.decode(self._path.read_bytes(), type=_Key)
+            if (before.ca_fingerprint, before.name) == (self._ca_fingerprint, self._name):
+                return before.key_pem, before.csr_pem
+        except (FileNotFoundError, msgspec.MsgspecError):
+            pass  # then the cluster cannot know of a key either
+        made = _Key(self._ca_fingerprint, self._name, *make())
+        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._path.unlink(missing_ok=True)
+        with naming(self._path):
+            _write(self._path, msgspec.msgpack.encode(made))
+        self.is_new = True
+        return made.key_pem, made.csr_pem
+
+    def end(self) -> None:
+        self._path.unlink(missing_ok=True)
+
+
+async def _enrolled(host: str, port: int, context: ssl.SSLContext, request: Enroll, timeout_s: float) -> EnrollAnswer:
+    """Send the request until there is an answer.
+
+    With the same key, the cluster always gives the same answer. A later login with another key
+    would find the name taken.
+    """
+    loop = asyncio.get_running_loop()
+    end_s = loop.time() + timeout_s
+    attempts = Attempts("the login", lambda: end_s - loop.time(), changes=True)
+    async for left_s in attempts:
+        try:
+            connection = await connect_tcp(host, port, context, expect=None, timeout_s=left_s)
+            try:
+                return await connection.call(ENROLL, request, timeout_s=left_s)
+            finally:
+                await connection.close()
+        except IdunnoError as error:
+            attempts.failed(error, passes=error.retryable)
+    raise attempts.late()
+
+
+def _keep(directory: Path, files: dict[str, bytes]) -> None:
+    directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    tag = secrets.token_hex(6)
+    new, old = directory.with_name(f".{tag}.new"), directory.with_name(f".{tag}.old")
+    new.mkdir(mode=0o700)
+    try:
+        for name, content in files.items():
+            with naming(directory):
+                _write(new / name, content)
+        if directory.exists():
+            os.rename(directory, old)
+        os.rename(new, directory)
+    finally:
+        shutil.rmtree(new, ignore_errors=True)
+        shutil.rmtree(old, ignore_errors=True)
+
+
+def _write(path: Path, content: bytes) -> None:
+    """Write a new file durably. Only this user can read it."""
+    handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    with os.fdopen(handle, "wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())

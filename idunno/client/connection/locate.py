@@ -1,0 +1,280 @@
+# idunno/client/connection/locate.py: finds the "doors" (addresses and sockets of nodes) for the WHERE that a
+# user writes.
+#
+# Rule 1: WHERE is the directory of an `idunno up` (any node of it), the directory of one node (that
+#         node alone), or HOST:PORT after `idunno login`. If nothing is given, it is
+#         $IDUNNO_CLUSTER, then HOME/local, then the only cluster that the user has logged in to.
+#         HOME is $IDUNNO_HOME or ~/.idunno.
+# Rule 2: this code only looks at files, and connects to no node. A socket file may belong to a node
+#         that does not run.
+# Rule 3: every error names what was looked for, where, and what to type next.
+# Rule 4: a missing cluster is Unavailable, never NotFound, which a program would take for "no such
+#         file".
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, TypeAlias, TypeVar
+
+import msgspec
+
+from idunno.base.errors import Corrupt, InvalidArgument, Unauthenticated, Unavailable
+from idunno.coordinator.api import MemberAddress
+
+LOGIN_FILE: Final = "cluster.json"
+ELSEWHERE: Final = "elsewhere"
+"""A link in HOME to the directory of the last `idunno up` that is not where commands look. Errors
+name it."""
+FILE_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The limit for a file that is read here. The addresses of 10,000 members fit into it."""
+
+_ADDRESS: Final = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([A-Za-z0-9._-]+)):([0-9]{1,5})")
+_ALMOST_ADDRESS: Final = re.compile(r"[a-z]+://([^/:]+).*|(localhost|[0-9]+(?:\.[0-9]+){3})/?|([0-9]{2,5})")
+"""Matches a URL, a host without a port, and a port without a host."""
+_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+
+T = TypeVar("T", bound=msgspec.Struct)
+
+
+@dataclass(frozen=True, slots=True)
+class SocketDoor:
+    """A node on this machine that is reached by its Unix socket."""
+
+    path: Path
+    label: str
+
+
+@dataclass(frozen=True, slots=True)
+class TcpDoor:
+    host: str
+    port: int
+    label: str
+
+
+Door: TypeAlias = SocketDoor | TcpDoor
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """What WHERE means: the doors, in the order of their names. `login` is the directory with the
+    certificate for TCP doors."""
+
+    where: str
+    doors: tuple[Door, ...]
+    next_step: str  # for the error when no door opens
+    login: Path | None = None
+
+
+class Login(msgspec.Struct, frozen=True):
+    """The `cluster.json` of a login."""
+
+    cluster: str
+    name: str  # the user's name in the certificate
+    role: str
+    address: str
+    members: list[MemberAddress]
+
+
+class _LocalCluster(msgspec.Struct, frozen=True):
+    """The part that is used of the `cluster.json` in a directory of `idunno up`."""
+
+    addresses: list[str]
+
+
+def home(environ: Mapping[str, str]) -> Path:
+    """The directory of this user's clusters and logins. Raises InvalidArgument without a home."""
+    given = environ.get("IDUNNO_HOME")
+    if given:
+        return Path(given)
+    try:
+        return Path.home() / ".idunno"
+    except RuntimeError:  # $HOME is not set, and the system does not know this user id
+        raise InvalidArgument("you have no home directory here: set $IDUNNO_HOME to a directory of yours") from None
+
+
+def expanded(text: str | Path) -> Path:
+    """The path that a user wrote, with ~ replaced. Raises InvalidArgument."""
+    try:
+        return Path(text).expanduser()
+    except RuntimeError:
+        raise InvalidArgument(f"{text}: there is no such home directory; write the path without ~") from None
+
+
+def parse_address(text: str) -> tuple[str, int]:
+    """(host, port) of "HOST:PORT" or "[V6]:PORT". Raises InvalidArgument."""
+    match = _ADDRESS.fullmatch(text)
+    if match is None or not 1 <= int(match[3]) <= 65535:
+        raise InvalidArgument(f"{text[:80]!r} is not an address: write HOST:PORT, for example 192.168.1.10:7400")
+    return match[1] or match[2], int(match[3])
+
+
+def login_directory(at_home: Path, host: str, port: int) -> Path:
+    return at_home / "logins" / f"{host}_{port}"
+
+
+def logins(at_home: Path) -> list[Login]:
+    """This user's logins, the last one first. Raises Corrupt."""
+    files = list(at_home.glob(f"logins/[!.]*/{LOGIN_FILE}"))
+    files.sort(key=lambda file: file.stat().st_mtime_ns, reverse=True)
+    return [_read(file, Login) for file in files]
+
+
+def default_login(at_home: Path) -> Login | None:
+    """The login to use when the user names no cluster. Raises Corrupt.
+
+    It is the last one, if all logins are for one cluster and this user has no cluster on this
+    machine.
+    """
+    if _is_cluster(at_home / "local"):
+        return None
+    found = logins(at_home)
+    return found[0] if len({login.cluster for login in found}) == 1 else None
+
+
+def locate(where: str | Path | None, environ: Mapping[str, str]) -> Place:
+    """The doors of WHERE.
+
+    Raises Unavailable (nothing runs there), Unauthenticated (no login for that address),
+    InvalidArgument, Corrupt.
+    """
+    text = str(where) if where is not None else environ.get("IDUNNO_CLUSTER", "")
+    if not text:
+        return _default(home(environ))
+    path = expanded(text)
+    if path.is_dir():
+        try:
+            return _directory(path)
+        except PermissionError:
+            raise Unauthenticated(
+                f"{path} belongs to another user; ask that user for a token, then run `idunno "
+                "login HOST:PORT --token TOKEN` and choose that HOST:PORT as the cluster"
+            ) from None
+    if "/" not in text and _ADDRESS.fullmatch(text):
+        return _address(text, home(environ))
+    raise Unavailable(f"no cluster at {text}: {_hint(text)}")
+
+
+def _hint(text: str) -> str:
+    """What the user can do about a WHERE that names nothing."""
+    if (almost := _ALMOST_ADDRESS.fullmatch(text)) is not None:
+        return f"write HOST:PORT, for example {almost[1] or almost[2] or '127.0.0.1'}:{almost[3] or 7400}"
+    return "run `idunno up`, or choose another cluster: DIRECTORY or HOST:PORT"
+
+
+def _default(at_home: Path) -> Place:
+    if (login := default_login(at_home)) is not None:
+        return _address(login.address, at_home)
+    try:
+        return _directory(at_home / "local")
+    except Unavailable as error:
+        known = _running_elsewhere(at_home)
+        if addresses := " or ".join(login.address for login in logins(at_home)):
+            known += f"; to use a cluster that you have logged in to, set $IDUNNO_CLUSTER to {addresses}"
+        raise Unavailable(f"{error}{known}") from None
+
+
+def remember(at_home: Path, directory: Path) -> None:
+    """Note where a cluster is that no command finds by itself. Raises OSError."""
+    at_home.mkdir(parents=True, exist_ok=True)
+    link = at_home / ELSEWHERE
+    link.unlink(missing_ok=True)
+    link.symlink_to(directory)
+
+
+def export_line(directory: Path) -> str:
+    """What a user types so that all commands find the cluster in `directory`."""
+    return f"export IDUNNO_CLUSTER={shlex.quote(str(directory))}"
+
+
+def _running_elsewhere(at_home: Path) -> str:
+    """For an error: how to reach the cluster that was remembered; "" if it does not run."""
+    link = at_home / ELSEWHERE
+    try:
+        if not link.is_dir() or not _directory(link).doors:
+            return ""
+    except (Unavailable, PermissionError):
+        return ""
+    return f"; for your cluster in {link.readlink()}: `{export_line(link.readlink())}`"
+
+
+def _is_cluster(path: Path) -> bool:
+    """Whether `path` is the directory of an `idunno up` or of a node. It need not run."""
+    return (path / "node.toml").exists() or bool(_nodes_in(path))
+
+
+def _nodes_in(path: Path) -> list[Path]:
+    """The directories of the nodes in a directory of `idunno up`."""
+    return [node for node in path.glob("n*") if node.name[1:].isdigit() and node.is_dir()]
+
+
+def _directory(path: Path) -> Place:
+    if (path / "node.toml").exists() or (path / "node.sock").exists():
+        step = f"start it with `idunno node run --dir {path}`"
+        if not (path / "node.sock").exists():
+            raise Unavailable(f"the node of {path} is not running: {step}")
+        step = f"if it hangs, end the process in {path / 'node.pid'}; {step}"
+        return Place(str(path), (SocketDoor(path / "node.sock", path.name),), step)
+    nodes = _nodes_in(path)
+    if not nodes:
+        raise Unavailable(f"no cluster at {path}: run `idunno up`, or choose another cluster: DIRECTORY or HOST:PORT")
+    nodes.sort(key=lambda node: int(node.name[1:]))
+    doors = tuple(SocketDoor(node / "node.sock", node.name) for node in nodes if (node / "node.sock").exists())
+    step = f"run `idunno up --dir {path}`"
+    if not doors:
+        raise Unavailable(f"the cluster at {path} is not running (0 of {len(nodes)} nodes): {step}")
+    return Place(str(path), doors, step)
+
+
+def _address(text: str, at_home: Path) -> Place:
+    host, port = parse_address(text)
+    login = login_directory(at_home, host, port) / LOGIN_FILE
+    if login.exists():
+        return _logged_in(text, at_home, _read(login, Login))
+    local = at_home / "local"
+    if host in _LOOPBACK and (local / "cluster.json").exists():
+        served = [parse_address(address)[1] for address in _read(local / "cluster.json", _LocalCluster).addresses]
+        if port in served:
+            return _directory(local)
+    for about in logins(at_home):
+        if _spot(text) in [
+            _spot(member.address) for member in about.members
+        ]:  # the user logged in through another node
+            return _logged_in(text, at_home, about)
+    if host in _LOOPBACK and not _is_cluster(local):
+        raise Unavailable(
+            f"you have no cluster at {text}: run `idunno up` to start one; if it is another "
+            f"user's, ask that user for a token and run `idunno login {text} --token TOKEN`"
+        )
+    raise Unauthenticated(f"no login for {text} in {at_home}: run `idunno login {text} --token TOKEN` first")
+
+
+def _spot(address: str) -> tuple[str, int]:
+    """Host and port, with one value for all names of this machine: localhost is 127.0.0.1."""
+    host, port = parse_address(address)
+    return _LOOPBACK[0] if host in _LOOPBACK else host, port
+
+
+def _logged_in(text: str, at_home: Path, login: Login) -> Place:
+    """The doors of the cluster of `login`. The one at the address `text` comes first."""
+    host, port = parse_address(text)
+    doors = [TcpDoor(host, port, text)]
+    for member in login.members:
+        if member.address != text:
+            doors.append(TcpDoor(*parse_address(member.address), member.name))
+    directory = login_directory(at_home, *parse_address(login.address))
+    return Place(text, tuple(doors), "check the address, and that the nodes are running", directory)
+
+
+def _read(path: Path, kind: type[T]) -> T:
+    try:
+        size = path.stat().st_size
+        if size > FILE_BYTES_MAX:
+            raise Corrupt(
+                f"{path} is damaged (it has {size} bytes, at most {FILE_BYTES_MAX} are possible): log in again"
+            )
+        return msgspec.json.decode(path.read_bytes(), type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise Corrupt(f"{path} is damaged ({error}): delete it, then run `idunno login` or `idunno up` again") from None

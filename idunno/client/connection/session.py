@@ -1,0 +1,309 @@
+# idunno/client/connection/session.py: one caller that stays connected to a living node of the cluster. A
+# "door" is an address at which a node can be reached.
+#
+# Rule 1: a request that only asks, or carries an id that makes it safe to send twice
+#         (`Method.may_repeat`), is sent again to the next node after every error that may pass,
+#         until the caller's time is over (wire/attempts.py).
+# Rule 2: if no node was ever reached, one round over all doors is enough. The user does not wait
+#         30 s to hear that nothing runs.
+# Rule 3: code that repeats requests itself gets an `EntryNode`, which sends each of them once.
+# Rule 4: once every door has refused us for PATIENCE_S, the nodes have ended and are not being
+#         restarted, so no request waits any longer. Silence is not such a sign: the network may be
+#         mended, so the caller's whole time is used.
+# Rule 5: no request waits for a node that stands still. If a door does not open at once, the next
+#         one is tried beside it. A node that stops answering is left as soon as the cluster calls
+#         it failed (watch.py).
+# Rule 6: when a cluster keeps a request waiting, the log `idunno.client` names it and the reason,
+#         because some requests wait for a day. Python writes this log to standard error unless told
+#         otherwise.
+# Rule 7: streams are not repeated here, since their sender has to start again. They only get a
+#         living connection.
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from types import TracebackType
+from typing import Final
+
+from idunno.base.disk import Buffer
+from idunno.base.errors import Exhausted, IdunnoError, Unavailable, Unconfirmed
+from idunno.client.connection.locate import Door, Place
+from idunno.client.connection.watch import Link as Link
+from idunno.client.connection.watch import Watch
+from idunno.sdfs.client.retry import PATIENCE_S, EntryNode
+from idunno.wire.attempts import PAUSE_MAX_S, Attempts, may_pass
+from idunno.wire.calls import A, Actor, Caller, Item, Method, Q, Stream
+
+CONNECT_TIMEOUT_S: Final = 3.0
+"""The limit for opening one door. A handshake takes milliseconds, but without a limit a machine
+that is off would hold us for minutes."""
+NEXT_DOOR_S: Final = 0.5
+"""After this time the next door is tried as well. The kernel of a frozen node still accepts
+connections, but the node does not answer on them."""
+ATTEMPT_S: Final = 10.0
+"""The limit for one attempt, on top of the time that a long poll waits. After this, a frozen node
+is left for another one."""
+WAITS_S: Final = 5.0
+"""After this long without an answer, more than an election is wrong, and the user is told."""
+SAID_AGAIN_S: Final = 60.0
+LOOKED_S: Final = 2 * (PAUSE_MAX_S + CONNECT_TIMEOUT_S)
+"""Refusals further apart than this do not count as one absence. The nodes may have run in between,
+when no request tried them."""
+
+log = logging.getLogger("idunno.client")
+
+
+class NobodyLeft(Unavailable):
+    """Every node has refused the connection for so long that asking again would not help."""
+
+    retryable = False
+
+
+Dial = Callable[[Door, float], Awaitable[Link]]
+"""Opens a door within so many seconds. Raises Unavailable or DeadlineExceeded if no node
+answers."""
+
+
+class Session:
+    """The way to a cluster. It works as long as at least one node of `place` lives."""
+
+    def __init__(self, place: Place, dial: Dial, rng: random.Random) -> None:
+        self.place = place
+        self.changed = False  # whether a request was sent that changes the cluster
+        self._dial = dial
+        self._rng = rng
+        self._now = rng.randrange(len(place.doors))  # random, so that clients spread over the nodes
+        self._links: dict[int, Link] = {}
+        self._reached = False
+        self._refused: tuple[float, float] | None = None  # loop times when all doors refused: first, last
+        self._said_s = -math.inf  # the loop time when the user was last told that a request waits
+        self._lock = asyncio.Lock()
+        self._watch = Watch(self._other) if len(place.doors) > 1 else None
+
+    def caller(self) -> EntryNode:
+        """Sends each request once, for code that repeats requests itself."""
+        return _EntryNode(self)
+
+    async def connect(self, timeout_s: float) -> None:
+        """Reach one node, so that a wrong WHERE is reported before any work. Raises Unavailable."""
+        await self._link(asyncio.get_running_loop().time() + timeout_s)
+
+    async def call(
+        self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
+    ) -> A:
+        """Send a request until it is answered (rules 1 and 2)."""
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + timeout_s
+        again = method.may_repeat(request)
+        longest_s = ATTEMPT_S + getattr(request, "wait_s", 0.0) if again else math.inf
+        attempts = Attempts(method.name, lambda: end_s - loop.time(), changes=method.changes, rng=self._rng)
+        async for left_s in attempts:
+            try:
+                return await self._call_once(method, request, min(left_s, longest_s), end_s, body, actor)
+            except IdunnoError as error:
+                attempts.failed(error, passes=again and self._reached and may_pass(error))
+                self.say_why(error, attempts.waited_s)
+        raise attempts.late()
+
+    async def _call_once(
+        self, method: Method[Q, A], request: Q, timeout_s: float, end_s: float, body: Buffer, actor: Actor | None
+    ) -> A:
+        """Send a request to one living node, which is left if it fails. Until `end_s`, in loop
+        time, such a node may be looked for."""
+        index = self._now
+        try:
+            index, link = await self._link(end_s)
+            self.changed = self.changed or method.changes
+            with self.watched(link):
+                return await link.call(method, request, timeout_s=timeout_s, body=body, actor=actor)
+        except IdunnoError as error:
+            if may_pass(error):
+                self._leave(index)
+            raise
+
+    def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]:
+        return _SessionStream(self, method, request, timeout_s, actor)
+
+    def watched(self, link: Link) -> contextlib.AbstractContextManager[None]:
+        """Watch the node of `link`. Enter this for as long as a request waits on `link`."""
+        return contextlib.nullcontext() if self._watch is None else self._watch.over(link)
+
+    async def close(self) -> None:
+        if self._watch is not None:
+            await self._watch.close()
+        links, self._links = list(self._links.values()), {}
+        for link in links:
+            await link.close()
+
+    def say_why(self, error: IdunnoError, waited_s: float) -> None:
+        """Tell the user why a request waits, if it has waited for long (rule 6)."""
+        now_s = asyncio.get_running_loop().time()
+        if waited_s >= WAITS_S and now_s - self._said_s >= SAID_AGAIN_S:
+            self._said_s = now_s
+            log.warning("waiting for the cluster: %s", error)
+
+    def _leave(self, index: int) -> None:
+        """Go to the next door. The old link stays open for streams that still use it."""
+        if index == self._now:
+            self._now = (self._now + 1) % len(self.place.doors)
+
+    async def _link(self, end_s: float) -> tuple[int, Link]:
+        """The index of a door, and a living connection through it.
+
+        Raises Unavailable when no door opens, or none before `end_s`.
+        """
+        link = self._links.get(self._now)
+        if link is not None and not link.closed:
+            return self._now, link
+        try:
+            async with asyncio.timeout_at(end_s), self._lock:
+                return await self._open_door()
+        except TimeoutError:
+            raise Unavailable(f"{self.place.where}: no node was reached in time: {self.place.next_step}") from None
+
+    async def _open_door(self) -> tuple[int, Link]:
+        link = self._links.get(self._now)  # another request may have opened it while this one waited for the lock
+        if link is not None and not link.closed:
+            return self._now, link
+        count = len(self.place.doors)
+        errors: list[IdunnoError] = []
+        opened = await self._first_open([(self._now + step) % count for step in range(count)], errors)
+        if opened is not None:
+            self._now = opened[0]
+            self._reached, self._refused = True, None
+            return opened
+        refused = all(isinstance(error.__cause__, (ConnectionRefusedError, FileNotFoundError)) for error in errors)
+        # Any other error says more than silence does.
+        last = next((error for error in errors if not isinstance(error, (Unavailable, Unconfirmed))), errors[-1])
+        absent_s = self._note_absence(refused)
+        if not isinstance(last, (Unavailable, Unconfirmed)):
+            raise last
+        tried = "its node does not answer" if count == 1 else f"none of its {count} nodes answers"
+        if absent_s >= PATIENCE_S:
+            tried += f" for {absent_s:.0f} s"
+            raise NobodyLeft(f"{self.place.where}: {tried} ({last}): {self.place.next_step}")
+        raise Unavailable(f"{self.place.where}: {tried} ({last}): {self.place.next_step}")
+
+    async def _first_open(self, doors: Sequence[int], errors: list[IdunnoError]) -> tuple[int, Link] | None:
+        """The first of these doors that opens. They are tried in this order, but a slow one does
+        not hold up the next. If none opens, returns None, and `errors` holds the reason of each."""
+        waiting = list(doors)
+        trying: dict[asyncio.Future[Link], int] = {}
+        try:
+            while waiting or trying:
+                if waiting:
+                    index = waiting.pop(0)
+                    link = self._links.get(index)
+                    if link is not None and not link.closed:
+                        return index, link
+                    trying[asyncio.ensure_future(self._dial(self.place.doors[index], CONNECT_TIMEOUT_S))] = index
+                await asyncio.wait(
+                    trying, timeout=NEXT_DOOR_S if waiting else None, return_when=asyncio.FIRST_COMPLETED
+                )
+                for task in [task for task in trying if task.done()]:
+                    index = trying.pop(task)
+                    try:
+                        self._links[index] = task.result()
+                    except IdunnoError as error:
+                        errors.append(error)
+                    else:
+                        return index, self._links[index]
+            return None
+        finally:
+            for task in trying:
+                task.cancel()
+            for late in await asyncio.gather(*trying, return_exceptions=True):
+                if not isinstance(late, BaseException):  # it opened at the same moment
+                    await late.close()
+
+    async def _other(self, than: Link) -> Caller:
+        """A connection to a node other than that of `than`."""
+        async with self._lock:
+            doors = [index for index in range(len(self.place.doors)) if self._links.get(index) is not than]
+            errors: list[IdunnoError] = []
+            opened = await self._first_open(doors, errors)
+        if opened is None:
+            raise errors[-1]
+        return opened[1]
+
+    def _note_absence(self, refused: bool) -> float:
+        """Note the result of a round. Returns for how many seconds all doors have refused us."""
+        now_s = asyncio.get_running_loop().time()
+        if not refused:
+            self._refused = None
+            return 0.0
+        since_s, looked_s = self._refused or (now_s, now_s)
+        if now_s - looked_s > LOOKED_S:
+            since_s = now_s
+        self._refused = since_s, now_s
+        return now_s - since_s
+
+
+class _EntryNode:
+    """Whichever node lives: each request is sent once."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.open = session.open
+
+    async def call(
+        self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
+    ) -> A:
+        end_s = asyncio.get_running_loop().time() + timeout_s
+        return await self._session._call_once(method, request, timeout_s, end_s, body, actor)
+
+
+class _SessionStream(Stream[A]):
+    """A stream that gets its connection when it is entered."""
+
+    def __init__(
+        self, session: Session, method: Method[Q, A], request: Q, timeout_s: float, actor: Actor | None
+    ) -> None:
+        self._session = session
+        self._open: Callable[[Link], Stream[A]] = lambda link: link.open(
+            method, request, timeout_s=timeout_s, actor=actor
+        )
+        self._asks = not method.changes
+        self._timeout_s = timeout_s
+        self._inner: Stream[A] | None = None
+        self._index = -1  # the door that the stream goes through
+        self._watched = contextlib.ExitStack()
+
+    async def __aenter__(self) -> Stream[A]:
+        self._index, link = await self._session._link(asyncio.get_running_loop().time() + self._timeout_s)
+        self._session.changed = self._session.changed or not self._asks
+        self._inner = self._open(link)
+        with contextlib.ExitStack() as watched:
+            watched.enter_context(self._session.watched(link))
+            entered = await self._inner.__aenter__()
+            self._watched = watched.pop_all()
+        return entered
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        assert self._inner is not None, "left before it was entered"
+        self._watched.close()
+        if isinstance(error, (Unavailable, Unconfirmed, Exhausted)):
+            self._session._leave(self._index)  # a repeated stream gets another node
+        await self._inner.__aexit__(kind, error, trace)
+
+    async def send(self, body: Buffer = b"", note: bytes = b"") -> None:
+        await self._entered().send(body, note)
+
+    async def end(self) -> None:
+        await self._entered().end()
+
+    async def receive(self) -> Item | None:
+        return await self._entered().receive()
+
+    async def answer(self) -> A:
+        return await self._entered().answer()
+
+    def _entered(self) -> Stream[A]:
+        assert self._inner is not None, "use a stream inside `async with`"
+        return self._inner

@@ -1,0 +1,223 @@
+# idunno/client/files/files.py: moves files between the user's machine and SDFS.
+#
+# Rule 1: memory is bounded. Content of any size passes through in pieces; of a folder's small
+#         files, several are transferred at once.
+# Rule 2: names that come back from the cluster are checked again before they become local paths.
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+from typing import IO, Final
+
+from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.base.ids import check_file_name
+from idunno.client.connection.base import TRANSFER_S, Base, Deadline, new_request
+from idunno.client.files.local_files import open_file, replacing_aside, target_path
+from idunno.client.files.sources import Content, binary_file, local_path, writable_file
+from idunno.client.files.transfer import LineEnds, Progress, Tally, sink_into, sink_of, source_of
+from idunno.sdfs.client.download import Sink
+from idunno.sdfs.client.file_calls import FileCalls
+from idunno.sdfs.client.retry import Asker
+from idunno.sdfs.core.api import STAT, FileInfo, PutAnswer, RetainRow, Stat
+
+DISCARD_S: Final = 5.0
+"""The limit for deleting a file that was put in vain. Meanwhile an error waits to be shown."""
+
+
+class Files(Base, FileCalls):
+    def _asker(self, what: str) -> Asker:
+        return self._file_client.within(self._deadline().left_s())._asker(what)
+
+    async def put(
+        self,
+        source: Content,
+        name: str,
+        *,
+        write_quorum: int | None = None,
+        if_version: int | None = None,
+        progress: Progress | None = None,
+    ) -> PutAnswer:
+        """Store a file as the next version of `name`.
+
+        `source` is a local path, bytes, or a file that is open in binary mode. With `if_version` it
+        is stored only if that is the current version (0: there is none yet), else Conflict is
+        raised. `progress(done, total)` hears of bytes. Raises OSError if the file cannot be read.
+
+        >>> await cluster.put("cats.zip", "pictures/cats.zip")
+        >>> await cluster.put(b"hello", "greeting.txt", if_version=0)
+        """
+        check_file_name(name)
+        deadline = self._deadline(TRANSFER_S)
+        if isinstance(source, (str, os.PathLike)):
+            with local_path(source) as path:
+                return await self._put_path(
+                    path,
+                    name,
+                    write_quorum=write_quorum,
+                    if_version=if_version,
+                    deadline=deadline,
+                    progress=progress,
+                )
+        return await self._put_file(
+            binary_file(source),
+            name,
+            write_quorum=write_quorum,
+            if_version=if_version,
+            deadline=deadline,
+            progress=progress,
+        )
+
+    async def get(
+        self,
+        name: str,
+        target: str | os.PathLike[str] | IO[bytes],
+        *,
+        version: int | None = None,
+        as_of_ms: int | None = None,
+        progress: Progress | None = None,
+    ) -> FileInfo:
+        """Fetch a file, by default its current version.
+
+        `version` chooses another, `as_of_ms` the one that was current then (ms since 1970).
+        `target` is a local path, or a file that is open in binary mode. A local file appears whole
+        or not at all. Raises NotFound, Corrupt, Unavailable (no node that is up has a copy),
+        OSError.
+
+        >>> await cluster.get("pictures/cats.zip", "cats.zip")
+        >>> await cluster.get("greeting.txt", io.BytesIO(), version=1)
+        """
+        deadline = self._deadline(TRANSFER_S)
+        if not isinstance(target, (str, os.PathLike)):
+            return await self._get_file(
+                name,
+                sink_of(writable_file(target)),
+                version=version,
+                as_of_ms=as_of_ms,
+                deadline=deadline,
+                progress=progress,
+            )
+        path = target_path(name, target)
+        async with replacing_aside(path) as file:
+            return await self._get_file(
+                name, sink_into(file), version=version, as_of_ms=as_of_ms, deadline=deadline, progress=progress
+            )
+
+    async def get_versions(
+        self, name: str, count: int, target: str | os.PathLike[str] | IO[bytes], *, progress: Progress | None = None
+    ) -> list[FileInfo]:
+        """Fetch the last `count` versions into one file, the newest first.
+
+        A line `=== NAME version V ===` stands before each.
+
+        >>> await cluster.get_versions("greeting.txt", 3, "greetings.txt")
+        """
+        if count < 1:
+            raise InvalidArgument(f"{count} versions of {name}: ask for at least 1")
+        deadline = self._deadline(TRANSFER_S)
+        found = (await self._ask(STAT, Stat(name, last=count), deadline)).versions
+        tally = Tally(progress, sum(info.size for info in found))
+        if isinstance(target, (str, os.PathLike)):
+            async with replacing_aside(target_path(name, target)) as file:
+                await self._write_versions(found, file, deadline, tally)
+        else:
+            await self._write_versions(found, writable_file(target), deadline, tally)
+        return found
+
+    async def _write_versions(self, found: list[FileInfo], file: IO[bytes], deadline: Deadline, tally: Tally) -> None:
+        ends = LineEnds(file)
+        for info in found:
+            ends.end_line()  # the header gets a line of its own, even if the version before did not end its last line
+            ends.write(f"=== {info.name} version {info.version} ===\n".encode())
+            await self._get_file(
+                info.name, sink_of(ends), version=info.version, deadline=deadline, progress=tally.part()
+            )
+
+    async def _discard(self, name: str, error: IdunnoError | None = None) -> None:
+        """Delete a file that was put for a request that `error` refused, or that was never made,
+        because no user would find it.
+
+        It stays if the request may have happened.
+        """
+        if error is None or not error.may_have_happened:
+            with contextlib.suppress(IdunnoError):  # the caller raises the refusal, which matters more
+                await self._file_client.delete(name, timeout_s=DISCARD_S)
+
+    async def retain(
+        self, prefix: str, *, versions: int = 0, age_s: float = 0.0, show: bool = False
+    ) -> list[RetainRow]:
+        """Set how many versions of each file below `prefix` are kept, and how long older ones.
+
+        Zero means no limit. With `show` nothing is set. The rules that hold are returned.
+
+        >>> await cluster.retain("logs/", versions=10, age_s=7 * 86_400)
+        """
+        age_ms = round(age_s * 1000)
+        return await self._file_client.retain(
+            prefix, versions=versions, age_ms=age_ms, show=show, timeout_s=self._deadline().left_s()
+        )
+
+    async def _put_path(
+        self,
+        path: Path,
+        name: str,
+        *,
+        deadline: Deadline,
+        write_quorum: int | None = None,
+        if_version: int | None = None,
+        system: bool = False,
+        progress: Progress | None = None,
+    ) -> PutAnswer:
+        with open_file(path) as file:
+            return await self._put_file(
+                file,
+                name,
+                deadline=deadline,
+                write_quorum=write_quorum,
+                if_version=if_version,
+                system=system,
+                progress=progress,
+            )
+
+    async def _put_file(
+        self,
+        file: IO[bytes],
+        name: str,
+        *,
+        deadline: Deadline,
+        write_quorum: int | None = None,
+        if_version: int | None = None,
+        system: bool = False,
+        progress: Progress | None = None,
+    ) -> PutAnswer:
+        source, size = source_of(file)
+        return await self._file_client.put(
+            source,
+            name,
+            size=size,
+            write_quorum=write_quorum,
+            if_version=if_version,
+            progress=progress,
+            timeout_s=deadline.left_s(f"put of {name}"),
+            system=system,
+            put=new_request(),
+        )
+
+    async def _get_file(
+        self,
+        name: str,
+        sink: Sink,
+        *,
+        deadline: Deadline,
+        version: int | None = None,
+        as_of_ms: int | None = None,
+        progress: Progress | None = None,
+    ) -> FileInfo:
+        return await self._file_client.get(
+            name,
+            sink,
+            version=version,
+            as_of_ms=as_of_ms,
+            progress=progress,
+            timeout_s=deadline.left_s(f"get of {name}"),
+        )

@@ -1,0 +1,237 @@
+# idunno/client/files/folders.py: puts, gets, deletes and restores whole folders.
+#
+# Rule 1: many files are transferred at once, within the bounds of `several`, so that they take no
+#         more memory than one large transfer.
+# Rule 2: if the caller wants it so, a file that fails does not stop the others. The answer names
+#         it, with the reason.
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path, PurePosixPath
+
+from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument, NotFound, PermissionDenied
+from idunno.base.ids import check_file_name
+from idunno.base.os_errors import reason
+from idunno.client.connection.base import QUESTION_S, TRANSFER_S
+from idunno.client.files.files import Files
+from idunno.client.files.local_files import replacing_aside
+from idunno.client.files.local_folder import LocalFile, look_below
+from idunno.client.files.transfer import Progress, Tally, several, sink_into
+from idunno.sdfs.core.api import DeleteAnswer, FileInfo, ListRow, PutAnswer, RestoreAnswer
+
+
+@dataclass(frozen=True, slots=True)
+class FolderPut:
+    files: list[PutAnswer]
+    size: int
+    left_out: dict[str, str] = field(default_factory=dict)
+    """The files that could not be read, or that changed meanwhile: local path and reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class FolderGot:
+    files: list[FileInfo]
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class FolderRestored:
+    files: list[RestoreAnswer]
+    refused: dict[str, IdunnoError]
+    """The files that stay in the trash: name and reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class FolderDeleted:
+    files: list[DeleteAnswer]
+    refused: dict[str, IdunnoError]
+    """The files that were not deleted: name and reason."""
+    added: list[str]
+    """The files that were stored while the others were deleted. They stay, too."""
+
+    def why_not_all(self, prefix: str) -> str:
+        """One line that says why files are left below `prefix`; "" if there are none."""
+        if self.refused:
+            kept, first = len(self.refused), next(iter(self.refused.values()))
+            of = f"{kept:,} of {kept + len(self.files):,} files"
+            return f"{of} below {prefix} could not be deleted, the first because: {first}"
+        if self.added:
+            return f"{self.added[0]} was stored below {prefix} meanwhile and was kept: delete {prefix} again"
+        return ""
+
+
+class Folders(Files):
+    async def put_folder(
+        self,
+        folder: str | os.PathLike[str],
+        name: str,
+        *,
+        write_quorum: int | None = None,
+        skip_unreadable: bool = False,
+        progress: Progress | None = None,
+    ) -> FolderPut:
+        """Store every file below `folder` as `name`/its relative path.
+
+        Empty folders are not stored, and links to folders are not followed. Anything that is not
+        a readable file is refused before anything is sent. A later error ends the call, and the
+        files that were stored until then stay. With `skip_unreadable`, unreadable files and those
+        that change meanwhile are left out instead, and `left_out` of the answer names them.
+
+        >>> await cluster.put_folder("holiday", "pictures/holiday")
+        """
+        deadline = self._deadline(TRANSFER_S)
+        found = await asyncio.to_thread(look_below, folder, name)
+        left_out = found.unreadable
+        if left_out and not skip_unreadable:
+            raise InvalidArgument(f"{folder} is not stored: {found.why_unreadable()}")
+        tally = Tally(progress, sum(file.size for file in found.files))
+
+        async def one(file: LocalFile) -> PutAnswer | None:
+            try:
+                return await self._put_path(
+                    Path(file.path), file.name, write_quorum=write_quorum, deadline=deadline, progress=tally.part()
+                )
+            except (OSError, InvalidArgument) as error:
+                if not skip_unreadable or isinstance(error, PermissionDenied):  # this is the cluster's error
+                    raise
+                left_out[file.path] = reason(error) if isinstance(error, OSError) else str(error)
+                return None
+
+        answers = await several([(file.size, partial(one, file)) for file in found.files])
+        stored = [answer for answer in answers if answer is not None]
+        return FolderPut(stored, sum(answer.size for answer in stored), left_out)
+
+    async def get_folder(
+        self, prefix: str, folder: str | os.PathLike[str], *, progress: Progress | None = None
+    ) -> FolderGot:
+        """Fetch every file below `prefix`, which ends in "/", into the local `folder`.
+
+        >>> await cluster.get_folder("pictures/holiday/", "holiday")
+        """
+        if not prefix.endswith("/"):
+            raise InvalidArgument(f"{prefix!r} names one file: end it with '/' to get everything below it")
+        deadline = self._deadline(TRANSFER_S)
+        rows = await self._file_client.within(deadline.left_s(f"ls {prefix}")).ls(prefix)
+        if not rows:
+            raise NotFound(f"there is no file below {prefix}: see `idunno ls {prefix}`")
+        _check_tree([row.name for row in rows])
+        tally = Tally(progress, sum(row.size for row in rows))
+
+        async def one(row: ListRow) -> FileInfo:
+            if not check_file_name(row.name, system=True).startswith(prefix):
+                raise Corrupt(f"the listing of {prefix} names {row.name}, which is not below it: ask another node")
+            path = Path(folder, row.name[len(prefix) :])
+            path.parent.mkdir(parents=True, exist_ok=True)
+            async with replacing_aside(path) as file:
+                get = partial(self._get_file, row.name, sink_into(file), deadline=deadline, progress=tally.part())
+                try:
+                    return await get(version=row.version)
+                except NotFound:  # the version has expired since the listing, so get the newest one
+                    return await get()
+
+        infos = await several([(row.size, partial(one, row)) for row in rows])
+        return FolderGot(infos, sum(info.size for info in infos))
+
+    async def delete(self, name: str) -> DeleteAnswer:
+        """Delete a file with all its versions, or everything below a name that ends in "/".
+
+        For a day, `restore` and `restore_folder` can bring it back. Raises NotFound,
+        PermissionDenied, and Conflict if some files of a folder stay.
+
+        >>> await cluster.delete("greeting.txt")
+        >>> await cluster.delete("pictures/holiday/")
+        """
+        if not name.endswith("/"):
+            return await self._file_client.delete(name, timeout_s=self._deadline().left_s())
+        done = await self.delete_folder(name)
+        if why := done.why_not_all(name):
+            raise Conflict(why)
+        return DeleteAnswer(name, sum(file.versions for file in done.files))
+
+    async def delete_folder(self, prefix: str, *, progress: Progress | None = None) -> FolderDeleted:
+        """Delete every file below `prefix`, which ends in "/", with all versions.
+
+        If a file is refused, for example because it belongs to another user, `refused` names it.
+        Any other error ends the call; a second call goes on. `progress(done, total)` is called
+        with numbers of files. Raises NotFound if there is no file. For a day, `restore_folder`
+        can bring the files back.
+
+        >>> await cluster.delete_folder("pictures/holiday/")
+        """
+        if not prefix.endswith("/"):
+            raise InvalidArgument(f"{prefix!r} names one file: end it with '/' to delete everything below it")
+        deadline = self._deadline(TRANSFER_S)
+        rows = await self._file_client.within(deadline.left_s(f"ls {prefix}")).ls(prefix)
+        if not rows:
+            raise NotFound(f"there is no file below {prefix}: see `idunno ls`")
+        deleted: list[DeleteAnswer] = []
+        refused: dict[str, IdunnoError] = {}
+        seen = 0
+
+        async def one(name: str) -> None:
+            nonlocal seen
+            timeout_s = min(QUESTION_S, deadline.left_s(f"delete of {name}"))
+            try:
+                deleted.append(await self._file_client.delete(name, timeout_s=timeout_s))
+            except NotFound:
+                pass  # another caller deleted it first
+            except (Conflict, PermissionDenied) as error:
+                refused[name] = error
+            seen += 1
+            if progress is not None:
+                progress(seen, len(rows))
+
+        await several((0, partial(one, row.name)) for row in rows)
+        left = await self._file_client.within(deadline.left_s(f"ls {prefix}")).ls(prefix)
+        return FolderDeleted(deleted, refused, [row.name for row in left if row.name not in refused])
+
+    async def restore_folder(self, prefix: str, *, progress: Progress | None = None) -> FolderRestored:
+        """Take every file below `prefix`, which ends in "/", out of the trash.
+
+        A file is refused if it belongs to another user, or if its name is in use again. It stays
+        in the trash, and `refused` names it. Any other error ends the call; a second call goes
+        on. `progress(done, total)` is called with numbers of files. Raises NotFound if the trash
+        has none.
+
+        >>> await cluster.restore_folder("pictures/holiday/")
+        """
+        if not prefix.endswith("/"):
+            raise InvalidArgument(f"{prefix!r} names one file: end it with '/' to restore everything below it")
+        deadline = self._deadline(TRANSFER_S)
+        rows = await self._file_client.within(deadline.left_s(f"trash ls {prefix}")).trash(prefix)
+        names = list(dict.fromkeys(row.name for row in rows))  # a file that was deleted twice is listed twice
+        if not names:
+            raise NotFound(f"the trash has nothing below {prefix}; see `idunno trash ls`")
+        restored: list[RestoreAnswer] = []
+        refused: dict[str, IdunnoError] = {}
+
+        async def one(name: str) -> None:
+            timeout_s = min(QUESTION_S, deadline.left_s(f"restore of {name}"))
+            try:
+                restored.append(await self._file_client.within(timeout_s).restore(name))
+            except (Conflict, NotFound, PermissionDenied) as error:
+                refused[name] = error
+            if progress is not None:
+                progress(len(restored) + len(refused), len(names))
+
+        await several((0, partial(one, name)) for name in names)
+        return FolderRestored(restored, refused)
+
+
+def _check_tree(names: Iterable[str]) -> None:
+    """Raises InvalidArgument if a local folder cannot hold all of these names.
+
+    In the store, the name of a file may also be the folder part of other names.
+    """
+    files = set(names)
+    for name in sorted(files):
+        above = next((str(path) for path in PurePosixPath(name).parents if str(path) in files), None)
+        if above is not None:
+            raise InvalidArgument(
+                f"{above} is a file, and {name} is below it: no local folder can hold both; get them one by one, e.g. "
+                f"`idunno get {above} FILE`"
+            )

@@ -1,0 +1,175 @@
+# idunno/client/serving/cluster_file.py: all models and applications as one TOML file
+# (docs/applications.md).
+#
+# Rule 1: an unknown key is refused, because a misspelt one would silently do nothing.
+# Rule 2: what `write` writes, `read` reads back to the same.
+from __future__ import annotations
+
+import difflib
+import json
+import re
+import tomllib
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import check_label
+from idunno.client.serving.stage_notation import read_stage, stage_text
+from idunno.scheduler.api.applications import Application, Stage, Variant
+from idunno.scheduler.core.common.application_records import record_of
+
+T = TypeVar("T", bound=msgspec.Struct)
+_Count = Annotated[int, msgspec.Meta(ge=0)]
+_BARE = re.compile(r"[A-Za-z0-9_-]+")
+_OF_THE_CLUSTER = ("name", "owner", "trial", "reason")
+"""Fields of an application that are no keys of the file."""
+
+
+class ModelEntry(msgspec.Struct, frozen=True):
+    """The keys are the options of `idunno deploy`."""
+
+    path: str = ""
+    """Relative to the file. "": the model is deployed already, and keeps its files."""
+    api: str = ""
+    workers: _Count = 0
+    batch_size: _Count = 0
+    weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0
+    min_workers: _Count = 0
+    max_workers: _Count = 0
+
+
+class ClusterFile(msgspec.Struct, frozen=True):
+    models: dict[str, ModelEntry] = {}
+    applications: dict[str, Application] = {}
+
+
+def read(content: bytes) -> ClusterFile:
+    """Raises InvalidArgument."""
+    try:
+        text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        given = tomllib.loads(text)
+    except UnicodeDecodeError as error:
+        line = content[: error.start].count(b"\n") + 1
+        raise InvalidArgument(f"line {line} is not UTF-8: save the file as UTF-8") from None
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
+        raise InvalidArgument(f"it is not valid TOML: {error}") from None
+    _check_keys(given, ClusterFile.__struct_fields__, "the file")
+    models = {
+        check_label("model", name): _struct(table, ModelEntry, f"models.{name}")
+        for name, table in _table(given.get("models", {}), "models").items()
+    }
+    applications = {
+        check_label("application", name): _application(name, table)
+        for name, table in _table(given.get("applications", {}), "applications").items()
+    }
+    return ClusterFile(models, applications)
+
+
+def write(file: ClusterFile) -> str:
+    tables = [(f"models.{_key(name)}", given_fields(model)) for name, model in file.models.items()]
+    for name, application in file.applications.items():
+        tables.append((f"applications.{_key(name)}", application_fields(application)))
+    return "\n".join(
+        f"[{title}]\n" + "".join(f"{key} = {toml(value)}\n" for key, value in fields.items())
+        for title, fields in tables
+    )
+
+
+def application_fields(application: Application) -> dict[str, Any]:
+    """Its keys in the file."""
+    fields = {key: value for key, value in given_fields(application).items() if key not in _OF_THE_CLUSTER}
+    if application.stages:
+        fields["stages"] = list(map(_stage_value, application.stages))
+    if _has_null(application.default) and application.default is not None:
+        fields["default_json"] = json.dumps(fields.pop("default"))  # TOML has no null
+    return fields
+
+
+def given_fields(value: msgspec.Struct) -> dict[str, Any]:
+    """Those that differ from their defaults."""
+    found = {}
+    for field in msgspec.structs.fields(value):
+        default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+        if getattr(value, field.name) != default:
+            found[field.name] = getattr(value, field.name)
+    return found
+
+
+def toml(value: Any) -> str:
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{_key(key)} = {toml(item)}" for key, item in value.items()) + "}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(toml, value))}]"
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+
+
+def _key(name: str) -> str:
+    return name if _BARE.fullmatch(name) else toml(name)
+
+
+def _has_null(value: Any) -> bool:
+    items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    return value is None or any(map(_has_null, items))
+
+
+def _stage_value(stage: Stage) -> Any:
+    with suppress(InvalidArgument):  # then only a table can say it
+        if read_stage(stage_text(stage)) == stage:
+            return stage_text(stage)
+    return given_fields(stage) | {"variants": list(map(given_fields, stage.variants))}
+
+
+def _application(name: str, given: Any) -> Application:
+    where = f"applications.{name}"
+    table = dict(_table(given, where))
+    keys = [key for key in Application.__struct_fields__ if key not in _OF_THE_CLUSTER]
+    _check_keys(table, [*keys, "default_json"], where)
+    stages = table.pop("stages", [])
+    if not isinstance(stages, list):
+        raise InvalidArgument(f'{where}: stages must be a list, as in stages = ["scale", "digits"]')
+    try:
+        if "default_json" in table:
+            table["default"] = json.loads(table.pop("default_json"))
+        json.dumps(table.get("default"), allow_nan=False)
+    except (TypeError, ValueError) as error:
+        raise InvalidArgument(f"{where}: the default is no JSON value: {error}") from None
+    found = [_stage(stage, f"stage {number} of {where}") for number, stage in enumerate(stages, 1)]
+    application = msgspec.structs.replace(_struct(table | {"name": name}, Application, where), stages=found)
+    record_of(application)  # what the cluster would refuse is told before anything changes
+    return application
+
+
+def _stage(given: Any, where: str) -> Stage:
+    if isinstance(given, str):
+        return read_stage(given)
+    stage = _struct(given, Stage, where)
+    for variant in given["variants"]:
+        _check_keys(variant, Variant.__struct_fields__, f"a variant in {where}")
+    return stage
+
+
+def _struct(given: Any, kind: type[T], where: str) -> T:
+    _check_keys(_table(given, where), kind.__struct_fields__, where)
+    try:
+        return msgspec.convert(given, kind)
+    except msgspec.ValidationError as error:
+        raise InvalidArgument(f"{where}: {str(error).replace('$.', '')}") from None
+
+
+def _table(given: Any, where: str) -> dict[str, Any]:
+    if not isinstance(given, dict):
+        raise InvalidArgument(f"{where} must be a table, such as [models.NAME] or [applications.NAME]")
+    return given
+
+
+def _check_keys(given: dict[str, Any], known: Collection[str], where: str) -> None:
+    for key, value in given.items():
+        if key not in known:
+            near = difflib.get_close_matches(key.lower(), known, 1, 0.5)
+            hint = f"do you mean {near[0]}? " if near else ""
+            if isinstance(value, dict) and not near:
+                hint = "put a name with a dot in quotes. "
+            raise InvalidArgument(f"{where} has no key {key[:80]!r}: {hint}Known are {', '.join(known)}")

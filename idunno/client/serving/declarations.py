@@ -1,0 +1,250 @@
+# idunno/client/serving/declarations.py: makes the cluster what a file says, and writes such a file.
+#
+# Rule 1: the file is read and compared as a whole before anything is changed.
+# Rule 2: models come before the applications that name them, and go after these. So a run that ends
+#         half-way leaves a cluster that works, and the next run does the rest.
+# Rule 3: what the file does not name stays. Pruning takes only what the caller owns.
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.ids import check_file_name, check_label
+from idunno.base.structs import AsDataclass
+from idunno.client.files.local_files import in_thread, replacing_aside
+from idunno.client.serving import cluster_file
+from idunno.client.serving.applications import Applications
+from idunno.client.serving.cluster_file import ClusterFile, ModelEntry
+from idunno.models.examples import example_or_path
+from idunno.models.kinds import FoundModel, entry_of, find_model, kind
+from idunno.scheduler.api.applications import (
+    APPLICATIONS,
+    STORED_MODEL,
+    Application,
+    ByVersion,
+    ListApplications,
+    ModelSettings,
+    StoredModel,
+)
+from idunno.sdfs.core.block_id import block_id
+
+RENUMBERED: Final = "Left out, because they name versions by number, and the fetched ones will be version 1:"
+
+
+class Change(msgspec.Struct, AsDataclass, frozen=True):
+    """A difference between the file and the cluster."""
+
+    action: str  # add | change | remove
+    kind: str  # model | application
+    name: str
+    what: str = ""
+
+
+class _Step(NamedTuple):
+    change: Change
+    do: Callable[[], Awaitable[object]]
+
+
+class Declarations(Applications):
+    async def apply(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        prune: bool = False,
+        dry_run: bool = False,
+        agreed: Callable[[list[Change]], bool] | None = None,
+    ) -> list[Change]:
+        """Make models and applications what a TOML file says, and return what had to change.
+
+        A second time nothing does. `prune` also removes those of your own that the file does not
+        name. Nothing changes with `dry_run`, or if `agreed` says no to the changes. Raises
+        InvalidArgument, OSError, and what `deploy` and `set_application` raise.
+
+        >>> await cluster.export("cluster.toml")
+        >>> await cluster.apply("cluster.toml", dry_run=True)
+        """
+        path = Path(path)
+        try:
+            file = cluster_file.read(await asyncio.to_thread(path.read_bytes))
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{path}: {error}") from None
+        steps = await self._steps(file, path.parent, prune=prune)
+        changes = [step.change for step in steps]
+        if (agreed is None or agreed(changes)) and not dry_run:
+            for step in steps:
+                await step.do()
+        return changes
+
+    async def export(
+        self, path: str | os.PathLike[str] | None = None, *, models: str | os.PathLike[str] | None = None
+    ) -> str:
+        """The models and applications as the text that `apply` takes.
+
+        It is also written to `path`. With `models` their files are fetched into that folder, so
+        that another cluster can take the text. There the versions begin at 1, so an application
+        whose numbers would mean other versions is only a comment. A trial is not part of it. Raises
+        OSError.
+
+        >>> text = await cluster.export()
+        """
+        entries, at_first_version = {}, set()
+        for info in await self.models():
+            stored, place, api = await self._ask(STORED_MODEL, ByVersion(info.model)), "", ""
+            if models is not None:
+                folder = Path(models) / f"{check_label('model', info.model)}-{stored.settings.version}"
+                await self._fetch_model(stored, folder)
+                place, api = await asyncio.to_thread(
+                    _as_deployed, folder, stored, info.runtime, Path(path or "").parent
+                )
+            entries[info.model] = _entry(stored.settings, place, api)
+            if stored.settings.version == 1:
+                at_first_version.add(info.model)
+        applications = {one.name: one for one in await self.applications() if not one.trial}
+        renumbered = {
+            name: applications.pop(name)
+            for name, one in list(applications.items())
+            if models is not None and _is_renumbered(one, at_first_version)
+        }
+        text = cluster_file.write(ClusterFile(entries, applications))
+        if renumbered:
+            lines = cluster_file.write(ClusterFile({}, renumbered)).split("\n")[:-1]
+            text += "\n" + "".join(f"# {line}".rstrip() + "\n" for line in (RENUMBERED, *lines))
+        if path is not None:
+            async with replacing_aside(Path(path)) as file:
+                await in_thread(file.write, text.encode())
+        return text
+
+    async def _fetch_model(self, stored: StoredModel, folder: Path) -> None:
+        for file in stored.files:
+            target = folder / check_file_name(file.path)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            await self.get(file.name, target, version=file.version)
+
+    async def _steps(self, file: ClusterFile, folder: Path, *, prune: bool) -> list[_Step]:
+        deployed = {info.model: info.state for info in await self.models()}
+        listed = await self.applications()
+        there = {one.name: one for one in listed if not one.trial}
+        trials = {one.name for one in listed if one.trial}
+        named = {variant.model for one in file.applications.values() for variant in one.variants()}
+        steps = []
+        for name, entry in file.models.items():
+            step = await self._model_step(name, entry, folder, deployed.get(name, ""), on_trial=name in trials)
+            steps += [step] if step is not None else []
+        renewed = {step.change.name for step in steps}
+        for name, application in file.applications.items():
+            before = cluster_file.application_fields(there[name]) if name in there else {}
+            what = _differences(before, cluster_file.application_fields(application))
+            if what or name not in there:
+                _check_models(application, there.get(name), {*deployed, *file.models})
+                for variant in application.variants():
+                    if variant.version and variant.model not in renewed:
+                        await self.model_settings(variant.model, variant.version)  # raises NotFound
+                change = Change("change" if name in there else "add", "application", name, what)
+                steps.append(_Step(change, partial(self.put_application, application, missing_models=True)))
+        if prune:
+            me = (await self._ask(APPLICATIONS, ListApplications())).asker
+            for name in sorted(there.keys() - file.applications.keys()):
+                if there[name].owner == me:
+                    steps.append(_Step(Change("remove", "application", name), partial(self.remove_application, name)))
+                else:
+                    named |= {variant.model for variant in there[name].variants()}
+            for name in sorted(deployed.keys() - file.models.keys() - named):
+                if (await self._ask(STORED_MODEL, ByVersion(name))).owner == me:
+                    steps.append(_Step(Change("remove", "model", name), partial(self.undeploy, name)))
+        return steps
+
+    async def _model_step(
+        self, name: str, entry: ModelEntry, folder: Path, state: str, *, on_trial: bool
+    ) -> _Step | None:
+        """`state`: of the model; "" if it is not deployed."""
+        if not state and not entry.path:
+            raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
+        path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
+        found = await asyncio.to_thread(find_model, path, entry.api) if entry.path else None
+        settings: dict[str, Any] = {
+            "workers": entry.workers,
+            "batch_size": entry.batch_size,
+            "weight": round(entry.weight, 3),
+            "workers_min": entry.min_workers,
+            "workers_max": entry.max_workers,
+        }
+        deploy = partial(self.deploy, name, path, api=entry.api, **settings)
+        if not state:
+            return _Step(Change("add", "model", name, entry.path), deploy)
+        stored = await self._ask(STORED_MODEL, ByVersion(name))
+        if found is not None and (state == "failed" or not await asyncio.to_thread(_is_stored, found, stored)):
+            what = f"a new version from {entry.path}" + (", which ends the trial" if on_trial else "")
+            return _Step(Change("change", "model", name, what), deploy)
+        wanted = ModelSettings(name, stored.settings.version, **settings)
+        what = _differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))
+        return _Step(Change("change", "model", name, what), partial(self.configure, wanted)) if what else None
+
+
+def _entry(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry:
+    limits = settings.workers_min, settings.workers_max
+    return ModelEntry(path, api, settings.workers, settings.batch_size, settings.weight, *limits)
+
+
+def _is_renumbered(application: Application, at_first_version: set[str]) -> bool:
+    """Whether it names a version that is another one where the fetched models are deployed."""
+    numbered = (variant for variant in application.variants() if variant.version)
+    return any(variant.version > 1 or variant.model not in at_first_version for variant in numbered)
+
+
+def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+    """Compares texts, because for Python 1, 1.0 and true are equal."""
+    found = []
+    for key in {**before, **after}:
+        old, new = (_shown(key, fields[key]) if key in fields else "" for fields in (before, after))
+        if old != new:
+            found.append(f"{key} = {new}" + (f" (was {old})" if old else "") if new else f"no {key} (was {old})")
+    return ", ".join(found)
+
+
+def _shown(key: str, value: Any) -> str:
+    if key == "latency_ms":  # the cluster keeps microseconds
+        value = round(float(value), 3)
+    return cluster_file.toml(dict(sorted(value.items())) if key == "labels" else value)
+
+
+def _check_models(application: Application, before: Application | None, models: set[str]) -> None:
+    """Raises NotFound for a model that is new to the application, and nowhere to be had."""
+    known = models | {variant.model for variant in (before.variants() if before is not None else ())}
+    for variant in application.variants():
+        if variant.model not in known:
+            raise NotFound(
+                f"application {application.name} asks {variant.model}, which is neither deployed nor in the file"
+            )
+
+
+def _as_deployed(folder: Path, stored: StoredModel, runtime: str, start: Path) -> tuple[str, str]:
+    """The path from `start` and the entry point by which the fetched files are this model again. It
+    was deployed as a folder, or as one of its files."""
+    entry, api = entry_of(folder, kind(runtime))
+    for path in (folder, entry, *(folder / file.path for file in stored.files[:1])):
+        for named in dict.fromkeys(("", api)):
+            with suppress(InvalidArgument):  # this is not the way
+                if _is_stored(find_model(path, named), stored):
+                    return os.path.relpath(path, start), named
+    return os.path.relpath(folder, start), api
+
+
+def _is_stored(found: FoundModel, stored: StoredModel) -> bool:
+    """Whether the version has exactly these files."""
+    blocks = {file.path: pieces for file, pieces in zip(stored.files, stored.blocks, strict=True)}
+    if blocks.keys() != {file.name for file in found.files}:
+        return False
+    for file in found.files:
+        with file.path.open("rb") if file.path is not None else io.BytesIO(file.content) as content:
+            if any(block_id(content.read(size)) != block for block, size in blocks[file.name]) or content.read(1):
+                return False
+    return True

@@ -1,0 +1,196 @@
+# idunno/client/serving/job_input.py: turns what a user gives as a job's input into one file of a kind that
+# workers can read.
+#
+# Rule 1: the suffix decides the kind. If there is no known suffix, the first bytes decide.
+# Rule 2: packing is streamed through a temporary file, so that memory does not grow with the input.
+# Rule 3: the same folder always gives the same bytes (sorted, not compressed, no times), so that
+#         its blocks are stored once.
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+import zipfile
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from types import MappingProxyType
+from typing import IO, Any, Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.files.local_files import unchanged_check
+from idunno.inputs.common.archive_names import PATHS_IN_COMMENTS, wanted
+from idunno.inputs.common.detection import HEAD_BYTES, PACKED, SUFFIXES, kind_of_bytes, kind_of_name
+
+STORED: Final = ("sdfs:", "idunno://")
+
+EPOCH: Final = (1980, 1, 1, 0, 0, 0)  # the first date that a zip can hold, so that equal content gives equal archives
+_COPY_BYTES: Final = 256 * 1024
+
+
+def kind_of_file(path: Path) -> str:
+    """The kind of a local file. Raises InvalidArgument, OSError."""
+    kind = kind_of_name(path.name) or _kind_inside(path)
+    if kind is None:
+        raise InvalidArgument(
+            f"{path} is not an input that this version reads: use {_known()}, or a folder of such images; if it is a table "
+            "in a text file, rename it to .csv"
+        )
+    return kind
+
+
+def stored_name(data: Any) -> str | None:
+    """The NAME in `sdfs:NAME` or `idunno://NAME`, a file that the cluster has already; None for
+    other inputs."""
+    if not isinstance(data, str):
+        return None
+    for prefix in STORED:
+        if data.startswith(prefix):
+            return data[len(prefix) :].lstrip("/")
+    return None
+
+
+def kind_of_stored(name: str) -> str:
+    """The kind of a file in SDFS, by its name alone. Raises InvalidArgument."""
+    kind = kind_of_name(name)
+    if kind is None:
+        raise InvalidArgument(
+            f"sdfs:{name} does not say what kind of input it is: its name must end in one of {_known()}"
+        )
+    return kind
+
+
+def _known() -> str:
+    return f"{', '.join(SUFFIXES)}, a table also with {PACKED}"
+
+
+def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:
+    """A zip of all files below `folder` except hidden ones, as an open temporary file at its
+    beginning.
+
+    The names are the paths relative to `folder`. They are sorted, and that is the order of the
+    queries.
+    Raises InvalidArgument when there is no picture (unless `any_files`), OSError.
+    """
+    members = [(path.relative_to(folder).as_posix(), path) for path in _files_below(folder)]
+    if not members:
+        raise InvalidArgument(f"{folder} contains no files: give a folder of images")
+    members.sort()
+    if not any_files:
+        _check_pictures(folder, [path for _, path in members])
+    return _zip(members)
+
+
+def _files_below(folder: Path) -> Iterator[Path]:
+    for root, directories, names in os.walk(folder, onerror=_raise):
+        directories[:] = [name for name in directories if not name.startswith(".")]
+        yield from filter(Path.is_file, (Path(root, name) for name in names if not name.startswith(".")))
+
+
+def files_read(inputs: Sequence[str]) -> Iterator[Path]:
+    """The local files that a job with these inputs reads. Raises OSError."""
+    for path in (Path(one) for one in inputs if stored_name(one) is None):
+        yield from _files_below(path) if path.is_dir() else [path]
+
+
+def _check_pictures(folder: Path, paths: Sequence[Path]) -> None:
+    """Raises InvalidArgument if none of the files in `folder` is a picture."""
+    kinds = [(path, kind_of_name(path.name)) for path in paths]
+    if any(kind == "image" for _, kind in kinds):
+        return
+    if any(kind is None and _kind_inside(path) == "image" for path, kind in kinds):
+        return
+    inputs = [path for path, kind in kinds if kind is not None]
+    if not inputs:
+        raise InvalidArgument(
+            f"{folder} contains no images, only {paths[0].name}: give a folder of images, or use {_known()}"
+        )
+    if len(inputs) > 1 and all(path.name.lower().endswith(".txt") for path in inputs):
+        raise InvalidArgument(
+            f"{folder} contains {len(inputs)} text files, and no images: put the texts into one .txt file, one a line, or "
+            "give them to cluster.infer in Python as a list of str"
+        )
+    names = ", ".join(str(path.relative_to(folder)) for path in inputs[:5])
+    more = f" and {len(inputs) - 5} more" if len(inputs) > 5 else ""
+    raise InvalidArgument(f"{folder} contains no images, only {names}{more}: give one of these files, e.g. {inputs[0]}")
+
+
+def _kind_inside(path: Path) -> str | None:
+    with open(path, "rb") as file:
+        return kind_of_bytes(file.read(HEAD_BYTES))
+
+
+def pack_paths(paths: Sequence[str | os.PathLike[str]]) -> IO[bytes]:
+    """A zip of these files in the given order. The name of each query is its path as it was
+    given."""
+    if not paths:
+        raise InvalidArgument("the list of paths is empty: give at least one image")
+    members: list[tuple[str, Path]] = []
+    seen: set[str] = set()
+    comments: dict[str, str] = {}
+    for place, given in enumerate(paths):
+        name = os.fspath(given)
+        if kind_of_name(name) not in (None, "image"):
+            raise InvalidArgument(f"{name} is not an image: a list of paths names images; give other files one by one")
+        if name in seen or not wanted(name):
+            name = f"{place}-{Path(given).name}"
+            while name in seen:
+                name = f"{place}-{name}"
+            comments[name] = os.fspath(given)
+        seen.add(name)
+        members.append((name, Path(given)))
+    return _zip(members, comments)
+
+
+def pack_array(array: Any) -> IO[bytes]:
+    """A numpy array (or nested lists of numbers) as .npy; its first axis counts the queries. Raises
+    InvalidArgument."""
+    import numpy  # imported here, because a program that has arrays has loaded it already
+
+    try:
+        rows = numpy.asarray(array)
+        if rows.dtype.hasobject or rows.ndim == 0:
+            raise ValueError(f"dtype {rows.dtype} with {rows.ndim} axes")
+    except ValueError as error:
+        raise InvalidArgument(f"this is not an array of numbers with one row a query: {error}") from None
+    file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
+    try:
+        numpy.save(file, rows, allow_pickle=False)
+        file.seek(0)
+    except BaseException:
+        file.close()
+        raise
+    return file
+
+
+def is_array(value: Any) -> bool:
+    return hasattr(value, "__array_interface__") or hasattr(value, "__array__")
+
+
+def _zip(members: Sequence[tuple[str, Path]], comments: Mapping[str, str] = MappingProxyType({})) -> IO[bytes]:
+    file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
+    try:
+        with zipfile.ZipFile(file, "w", zipfile.ZIP_STORED) as archive:
+            if comments:
+                archive.comment = PATHS_IN_COMMENTS
+            for name, path in members:
+                try:
+                    comment = comments.get(name, "").encode()
+                    name.encode()
+                except UnicodeEncodeError:
+                    raise InvalidArgument(f"{name!r} is not valid Unicode: rename the file") from None
+                entry = zipfile.ZipInfo(name, EPOCH)
+                entry.external_attr = 0o644 << 16
+                entry.comment = comment
+                with open(path, "rb") as source, archive.open(entry, "w", force_zip64=True) as target:
+                    check = unchanged_check(source)
+                    shutil.copyfileobj(source, target, _COPY_BYTES)
+                    check()
+        file.seek(0)
+    except BaseException:
+        file.close()
+        raise
+    return file
+
+
+def _raise(error: OSError) -> None:
+    raise error

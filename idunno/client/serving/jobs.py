@@ -1,0 +1,542 @@
+# idunno/client/serving/jobs.py: jobs from input to results.
+#
+# Rule 1: the client makes the job's id before it sends anything, so that a retry finds the job.
+# Rule 2: results come in input order, with one line for each query. It is a line from the file of a
+#         finished task, or an error line if there is none (the task failed, the job was cancelled).
+# Rule 3: the reasons for failed queries are read from the first parts that hold errors, never from
+#         all of a large job.
+# Rule 4: memory is bounded. Only a few parts are fetched ahead, and a part goes to a temporary file
+#         when it is larger than SPOOL_BYTES.
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import tempfile
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextlib import aclosing
+from pathlib import Path
+from typing import IO, Any, Final, Protocol
+
+import msgspec
+
+from idunno.base.errors import Corrupt, DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady
+from idunno.client.connection.base import JOB_S, POLL_PAUSE_S, TRANSFER_S, Deadline, new_request
+from idunno.client.files.sources import local_path
+from idunno.client.files.transfer import sink_of
+from idunno.client.serving.failures import FinishedJob, by_reason, errors_in
+from idunno.client.serving.job_input import kind_of_stored, stored_name
+from idunno.client.serving.models import Models, shortened
+from idunno.client.serving.python_input import open_path, open_value
+from idunno.features.doctor.client import join_trace
+from idunno.scheduler.api.calls import (
+    CANCEL,
+    FORGET,
+    GET_JOB,
+    GET_MODEL,
+    JOB_ID_CHARS,
+    JOBS,
+    MODELS,
+    OUTPUTS,
+    SUBMIT,
+    GetJob,
+    GetModel,
+    JobInfo,
+    JobRequest,
+    ListJobs,
+    ListModels,
+    ModelInfo,
+    OutputInfo,
+    Submit,
+)
+from idunno.sdfs.core.api import STAT, FileInfo, Stat
+from idunno.sdfs.core.block_id import block_id
+
+A_TEXT_IN_A_LIST: Final = "a str is taken as a local path; to ask about the text itself, give it in a list"
+FINISHED: Final = frozenset({"success", "failed", "cancelled"})
+FETCH_AHEAD: Final = 4
+"""The number of parts that are fetched at once, which hides the round trips of small ones."""
+SPOOL_BYTES: Final = 4 * 1024 * 1024
+"""The most that one part takes in memory. At most FETCH_AHEAD + 1 parts are there at once."""
+BATCH_BYTES: Final = 64 * 1024
+"""The size of the batches in which results are handed on. To hand a single one from thread to
+thread costs 0.5 ms."""
+LINE_BYTES_MAX: Final = 64 * 1024 * 1024
+"""The limit for one query's output as JSON. A longer one is refused, because it could fill the
+memory."""
+STANDS_S: Final = 2.0
+"""A long poll ends when the job changes, but not when the reason for its waiting changes. The user
+learns of a new reason at most this much later."""
+PAGES_LOOKED_AT: Final = 10
+"""How many pages of a finished job's parts are searched for errors. They list about 70,000
+tasks."""
+FILES_LOOKED_AT: Final = 16
+LOOKED_AT_BYTES_MAX: Final = 16 * 1024 * 1024
+"""The limit for all of those files together. It takes a second over a slow line."""
+
+log = logging.getLogger("idunno.client")
+
+
+class HasId(Protocol):
+    """A Job, of this file or of sync.py."""
+
+    @property
+    def id(self) -> str: ...
+
+
+def _id_of(job: str | HasId) -> str:
+    return job if isinstance(job, str) else job.id
+
+
+def _input_name(job: str) -> str:
+    return f".idunno/jobs/{job}/input"
+
+
+def _has_content(path: Path, stored: FileInfo) -> bool:
+    if path.stat().st_size != stored.size:
+        return False
+    with path.open("rb") as file:
+        if stored.content is not None:
+            return file.read() == stored.content
+        return all(block_id(file.read(block.size)) == block.block for block in stored.blocks)
+
+
+class Job:
+    """A submitted job."""
+
+    def __init__(self, cluster: Jobs, info: JobInfo) -> None:
+        self._cluster = cluster
+        self.id = info.job
+        self.model = info.model
+        self._heard = info
+
+    def __repr__(self) -> str:
+        """The job as last heard of. This does not ask the cluster."""
+        heard = self._heard
+        counts = f" {heard.done}/{heard.queries}" if heard.queries else ""
+        errors = f", {heard.errors} with an error" if heard.errors else ""
+        return f"<Job {self.id[:8]} {heard.state}{counts}{errors}>"
+
+    def _hear(self, info: JobInfo) -> JobInfo:
+        if info.note and not self._heard.note:  # once
+            log.warning("job %s: %s", self.id[:8], info.note)
+        self._heard = info
+        return info
+
+    async def info(self) -> JobInfo:
+        """Tell the job's state and how many queries are answered.
+
+        >>> (await job.info()).done
+        """
+        return self._hear(await self._cluster.job(self.id))
+
+    async def wait(self, progress: Callable[[JobInfo], None] | None = None) -> FinishedJob:
+        """Wait until the job is finished, in whatever way; `progress` hears of every change.
+
+        `failures` of the answer says why queries failed.
+        Raises DeadlineExceeded; the job goes on.
+
+        >>> (await job.wait()).state
+        """
+
+        def heard(info: JobInfo) -> None:
+            self._hear(info)
+            if progress is not None:
+                progress(info)
+
+        return await self._cluster.wait(self.id, heard)
+
+    def results(self) -> AsyncGenerator[dict[str, Any], None]:
+        """Give each query's result in input order, as soon as it is there.
+
+        A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises
+        ModelFailed if the input could not be read.
+
+        >>> async for row in job.results():
+        ...     print(row["query"], row.get("output"), row.get("error"))
+        """
+        return self._cluster.results(self.id, self._hear)
+
+    def _result_batches(self) -> AsyncGenerator[list[dict[str, Any]], None]:
+        return self._cluster._result_batches(self.id, self._hear)
+
+    async def cancel(self) -> JobInfo:
+        """Stop the job. What is answered already stays.
+
+        >>> await job.cancel()
+        """
+        return self._hear(await self._cluster.cancel(self.id))
+
+    async def forget(self) -> None:
+        """Delete the finished job with its input and results. Raises NotFound, Conflict.
+
+        >>> await job.forget()
+        """
+        await self._cluster.forget(self.id)
+
+
+class Jobs(Models):
+    async def infer(
+        self,
+        model: str,
+        data: Any,
+        *,
+        batch_size: int = 0,
+        sent: Callable[[int, int], None] | None = None,
+    ) -> Job:
+        """Send `data` and have the model answer each query in it, as a job.
+
+        `data` is a path (a file, or a folder of images), "sdfs:NAME" or "idunno://NAME" for a
+        stored file, or what a program has in memory: an array or tensor whose first axis counts
+        the queries, a table of pandas, polars or pyarrow, rows as lists or dicts, a dict of arrays
+        by input, a picture, or a list of pictures, of image paths, or of texts if the model takes
+        text. The job is safe once this returns: its whole input is stored. Raises NotFound,
+        NotReady (the model is not deployed, with the reason), InvalidArgument, OSError.
+
+        >>> job = await cluster.infer("digits", "digits.zip")
+        >>> job = await cluster.infer("digits", ["a.png", "b.png"], batch_size=64)
+        >>> job = await cluster.infer("iris", [{"petal_length": 1.4, "petal_width": 0.2}])
+        """
+        deadline = self._deadline(TRANSFER_S)
+        stored = stored_name(data)
+        if stored is not None:
+            kind_of_stored(stored)
+        elif isinstance(data, (str, os.PathLike)):
+            with local_path(data, A_TEXT_IN_A_LIST) as path:
+                path.stat()  # before the model is asked about, so that a typing mistake is named first
+        serving = await self._check_deployed(model, deadline)
+        job = new_request()
+        if stored is not None:
+            kind = kind_of_stored(stored)
+            found = await self._ask(STAT, Stat(stored), deadline)
+            name, version = stored, found.versions[0].version
+        else:
+            if isinstance(data, (str, os.PathLike)):
+                any_files = await self._takes_files(serving, deadline)
+                file, kind = await asyncio.to_thread(open_path, Path(data), any_files=any_files)
+            else:
+                contract = await self._stored_contract(serving, deadline)
+                file, kind = await asyncio.to_thread(open_value, data, contract)
+            name = _input_name(job)
+            with file:
+                put = await self._put_file(file, name, deadline=deadline, system=True, progress=sent)
+            version = put.version
+        try:
+            info = await self._ask(SUBMIT, Submit(job, model, name, version, kind, batch_size), deadline)
+        except IdunnoError as error:
+            if stored is None:
+                await self._discard(name, error)
+            raise
+        await join_trace(self.session, job)
+        return Job(self, info)
+
+    async def _check_deployed(self, model: str, deadline: Deadline) -> ModelInfo:
+        try:
+            info = await self._ask(GET_MODEL, GetModel(model), deadline)
+        except NotFound:
+            known = sorted(found.model for found in (await self._ask(MODELS, ListModels(), deadline)).models)
+            names = ", ".join(known[:20]) if known else "none"
+            raise NotFound(
+                f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`"
+            ) from None
+        if info.state != "deployed":
+            why = f" ({shortened(info.reason)})" if info.reason else ""
+            state = "has failed" if info.state == "failed" else f"is {info.state}"
+            raise NotReady(f"model {model} {state}{why}: see `idunno explain {model}`")
+        return info
+
+    async def jobs(self, *, all: bool = False) -> list[JobInfo]:
+        """List the caller's jobs, or everybody's, as submitted.
+
+        >>> [row.job for row in await cluster.jobs() if row.state == "running"]
+        """
+        return (await self._ask(JOBS, ListJobs(all))).jobs
+
+    async def job(self, job: str | HasId) -> JobInfo:
+        """Tell a job's state and how many queries are answered.
+
+        `job` is a Job, its id or the beginning of that, as in all methods that take a job. Raises
+        NotFound, InvalidArgument.
+
+        >>> (await cluster.job(job.id)).state
+        """
+        return await self._ask(GET_JOB, GetJob(_id_of(job)))
+
+    async def cancel(self, job: str | HasId) -> JobInfo:
+        """Stop a job. What is answered already stays. Raises NotFound.
+
+        >>> await cluster.cancel(job.id)
+        """
+        return await self._ask(CANCEL, JobRequest(await self._whole(job), new_request()))
+
+    async def forget(self, job: str | HasId) -> str:
+        """Delete a finished job with its input and results. Returns its whole id.
+
+        Raises NotFound, Conflict.
+
+        >>> await cluster.forget(job.id)
+        """
+        whole = await self._whole(job)
+        await self._ask(FORGET, JobRequest(whole, new_request()))
+        return whole
+
+    async def _whole(self, job: str | HasId) -> str:
+        """The full id that begins with `job`, so that a repeated change is about the same job."""
+        begun = _id_of(job)
+        return begun if len(begun) >= JOB_ID_CHARS else (await self.job(begun)).job
+
+    async def _is_input_of(self, job: str, path: Path) -> bool:
+        """Whether the local file has the content that was uploaded as the job's input."""
+        if not await asyncio.to_thread(path.is_file):
+            return False
+        name = _input_name(await self._whole(job))
+        try:
+            stored = (await self._ask(STAT, Stat(name))).versions[0]
+        except NotFound:  # the job was given a stored file
+            return False
+        return await asyncio.to_thread(_has_content, path, stored)
+
+    async def outputs(self, job: str | HasId) -> list[OutputInfo]:
+        """List the stored files with the results, one for each finished task, in input order.
+
+        >>> [row.name for row in await cluster.outputs(job.id)]
+        """
+        found: list[OutputInfo] = []
+        while True:
+            answer = await self._ask(OUTPUTS, JobRequest(_id_of(job), first=found[-1].last if found else 0))
+            found += answer.outputs
+            if not answer.more or not answer.outputs:
+                return found
+
+    async def wait(self, job: str | HasId, progress: Callable[[JobInfo], None] | None = None) -> FinishedJob:
+        """Wait until a job is finished, in whatever way; `progress` hears of every change.
+
+        It also hears of what the job waits for.
+        Raises NotFound, DeadlineExceeded; the job goes on.
+
+        >>> (await cluster.wait(job.id)).errors
+        """
+        deadline = self._deadline(JOB_S)
+        info = await self._ask(GET_JOB, GetJob(_id_of(job)), deadline)
+        while True:
+            if progress is not None:
+                progress(info)
+            if info.state in FINISHED:
+                return await self._finished(info, deadline)
+            info = await self._changed(info, deadline)
+
+    async def _finished(self, info: JobInfo, deadline: Deadline) -> FinishedJob:
+        errors: Counter[str] = Counter()
+        if info.errors or info.tasks.failed:
+            try:
+                await self._count_errors(info.job, errors, deadline)
+            except IdunnoError as error:  # the job is finished in any case
+                unknown = info.queries - info.done + info.errors - errors.total()
+                errors[f"the reason cannot be read: {error}"] += unknown
+        failures = by_reason(errors) if errors else []
+        finished = FinishedJob(**msgspec.structs.asdict(info), failures=failures)
+        return finished.with_results(lambda: self.results(info.job))
+
+    async def _count_errors(self, job: str, errors: Counter[str], deadline: Deadline) -> None:
+        """Add failed queries to `errors`, by reason and in input order, as far as rule 3 allows."""
+        first, files, left_bytes = 0, FILES_LOOKED_AT, LOOKED_AT_BYTES_MAX
+        for _ in range(PAGES_LOOKED_AT):
+            answer = await self._ask(OUTPUTS, JobRequest(job, first=first), deadline)
+            for part in answer.outputs:
+                if part.error:
+                    errors[part.error] += part.last - part.first
+                elif part.errors and part.size <= left_bytes:
+                    left_bytes -= part.size
+                    files -= 1
+                    with await self._fetch(part, deadline) as file:
+                        errors.update(errors_in(file))
+                if not files:
+                    return
+            if not answer.more or not answer.outputs:
+                return
+            first = answer.outputs[-1].last
+
+    async def _changed(self, info: JobInfo, deadline: Deadline) -> JobInfo:
+        """Wait for news about the job. If it stands still, return what is known already."""
+        new = await self._poll(GET_JOB, lambda wait_s: GetJob(info.job, min(wait_s, STANDS_S), info), deadline)
+        if new is None:
+            raise DeadlineExceeded(
+                f"job {info.job} is {info.state} after {deadline.total_s:g} s, {info.done} of {info.queries} queries "
+                f"answered; it goes on: see `idunno results {info.job}`"
+            )
+        if msgspec.structs.replace(new, seconds=info.seconds) == info:  # nothing but the time has changed
+            await asyncio.sleep(POLL_PAUSE_S)
+        return new
+
+    async def results(
+        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
+    ) -> AsyncGenerator[dict[str, Any], None]:
+        """Give each query's result in input order, as soon as it is there.
+
+        A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises NotFound,
+        ModelFailed (the input could not be read).
+
+        >>> async for row in cluster.results(job.id):
+        ...     print(row["query"], row.get("output"), row.get("error"))
+        """
+        async with aclosing(self._result_batches(job, progress)) as batches:
+            async for rows in batches:
+                for row in rows:
+                    yield row
+
+    async def _result_batches(
+        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
+    ) -> AsyncGenerator[list[dict[str, Any]], None]:
+        """The same rows as `results`, in batches of those that are there, up to BATCH_BYTES."""
+        last: JobInfo | None = None
+
+        def heard(info: JobInfo) -> None:
+            nonlocal last
+            last = info
+            if progress is not None:
+                progress(info)
+
+        async with aclosing(self._line_batches(job, heard)) as batches:
+            async for lines in batches:
+                yield [msgspec.json.decode(line) for line in lines]
+        if last is not None and last.state == "failed" and not last.queries:
+            # There is no row that could have the error.
+            raise ModelFailed(f"job {last.job} failed: {last.reason}")
+
+    async def result_lines(
+        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
+    ) -> AsyncGenerator[bytes, None]:
+        """The results as JSON lines, each with its newline.
+
+        It waits for what is not there yet, and `progress` hears why.
+        """
+        async with aclosing(self._line_batches(job, progress)) as batches:
+            async for lines in batches:
+                for line in lines:
+                    yield line
+
+    async def _line_batches(
+        self, job: str | HasId, progress: Callable[[JobInfo], object] | None
+    ) -> AsyncGenerator[list[bytes], None]:
+        deadline = self._deadline(JOB_S)
+        async with aclosing(self._runs(_id_of(job), deadline, progress)) as runs:
+            async for run in runs:
+                async with aclosing(self._run_lines(run, deadline)) as batches:
+                    async for lines in batches:
+                        yield lines
+
+    async def _runs(
+        self, job: str, deadline: Deadline, progress: Callable[[JobInfo], object] | None
+    ) -> AsyncGenerator[list[OutputInfo], None]:
+        """The job's parts in input order without gaps, as they become available.
+
+        In a finished job, the gaps are filled with errors.
+        """
+        first = 0  # the first query not yet given out
+        while True:
+            answer = await self._ask(OUTPUTS, JobRequest(job, first=first), deadline)
+            info = answer.job
+            finished = info.state in FINISHED
+            more = answer.more and bool(answer.outputs)
+            until = answer.outputs[-1].last if more else info.queries
+            run = _run_from(first, answer.outputs, info if finished else None, until)
+            if run:
+                first = run[-1].last
+                yield run
+            if more and run:
+                continue  # the next page may hold parts that are done already
+            if finished:
+                if progress is not None:
+                    progress(info)
+                return
+            new = await self._changed(info, deadline)
+            if progress is not None:
+                progress(new)
+
+    async def _run_lines(self, run: Sequence[OutputInfo], deadline: Deadline) -> AsyncGenerator[list[bytes], None]:
+        waiting: deque[tuple[OutputInfo, asyncio.Task[IO[bytes]] | None]] = deque()
+        todo = deque(run)
+        try:
+            while todo or waiting:
+                while todo and len(waiting) < FETCH_AHEAD:
+                    part = todo.popleft()
+                    waiting.append((part, asyncio.create_task(self._fetch(part, deadline)) if part.name else None))
+                part, task = waiting.popleft()
+                if task is None:
+                    for batch in _batches(_error_lines(part)):
+                        yield batch
+                    continue
+                with await task as file:
+                    for batch in _batches(_lines_of(file, part.name)):
+                        yield batch
+        finally:
+            tasks = [task for _, task in waiting if task is not None]
+            for task in tasks:
+                task.cancel()
+            for outcome in await asyncio.gather(*tasks, return_exceptions=True):
+                if not isinstance(outcome, BaseException):
+                    outcome.close()
+
+    async def _fetch(self, part: OutputInfo, deadline: Deadline) -> IO[bytes]:
+        """One part's content, at its beginning."""
+        file = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 - handed to the caller
+        try:
+            await self._get_file(part.name, sink_of(file), deadline=deadline)
+            file.seek(0)
+        except BaseException:
+            file.close()
+            raise
+        return file
+
+
+def _lines_of(file: IO[bytes], name: str) -> Iterator[bytes]:
+    """The lines of a part, each with its newline."""
+    while line := file.readline(LINE_BYTES_MAX):
+        if len(line) == LINE_BYTES_MAX:
+            raise Corrupt(f"{name} has a line of more than {LINE_BYTES_MAX} bytes: fetch it with `get`")
+        yield line if line.endswith(b"\n") else line + b"\n"
+
+
+def _error_lines(part: OutputInfo) -> Iterator[bytes]:
+    for query in range(part.first, part.last):
+        yield msgspec.json.encode({"query": query, "error": part.error}) + b"\n"
+
+
+def _batches(lines: Iterator[bytes]) -> Iterator[list[bytes]]:
+    """Group the lines. A batch ends with the line that brings it to BATCH_BYTES."""
+    batch: list[bytes] = []
+    size = 0
+    for line in lines:
+        batch.append(line)
+        size += len(line)
+        if size >= BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+def _run_from(first: int, outputs: Sequence[OutputInfo], finished: JobInfo | None, until: int) -> list[OutputInfo]:
+    """The parts that follow from query `first` on without a gap.
+
+    In a `finished` job, each gap up to `until` becomes a part whose error is the job's reason.
+    """
+    run: list[OutputInfo] = []
+    for part in sorted(outputs, key=lambda part: part.first):
+        if part.last <= first or not (part.name or part.error):
+            continue  # given out before, or not done yet
+        if part.first != first:
+            if finished is None:
+                break
+            run.append(_gap(first, part.first, finished))
+        run.append(part)
+        first = part.last
+    if finished is not None and first < until:
+        run.append(_gap(first, until, finished))
+    return run
+
+
+def _gap(first: int, last: int, job: JobInfo) -> OutputInfo:
+    why = f"job {job.state}: {job.reason}" if job.reason else f"job {job.state}"
+    return OutputInfo(task=-1, first=first, last=last, error=why)

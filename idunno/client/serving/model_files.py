@@ -1,0 +1,47 @@
+# idunno/client/serving/model_files.py: stores the files of a model that a user deploys. Its kind says which
+# these are (models/kinds).
+from __future__ import annotations
+
+import io
+from collections.abc import Sequence
+from functools import partial
+
+from idunno.base.errors import IdunnoError
+from idunno.base.ids import check_file_name
+from idunno.client.connection.base import Deadline
+from idunno.client.files.transfer import Progress, Tally, several
+from idunno.client.serving.signatures import Contracts
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.interface import ModelFile
+from idunno.scheduler.api.calls import FileVersion
+
+
+class ModelFiles(Contracts):
+    async def _put_model(
+        self, model: str, request: str, found: FoundModel, deadline: Deadline, progress: Progress | None
+    ) -> list[FileVersion]:
+        """Store all files of a model, or none."""
+        tally = Tally(progress, sum(file.size for file in found.files))
+        names = [check_file_name(f".idunno/models/{model}/{request}/{file.name}", system=True) for file in found.files]
+
+        async def put(file: ModelFile, name: str) -> FileVersion:
+            part = tally.part()
+            if file.path is None:
+                answer = await self._put_file(
+                    io.BytesIO(file.content), name, deadline=deadline, system=True, progress=part
+                )
+            else:
+                answer = await self._put_path(file.path, name, deadline=deadline, system=True, progress=part)
+            return FileVersion(path=file.name, name=name, version=answer.version)
+
+        todo = [(file.size, partial(put, file, name)) for file, name in zip(found.files, names, strict=True)]
+        try:
+            return await several(todo)
+        except BaseException:  # no deploy names these files yet, so all can go
+            if len(names) > 1:
+                await several((0, partial(self._discard, name)) for name in names)
+            raise
+
+    async def _discard_model(self, files: Sequence[FileVersion], error: IdunnoError) -> None:
+        """Delete a model's files after `error` refused its deploy."""
+        await several((0, partial(self._discard, file.name, error)) for file in files)

@@ -1,0 +1,348 @@
+# idunno/client/serving/python_input.py: turns arrays, tables, lists, dicts and pictures of Python programs
+# into one file that workers can read.
+#
+# Rule 1: a value means what the same data means in a file. Numbers become .npy, rows with names or
+#         text become JSON, and pictures an archive.
+# Rule 2: Pillow, torch and the libraries of tables are known by their methods, never imported.
+# Rule 3: what cannot be sent, or could mean two things, is refused before anything is sent. The
+#         error says what to give instead.
+from __future__ import annotations
+
+import io
+import logging
+import os
+import tempfile
+import zipfile
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from itertools import islice
+from pathlib import Path
+from typing import IO, Any, Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.serving.job_input import EPOCH, is_array, kind_of_file, pack_array, pack_folder, pack_paths
+from idunno.client.serving.tables import (
+    MemoryTable,
+    cells_of,
+    check_names,
+    checked_table,
+    is_whole,
+    table_of,
+    write_line,
+)
+from idunno.inputs.common.archive_names import NUMBERED
+from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
+from idunno.models.columns import by_place
+from idunno.models.signature import JSON, TEXT, TOKENS, Contract, row_size, takes_files
+
+ITEMS_MAX: Final = 1_000_000
+"""The most that a generator may give. Archives of pictures have the same limit."""
+PNG_MODES: Final = ("1", "L", "LA", "P", "RGB", "RGBA", "I;16")
+"""Pillow's kinds of pictures that PNG keeps as they are. TIFF keeps the others."""
+
+log = logging.getLogger("idunno.client")
+
+
+def open_path(path: Path, *, any_files: bool = False) -> tuple[IO[bytes], str]:
+    """A file or folder as an open file, and its kind. `any_files`: the model takes files of any
+    kind, so they go as pictures do. Raises InvalidArgument, OSError."""
+    if path.is_dir():
+        return pack_folder(path, any_files=any_files), "zip"
+    kind = (kind_of_name(path.name) or "image") if any_files else kind_of_file(path)
+    return open(path, "rb"), kind
+
+
+def open_value(data: Any, contract: Contract | None) -> tuple[IO[bytes], str]:
+    """`data` as an open file, and its kind. `contract` is that of the model, if it has one.
+
+    Raises InvalidArgument, OSError.
+    """
+    if _is_picture(data):
+        return io.BytesIO(_picture(data)), "image"
+    if isinstance(data, (bytes, bytearray, memoryview)):
+        return io.BytesIO(data), "image" if takes_files(contract) else _kind_of_content(data)
+    data = _by_name(data)
+    if isinstance(data, Mapping):
+        return _pack_mapping(data, contract)
+    table = table_of(data)
+    if table is not None:
+        return _pack_table(table, contract)
+    if hasattr(data, "to_list") or hasattr(data, "to_pylist"):
+        return _pack_column(data, contract)
+    data = _as_array(data)
+    if is_array(data):
+        return _pack_array(data, contract)
+    if isinstance(data, Sequence):
+        return _pack_list(data, contract)
+    why = _why_not(data)
+    if why:
+        raise InvalidArgument(f"{type(data).__name__} cannot be an input: {why}")
+    items = list(islice(data, ITEMS_MAX + 1))  # a generator
+    if len(items) > ITEMS_MAX:
+        raise InvalidArgument(f"the generator gives more than {ITEMS_MAX:,} items: give a list, or store a file")
+    return _pack_list(items, contract)
+
+
+def _why_not(data: Any) -> str:
+    """What to give instead of `data`; "" if it gives items one after another."""
+    if hasattr(data, "read"):
+        return "give the path of the file"
+    if isinstance(data, Set):
+        return "it has no order; give a list"
+    if hasattr(data, "toarray"):  # scipy's sparse matrices
+        return "give its toarray()"
+    for method in ("collect", "compute"):  # tables of polars and dask that are not worked out yet
+        if hasattr(data, method):
+            return f"give its {method}()"
+    if not isinstance(data, Iterable):
+        return "give a path, a list of image paths, pictures or rows, a table or an array"
+    return ""
+
+
+# -- pictures --------------------------------------------------------------------------------------
+
+
+def _is_picture(value: Any) -> bool:
+    return hasattr(value, "getbands") and hasattr(value, "save")  # Pillow's Image
+
+
+def _picture(image: Any) -> bytes:
+    file = io.BytesIO()
+    kind = "PNG" if image.mode in PNG_MODES else "TIFF"
+    try:
+        # The pixels of a photo may lie on their side. Its EXIF data say so, and travel along.
+        image.save(file, kind, exif=image.getexif(), **({"compress_level": 1} if kind == "PNG" else {}))
+    except (OSError, ValueError, KeyError) as error:
+        raise InvalidArgument(
+            f"a picture of mode {image.mode} cannot be sent ({error}): give picture.convert('RGB')"
+        ) from None
+    return file.getvalue()
+
+
+def _kind_of_content(content: bytes | bytearray | memoryview) -> str:
+    kind = kind_of_bytes(bytes(content[:HEAD_BYTES]))
+    if kind is None:
+        raise InvalidArgument(
+            f"these {len(content):,} bytes are not a picture that this version knows: give the file's path, or text as a "
+            "list of str"
+        )
+    return kind
+
+
+def _pack_pictures(items: Sequence[Any]) -> tuple[IO[bytes], str]:
+    """An archive of pictures. Each query is named by its place in the list."""
+    for place, item in enumerate(items):
+        if not (_is_picture(item) or isinstance(item, bytes)):
+            raise InvalidArgument(
+                f"item {place} of the list is of type {type(item).__name__}, but others are pictures: give only pictures, "
+                "or only paths"
+            )
+
+    def write(file: IO[bytes]) -> None:
+        with zipfile.ZipFile(file, "w", zipfile.ZIP_STORED) as archive:
+            archive.comment = NUMBERED
+            for place, item in enumerate(items):
+                content = item if isinstance(item, bytes) else _picture(item)
+                archive.writestr(zipfile.ZipInfo(str(place), EPOCH), content)
+
+    return _packed(write), "zip"
+
+
+# -- numbers and text ------------------------------------------------------------------------------
+
+
+def _as_array(value: Any) -> Any:
+    """A tensor of torch as an array, wherever it lies; other values as they are."""
+    if not (hasattr(value, "detach") and hasattr(value, "cpu")):
+        return value
+    tensor = value.detach().cpu()
+    # numpy has no bfloat16.
+    return (tensor.float() if "bfloat16" in str(tensor.dtype) else tensor).numpy()
+
+
+def _pack_array(array: Any, contract: Contract | None) -> tuple[IO[bytes], str]:
+    import numpy
+
+    rows = array if isinstance(array, numpy.ma.MaskedArray) else numpy.asarray(array)
+    if rows.ndim == 1 and rows.dtype.names:
+        names = list(rows.dtype.names)
+        return _pack_table(checked_table(names, [rows[name] for name in names]), contract)
+    if rows.ndim and (rows.dtype.kind in "OT" or numpy.ma.is_masked(rows)):
+        # The list has None for masked values.
+        return _pack_list(rows.tolist(), contract)
+    if rows.dtype.kind not in "biufUO":
+        raise InvalidArgument(f"an array of {rows.dtype} cannot be an input: give numbers or text, array.astype(...)")
+    return pack_array(rows), "npy"
+
+
+def _pack_table(table: MemoryTable, contract: Contract | None) -> tuple[IO[bytes], str]:
+    for_text = contract is not None and _takes_text(contract)
+    places = table.names is None or contract is None or _takes_places(contract, len(table.columns))
+    numbers = table.numbers() if places and not for_text else None
+    if numbers is None and contract is not None and any(port.meaning == "picture" for port in contract.inputs):
+        raise InvalidArgument("the model takes pictures: give the column with their paths, such as table['path']")
+    if numbers is not None:
+        if contract is not None and len(table.names or ()) > 1 and (note := by_place(table.names or ())):
+            log.warning("%s", note)
+        return pack_array(numbers), "npy"
+    return _packed(lambda file: table.write(file, for_text=for_text)), "jsonl"
+
+
+def _pack_column(column: Any, contract: Contract | None) -> tuple[IO[bytes], str]:
+    """A column of a table has one query in each cell. A row of pandas is of the same type, but its
+    cells have the columns' names."""
+    if contract is not None and _values_wanted(contract) != 1 and isinstance(row := _by_label(column), dict):
+        return _pack_mapping(row, contract)
+    name = getattr(column, "name", None)
+    if contract is not None and name and isinstance(name, str) and 1 < len(column) == _values_wanted(contract):
+        # Its reader would take so many numbers for one row.
+        raise InvalidArgument(
+            f"the column {name!r} has one value for each query, the model wants {len(column)}: give the table, or "
+            "column.to_list() if these are the values of one query"
+        )
+    numbers = checked_table(None, [column]).numbers()
+    for_text = contract is not None and _takes_text(contract)
+    if numbers is not None and not for_text:
+        return pack_array(numbers[:, 0]), "npy"
+    return _pack_list(cells_of(column, 0, len(column), as_whole=for_text and is_whole(column)), contract)
+
+
+def _pack_mapping(data: Mapping[Any, Any], contract: Contract | None) -> tuple[IO[bytes], str]:
+    """One row by name, or columns or inputs by name."""
+    import numpy
+
+    if not data:
+        raise InvalidArgument("the dict is empty: give the values by name")
+    if len(data) == 1 and _is_picture(only := next(iter(data.values()))):
+        return open_value(only, contract)
+    values = {str(name): _as_array(value) for name, value in data.items()}
+    arrays = {name: numpy.asarray(value) for name, value in values.items() if is_array(value)}
+    arrays = {name: array for name, array in arrays.items() if array.ndim and array.dtype.kind in "biufU"}
+    if contract is not None and set(arrays) == set(values) <= {port.name for port in contract.inputs}:
+        return _packed(lambda file: _write_arrays(file, arrays)), "npz"
+    plain = {name: _listed(value) for name, value in values.items()}
+    kind = "json" if any(_is_nested(value) for value in plain.values()) else "jsonl"
+    return _packed(lambda file: write_line(file, plain)), kind
+
+
+def _write_arrays(file: IO[bytes], arrays: Mapping[str, Any]) -> None:
+    """As numpy.savez does, for any names."""
+    import numpy
+
+    with zipfile.ZipFile(file, "w", zipfile.ZIP_STORED) as archive:
+        for name, array in arrays.items():
+            with archive.open(zipfile.ZipInfo(f"{name}.npy", EPOCH), "w", force_zip64=True) as member:
+                numpy.lib.format.write_array(member, array, allow_pickle=False)
+
+
+def _listed(value: Any) -> Any:
+    for method in ("to_pylist", "to_list", "tolist"):
+        if hasattr(value, method):
+            return getattr(value, method)()
+    return value
+
+
+def _pack_list(items: Sequence[Any], contract: Contract | None) -> tuple[IO[bytes], str]:
+    if not items:
+        raise InvalidArgument("the list is empty: give at least one query")
+    if any(_is_picture(item) or isinstance(item, bytes) for item in items):
+        return _pack_pictures(items)
+    texts = contract is not None and _takes_text(contract) and all(isinstance(item, str) for item in items)
+    if not texts and all(isinstance(item, (str, os.PathLike)) for item in items):
+        if contract is not None and any(port.name == TOKENS for port in contract.inputs):
+            raise InvalidArgument(
+                "the model takes the numbers that its tokenizer makes of a text: give tokenizer(texts)"
+            )
+        return pack_paths(items), "zip"
+    if table_of(items[0]) is not None:
+        raise InvalidArgument("the list holds tables: give one table, such as pandas.concat(tables)")
+    rows = [_by_name(_by_label(_as_array(item))) for item in items]
+    only_numbers = contract is None or (len(contract.inputs) == 1 and not _takes_text(contract))
+    numbers = _numbers(rows) if only_numbers else None
+    if numbers is not None:
+        return pack_array(numbers), "npy"
+    is_column = contract is not None and _values_wanted(contract) == 1
+    if is_column or any(_is_nested(row) for row in rows):
+        return _packed(lambda file: _write_lines(file, rows)), "jsonl"
+    # Single values may be one row, or one query each. The reader of JSON decides that by the model.
+    return _packed(lambda file: write_line(file, rows)), "json"
+
+
+def _by_name(row: Any) -> Any:
+    """A row that knows the names of its values as a dict: a named tuple, a dataclass, a struct of
+    msgspec, a record of numpy, a row of a database. Other values as they are."""
+    if isinstance(row, Mapping):
+        return row
+    if is_array(row):
+        names = getattr(getattr(row, "dtype", None), "names", None)
+        return dict(zip(names, row.item(), strict=True)) if names and not row.ndim else row
+    if hasattr(row, "keys"):
+        return {name: row[name] for name in row.keys()}  # noqa: SIM118 - it is no dict
+    fields = ("_fields", "__fields__", "__struct_fields__", "__dataclass_fields__")
+    names = next(filter(None, (getattr(row, field, ()) for field in fields)), ())
+    return {name: getattr(row, name) for name in names} if names else row
+
+
+def _by_label(row: Any) -> Any:
+    """A row of a table of pandas, a Series, as a dict by the columns' names; other values as they
+    are."""
+    labels = list(row.index) if hasattr(row, "iloc") and not hasattr(row, "columns") else []
+    if not labels or not all(isinstance(label, str) for label in labels):
+        return row
+    check_names(labels)
+    return dict(zip(labels, row.to_list(), strict=True))
+
+
+def _is_nested(value: Any) -> bool:
+    return (isinstance(value, (Sequence, Mapping)) and not isinstance(value, str)) or getattr(value, "ndim", 0) > 0
+
+
+def _numbers(rows: Sequence[Any]) -> Any | None:
+    """The rows as one array; None if they are not numbers, or not of the same shape."""
+    import numpy
+
+    # numpy gives each text the room of the longest one, which may be all memory.
+    if any(
+        isinstance(row, str) or (isinstance(row, (list, tuple)) and any(isinstance(one, str) for one in row))
+        for row in rows
+    ):
+        return None
+    try:
+        array = numpy.asarray(rows)
+    except ValueError:
+        return None
+    return array if array.dtype.kind in "biuf" else None
+
+
+def _write_lines(file: IO[bytes], rows: Sequence[Any]) -> None:
+    for row in rows:
+        write_line(file, row)
+
+
+def _packed(write: Callable[[IO[bytes]], None]) -> IO[bytes]:
+    """A new temporary file with what `write` writes, at its beginning."""
+    file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
+    try:
+        write(file)
+        file.seek(0)
+    except BaseException:
+        file.close()
+        raise
+    return file
+
+
+# -- what the model takes --------------------------------------------------------------------------
+
+
+def _takes_text(contract: Contract) -> bool:
+    return any(port.type in (TEXT, JSON) for port in contract.inputs)
+
+
+def _values_wanted(contract: Contract) -> int | None:
+    """How many values a query has; None if that is open."""
+    sizes = [row_size(port) for port in contract.inputs]
+    return None if None in sizes else sum(size for size in sizes if size is not None)
+
+
+def _takes_places(contract: Contract, width: int) -> bool:
+    """Whether the model tells columns apart only by their places, and takes so many."""
+    return len(contract.inputs) == 1 and not contract.inputs[0].columns and _values_wanted(contract) == width

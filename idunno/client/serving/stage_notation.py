@@ -1,0 +1,65 @@
+# idunno/client/serving/stage_notation.py: a stage of an application as a line of text, as the command and
+# the file take it (docs/applications.md).
+#
+#     digits@1=90,digits@2=10,digits@3=shadow     a split
+#     forest+boost                                a join
+#     cat:cats,dog:dogs,else:others               chosen by the stage before
+#     animals/label                               only this part of the answers goes on
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.scheduler.api.applications import Stage, Variant
+
+OTHERWISE: Final = "else"
+FORMS: Final = "write MODEL, MODEL@VERSION, a=90,b=10, a,b=shadow, a+b, or ANSWER:a,else:b"
+_variant: Final = re.compile(
+    r"\s*(?:(?P<when>[^:]*[^:\s])\s*:\s*)?(?P<model>[A-Za-z0-9][A-Za-z0-9._-]*)(?:@(?P<version>[1-9][0-9]{0,15}|current))?"
+    r"(?:\s*=\s*(?P<weight>[0-9]{1,9}|shadow))?\s*"
+).fullmatch
+
+
+def read_stage(text: str) -> Stage:
+    """Raises InvalidArgument."""
+    named, slash, output = text.rpartition("/")
+    if not slash or ":" in output:  # the slash belongs to an answer
+        named, output = text, ""
+    mode = "choose" if ":" in named else "join" if "+" in named else "split"
+    variants = []
+    for part in named.split("+" if mode == "join" else ","):
+        found = _variant(part)
+        if found is None or (mode == "choose" and not found["when"]):
+            raise InvalidArgument(f"{part.strip()[:80]!r} in the stage {text[:80]!r} is not understood: {FORMS}")
+        is_shadow = found["weight"] in ("shadow", "0")
+        variants.append(
+            Variant(
+                found["model"],
+                version=0 if found["version"] in (None, "current") else int(found["version"]),
+                weight=1 if is_shadow else int(found["weight"] or 1),
+                shadow=is_shadow,
+                when="" if found["when"] in (None, OTHERWISE) else _unquoted(found["when"]),
+            )
+        )
+    weighted = [("=" in part) for part, one in zip(named.split(","), variants, strict=False) if not one.shadow]
+    if mode == "split" and any(weighted) and not all(weighted):
+        raise InvalidArgument(f"in the stage {text[:80]!r} only some models have a weight: give one to each, or none")
+    return Stage(variants, mode, output.strip())
+
+
+def _unquoted(answer: str) -> str:
+    """People copy a text from an answer with its quotes."""
+    return answer[1:-1] if len(answer) > 2 and answer[0] == answer[-1] and answer[0] in "\"'" else answer
+
+
+def stage_text(stage: Stage) -> str:
+    """For people. `read_stage` makes the same stage of it, unless an answer holds signs of the
+    notation, or a join has only one model."""
+    has_weights = any(variant.weight != 1 for variant in stage.variants)
+    parts = []
+    for variant in stage.variants:
+        when = f"{variant.when or OTHERWISE}:" if stage.mode == "choose" else ""
+        weight = "=shadow" if variant.shadow else f"={variant.weight}" if has_weights else ""
+        parts.append(f"{when}{variant}{weight}")
+    return ("+" if stage.mode == "join" else ",").join(parts) + (f"/{stage.output}" if stage.output else "")

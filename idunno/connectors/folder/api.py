@@ -1,0 +1,32 @@
+# idunno/connectors/folder/api.py: what has become of each entry of a node's folder of models. The
+# process that watches the folder keeps it in the node's directory, and `idunno up` reads it there.
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+RECORD_FILE: Final = "model-folder.json"
+
+
+class Entry(msgspec.Struct, frozen=True):
+    state: Literal["waits", "deploying", "deployed", "failed", "passed by"]
+    model: str = ""
+    why: str = ""
+
+
+class Record(msgspec.Struct):
+    folder: str = ""
+    entries: dict[str, Entry] = {}
+    """By the names of files and folders. "" tells of the folder itself."""
+    deployed: dict[str, str] = {}
+    """By model: a digest of the names, sizes and times of the files that were deployed last."""
+
+
+def read_record(node: Path) -> Record:
+    """An empty one if there is none that can be read."""
+    try:
+        return msgspec.json.decode((node / RECORD_FILE).read_bytes(), type=Record)
+    except (OSError, msgspec.MsgspecError):
+        return Record()

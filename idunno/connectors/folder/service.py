@@ -1,0 +1,82 @@
+# idunno/connectors/folder/service.py: runs the process that deploys the models in the folder which
+# `models` in node.toml names (connectors/folder/main.py), and logs what it says.
+#
+# Rule 1: `models` is read again whenever node.toml changes, so `idunno up --models` needs no
+#         restart.
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import re
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.tasks import begin, end
+from idunno.node.directory.config import CONFIG_FILE, load_config
+from idunno.node.system.disk import replace_file
+
+log = logging.getLogger("idunno.node")
+
+LOOK_S: Final = 1.0
+AGAIN_S: Final = 10.0
+"""Until a process that has ended is started again."""
+
+
+def name_folder(directory: Path, folder: Path) -> None:
+    """Set `models` in a node's node.toml, and leave its other lines as they are."""
+    path = directory / CONFIG_FILE
+    others = re.sub(r"^[ \t]*models[ \t]*=.*\n?", "", path.read_text(encoding="utf-8"), flags=re.MULTILINE)
+    replace_file(str(path), f"{others.rstrip()}\nmodels = {json.dumps(str(folder), ensure_ascii=False)}\n".encode())
+
+
+async def follow_folder(directory: Path) -> None:
+    """Until it is cancelled."""
+    folder, read_ns = "", 0
+    running: asyncio.Task[None] | None = None
+    try:
+        while True:
+            with suppress(OSError, InvalidArgument):  # somebody is editing it; the next start tells a mistake
+                changed_ns = (await asyncio.to_thread((directory / CONFIG_FILE).stat)).st_mtime_ns
+                named = folder if changed_ns == read_ns else (await asyncio.to_thread(load_config, directory)).models
+                if named != folder:
+                    await end(running)
+                    running = begin(_run(directory, named), "folder of models") if named else None
+                folder, read_ns = named, changed_ns
+            await asyncio.sleep(LOOK_S)
+    finally:
+        await end(running)
+
+
+async def _run(directory: Path, folder: str) -> None:
+    while True:
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-m", "idunno.connectors.folder.main"),
+            *(directory / Path(folder).expanduser(), directory),  # noqa: ASYNC240 - it only reads $HOME
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
+            start_new_session=True,  # Ctrl-C on a node in the foreground is for the node
+        )
+        assert process.stdout is not None
+        try:
+            async for line in process.stdout:
+                _log(line)
+        finally:
+            with suppress(ProcessLookupError):  # it has ended by itself
+                process.kill()
+            await process.wait()
+        log.error("folder of models is not watched", extra={"path": folder, "status": process.returncode})
+        await asyncio.sleep(AGAIN_S)
+
+
+def _log(line: bytes) -> None:
+    try:
+        said = dict(json.loads(line))
+    except (ValueError, TypeError):  # a line of a traceback
+        said = {"state": "failed", "why": line.decode(errors="replace").rstrip()}
+    level = logging.WARNING if said.get("state") in ("failed", "passed by") else logging.INFO
+    log.log(level, "folder of models", extra=said)

@@ -1,0 +1,68 @@
+# idunno/coordinator/state_machine/alias_owners.py: keeps a name and its aliases (base/aliases.py) with
+# one owner, so that no user gets the requests that are meant for another.
+#
+# Rule 1: apply never calls this. The leader checks a new name before it proposes, so the rule
+#         holds at every machine version.
+# Rule 2: a clash may exist all the same: from an older release, or of two commands at once. The
+#         gateways are told of it, and refuse the requests that could be meant for either name.
+# Rule 3: an admin's alias is no clash, because admins may replace every model anyway. Nor is that
+#         of a user whose model an admin has replaced, while one of the user's versions is kept.
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from idunno.base.aliases import aliases_of, hidden_by
+from idunno.base.errors import Conflict, PermissionDenied
+from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.wire.calls import Actor, Role
+
+if TYPE_CHECKING:
+    from idunno.coordinator.state_machine.machine import Machine
+
+
+def check_aliases(command: c.Command, actor: Actor, machine: Machine) -> None:
+    """Raises PermissionDenied or Conflict if the command brings a new name that shares requests
+    with one of another owner."""
+    if isinstance(command, c.Deploy) and machine.registry.find(command.model) is None:
+        name = command.model
+        ahead = [name, *aliases_of(name)]  # an application goes before the model of its name
+    elif isinstance(command, c.SetApplication) and machine.applications.find(command.application.name) is None:
+        name = command.application.name
+        ahead = aliases_of(name)
+    else:
+        return
+    for other in (*ahead, *hidden_by(name)):
+        owner = _owner(other, machine)
+        if owner is None or owner == actor.name:
+            continue
+        text = f"{other} belongs to {owner}"
+        if not actor.may(Role.ADMIN):
+            raise PermissionDenied(
+                f"{text}, and shares requests with {name}; choose another name, or ask {owner} or an admin"
+            )
+        if other in ahead and not _is_admin(owner, machine):  # an admin would not notice who answers
+            raise Conflict(f"{text}, and would get requests for {name}: choose another name, or remove it")
+
+
+def clashes(machine: Machine) -> list[tuple[str, str]]:
+    """Each alias that would get the requests for a name of another owner, with that name."""
+    owners = {one.model: one.owner for one in machine.registry.models()}
+    owners |= {one.name: one.owner for one in machine.applications.each()}
+    return [
+        (alias, name)
+        for name, owner in owners.items()
+        for alias in aliases_of(name)
+        if owners.get(alias, owner) != owner and not _is_admin(owners[alias], machine)
+        if all(kept.owner != owners[alias] for kept in machine.registry.versions(name))
+    ]
+
+
+def _owner(name: str, machine: Machine) -> str | None:
+    """Of what answers under this name."""
+    found = machine.applications.find(name) or machine.registry.find(name)
+    return None if found is None else found.owner
+
+
+def _is_admin(owner: str, machine: Machine) -> bool:
+    return present_actor(machine.roster, owner).may(Role.ADMIN)

@@ -1,0 +1,114 @@
+# idunno/coordinator/state_machine/file_changes.py: what commands about files and the trash do. The rules
+# of machine.py hold here.
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.coordinator.state_machine.machine_state import Asked, Handlers, MachineState, only_reader
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema.records import Block
+from idunno.coordinator.state_machine.schema.results import Done, FileGone, Purged, PutDone, Restored
+from idunno.coordinator.state_machine.state.trash import RetentionRule
+from idunno.wire.calls import Role
+
+
+def _begin_put(machine: MachineState, command: c.BeginPut, asked: Asked) -> msgspec.Struct:
+    return machine.namespace.begin(command, asked.actor.name, machine.now_ms)
+
+
+def _commit_put(machine: MachineState, command: c.CommitPut, asked: Asked) -> PutDone:
+    put = machine.namespace.open_put(command.put)
+    done = machine.namespace.commit(command, asked.actor.name, machine.now_ms)
+    if put is not None:
+        machine.references.add(command.blocks, only_reader(put.name, put.owner))
+        machine.tell(e.VersionMade(command.name, done.version, command.blocks))
+    return done
+
+
+def _abort_put(machine: MachineState, command: c.AbortPut, asked: Asked) -> Done:
+    return machine.namespace.abort(command.put)
+
+
+def _put_small(machine: MachineState, command: c.PutSmall, asked: Asked) -> PutDone:
+    retry = machine.namespace.made(command.put) is not None
+    done = machine.namespace.put_small(command, asked.actor.name, machine.now_ms)
+    if not retry:
+        block = Block(command.block, len(command.content))  # `put_small` has checked the block
+        made = e.VersionMade(command.name, done.version, (block,))
+        machine.effects += (e.KeepSmall(block.block, command.content), made)
+    return done
+
+
+def _delete_file(machine: MachineState, command: c.DeleteFile, asked: Asked) -> FileGone:
+    before = machine.namespace.deleted_by(command.name, asked.request)
+    if before is not None:
+        return before
+    kind = c.REPEATED_AS[c.DeleteFile]
+    if machine.recent.answered(kind, command.name, "", asked.request):
+        # The file was put and deleted again since, so the number of versions is unknown.
+        return FileGone(command.name, 0)
+    earlier = machine.namespace.last_deletion(command.name)
+    done, versions, gone = machine.namespace.delete(command.name, asked.request, asked.actor.name, machine.now_ms)
+    machine.recent.keep(kind, command.name, "", earlier)
+    machine.tell(e.FileDeleted(command.name, versions))
+    machine.unrefer(gone, command.name)
+    return done
+
+
+def _set_retention(machine: MachineState, command: c.SetRetention, asked: Asked) -> Done:
+    owner = "" if asked.actor.may(Role.ADMIN) else asked.actor.name
+    rule = RetentionRule(command.prefix, owner, command.versions, command.age_ms)
+    # If a retry set the rule a second time, it would undo what somebody else set in between.
+    return machine.once(
+        command,
+        command.prefix,
+        asked,
+        lambda: machine.told(machine.namespace.retention.set(rule), e.RetentionChanged()),
+    )
+
+
+def _expire(machine: MachineState, command: c.Expire, asked: Asked) -> Done:
+    done, gone = machine.namespace.expire(command.name, command.versions, asked.actor.name, machine.now_ms)
+    machine.unrefer(gone)
+    return done
+
+
+def _restore_trash(machine: MachineState, command: c.RestoreTrash, asked: Asked) -> Restored:
+    kind = c.REPEATED_AS[c.RestoreTrash]
+    if machine.recent.answered(kind, command.name, asked.actor.name, asked.request):
+        return Restored(command.name, 0, changed=False)
+    count = machine.namespace.restore(command.name, None if asked.actor.may(Role.ADMIN) else asked.actor.name)
+    machine.recent.keep(kind, command.name, asked.actor.name, asked.request)
+    return Restored(command.name, count)
+
+
+def _purge(machine: MachineState, command: c.Purge, asked: Asked) -> Purged:
+    gone = machine.namespace.purge(command.entries, machine.now_ms)
+    machine.unrefer(gone)
+    return Purged(len(gone), sum(record.size for record in gone), changed=bool(gone))
+
+
+def _remove_orphan(machine: MachineState, command: c.RemoveOrphan, asked: Asked) -> Done:
+    current = machine.namespace.find(command.name)
+    if current is None or current.version != command.version or not machine.is_orphan(command.name):
+        # It was submitted or deployed at the last moment, or put again.
+        return Done(changed=False)
+    machine.remove_files([command.name])
+    return Done()
+
+
+HANDLERS: Final[Handlers] = {
+    c.BeginPut: _begin_put,
+    c.CommitPut: _commit_put,
+    c.AbortPut: _abort_put,
+    c.PutSmall: _put_small,
+    c.DeleteFile: _delete_file,
+    c.SetRetention: _set_retention,
+    c.Expire: _expire,
+    c.RestoreTrash: _restore_trash,
+    c.Purge: _purge,
+    c.RemoveOrphan: _remove_orphan,
+}

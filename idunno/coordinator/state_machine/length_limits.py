@@ -1,0 +1,60 @@
+# idunno/coordinator/state_machine/length_limits.py: limits for texts that a command leaves in the
+# machine, if no other part limits them.
+#
+# Rule 1: Every text that the machine keeps has a limit, either in the part that keeps it or here. A
+#         text of unlimited length could make a snapshot too large to read, and a node that cannot
+#         read its snapshot does not start.
+# Rule 2: The leader checks before it proposes, and apply checks again.
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import check_file_name
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.names import check_request
+
+CERTIFICATE_BYTES_MAX: Final = 16 * 1024
+KEY_BYTES_MAX: Final = 64  # a SHA-256 has 32 bytes
+
+
+def check_lengths(command: c.Command, request: str) -> None:
+    """Raises InvalidArgument for a text that the machine would keep for ever, and that nobody needs
+    at such a length."""
+    if request:
+        check_request("request", request)
+    check = _CHECKS.get(type(command))
+    if check is not None:
+        check(command)
+
+
+def _deploy(command: c.Deploy) -> None:
+    for file in command.files:
+        # The same check as in the workers, which store the file under this path.
+        check_file_name(file.path)
+
+
+def _node(command: c.BeginPut | c.CompleteTask | c.FailAttempt) -> None:
+    if command.node is not None:
+        check_request("node", command.node)
+
+
+def _newcomer(command: c.AddNode | c.AddUser | c.AddKey) -> None:
+    record = command.node if isinstance(command, c.AddNode) else command.user
+    if len(record.key) > KEY_BYTES_MAX or len(record.certificate) > CERTIFICATE_BYTES_MAX:
+        raise InvalidArgument(
+            f"{record.name[:80]} comes with a key's fingerprint of {len(record.key)} bytes and a certificate of "
+            f"{len(record.certificate)}: at most {KEY_BYTES_MAX} and {CERTIFICATE_BYTES_MAX}"
+        )
+
+
+_CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
+    c.AddKey: _newcomer,
+    c.AddNode: _newcomer,
+    c.AddUser: _newcomer,
+    c.BeginPut: _node,
+    c.CompleteTask: _node,
+    c.Deploy: _deploy,
+    c.FailAttempt: _node,
+}

@@ -1,0 +1,227 @@
+# idunno/coordinator/state_machine/machine.py: the replicated state machine. It applies log entries to
+# roster, namespace, registry, applications and ledger.
+#
+# Rule 1: The same entries make the same machine on every node, byte for byte. So it uses no clock,
+#         no random numbers, no floats, no iteration over sets, and no hash(). Machine time is the
+#         largest stamp seen. It goes back only by a command that says so.
+# Rule 2: A command that cannot be done is answered with a typed error, and changes only machine
+#         time. An entry that this version does not know raises an error. Then the caller must stop
+#         applying, because all later entries would change an incomplete machine.
+# Rule 3: A command that touches two parts is put together by its handler (*_changes.py), with the
+#         checks of both before the first change. The parts know nothing of each other's insides.
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import lru_cache
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+from blake3 import blake3
+
+from idunno.base.errors import Conflict, DecodeError, IdunnoError, Incompatible
+from idunno.base.ids import Index
+from idunno.consensus.core.voters import decode_voters, names_voters
+from idunno.coordinator.state_machine import file_changes, job_changes, model_changes, permissions, roster_changes
+from idunno.coordinator.state_machine import snapshot as snapshots
+from idunno.coordinator.state_machine.length_limits import check_lengths
+from idunno.coordinator.state_machine.machine_state import Asked, Handlers, MachineState, only_reader, stored_blocks
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema.applications import Applications
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, check_not_too_old
+from idunno.coordinator.state_machine.state.block_references import References, model_blocks
+from idunno.coordinator.state_machine.state.ledger import Ledger
+from idunno.coordinator.state_machine.state.namespace import Namespace
+from idunno.coordinator.state_machine.state.recent_requests import Recent
+from idunno.coordinator.state_machine.state.registry import Registry
+from idunno.coordinator.state_machine.state.roster import Roster
+from idunno.wire.calls import Actor, Role
+
+
+class Applied(msgspec.Struct, frozen=True):
+    """The effect of an entry: the result of its command, or the error for its caller, and the
+    effects for the followers."""
+
+    result: msgspec.Struct | None = None
+    error: IdunnoError | None = None
+    effects: tuple[e.Effect, ...] = ()
+
+
+@lru_cache(maxsize=1_024)
+def _actor(name: str, role: str) -> Actor:
+    """Raises ValueError for a role that this version lacks."""
+    return Actor(name, Role(role))
+
+
+class Machine(MachineState):
+    """`supports`: the newest machine version that this machine knows. That is this release's
+    version, or an older one in a test."""
+
+    def __init__(self, supports: int = MACHINE_VERSION) -> None:
+        super().__init__()
+        self.supports = supports
+        self.index = Index(0)
+
+    def apply(self, index: Index, payload: bytes | memoryview) -> Applied:
+        """Apply the log's entry `index`. A refused command is an Applied with its error.
+
+        Raises DecodeError or Incompatible for an entry that this version does not know. Then the
+        caller must apply nothing more.
+        """
+        assert index > self.index, f"entry {index} after {self.index}: the log is applied once and in order"
+        if not payload:  # a leader's no-op
+            self.index = index
+            return Applied()
+        if names_voters(payload):
+            done = self.roster.set_voters(decode_voters(payload))
+            self.index = index
+            return Applied(done, None, (e.RosterChanged(),))
+        entry = c.decode_entry(payload)
+        command = entry.command
+        try:
+            asked = Asked(_actor(entry.actor, entry.role), entry.request)
+        except ValueError:
+            raise DecodeError(
+                f"log entry {index} was asked for by role {entry.role[:40]!r}, which this version lacks"
+            ) from None
+        kind = type(command)
+        since = c.SINCE.get(kind, 0)
+        if since or kind is c.Genesis or kind is c.RaiseVersion:
+            self._check_known(index, command, since)
+        self.pass_to(entry.stamp_ms)
+        self.effects = []
+        try:
+            check_lengths(command, asked.request)
+            permissions.check(command, asked.actor, self)
+            self._check_raised(since)
+            result = _APPLY[kind](self, command, asked)
+            if freed := self.references.freed():
+                self.tell(e.BlocksFreed(freed))
+            applied = Applied(result, None, tuple(self.effects))
+        except Incompatible:
+            raise
+        except IdunnoError as error:
+            assert not self.effects, f"{kind.__name__} was refused half done"
+            applied = Applied(error=error)
+        self.index = index
+        return applied
+
+    def _check_known(self, index: Index, command: c.Command, since: int) -> None:
+        """Raises Incompatible for a command that this release does not know. Then nothing more may
+        be applied."""
+        needed = since
+        if isinstance(command, c.Genesis):
+            needed = command.machine_version
+            check_not_too_old(needed, "the log")
+        elif isinstance(command, c.RaiseVersion):
+            needed = command.version
+        if needed > self.supports:
+            raise Incompatible(
+                f"log entry {index} needs machine version {needed}, but this idunno knows only up "
+                f"to {self.supports}: upgrade idunno on this node, and start it again"
+            )
+
+    def _check_raised(self, needed: int) -> None:
+        """Until the cluster's version is raised, every node refuses the commands of the next
+        version."""
+        present = self.roster.machine_version
+        if needed > present:
+            raise Conflict(
+                f"the cluster's machine version is {present}, but this needs {needed}: `idunno upgrade` raises it"
+            )
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def capture(self, seen: Callable[[str, Any], None] | None = None) -> Iterator[bytes]:
+        """The present machine as a snapshot in pieces. Entries that are applied meanwhile do not
+        change the pieces.
+
+        `seen` is called with the kind and the record of every row.
+        """
+        head = snapshots.Head(
+            snapshots.FORMAT,
+            self.roster.machine_version,
+            self.index,
+            self.now_ms,
+            self.leaps,
+            self.void_from_ms,
+        )
+        parts = (self.roster, self.namespace, self.registry, self.applications, self.ledger, self.recent)
+        rows = [part.capture() for part in parts]
+        return snapshots.encode(head, chain.from_iterable(rows), seen)
+
+    def snapshot(self) -> bytes:
+        return b"".join(self.capture())
+
+    @classmethod
+    def restore(cls, data: bytes | memoryview) -> Machine:
+        """The machine of a snapshot. Raises Corrupt, Incompatible, DecodeError."""
+        reader = snapshots.Reader()
+        reader.feed(data)
+        return cls.restored(reader)
+
+    @classmethod
+    def restored(cls, reader: snapshots.Reader, supports: int = MACHINE_VERSION) -> Machine:
+        """The machine of a snapshot that was read to its end. Raises Corrupt, DecodeError,
+        Incompatible."""
+        reader.finish()
+        if reader.head.machine_version > supports:
+            raise Incompatible(
+                f"the snapshot has machine version {reader.head.machine_version}, but this idunno "
+                f"knows only up to {supports}: upgrade it"
+            )
+        machine = cls(supports)
+        machine.index, machine.now_ms = Index(reader.head.index), reader.head.now_ms
+        machine.leaps, machine.void_from_ms = reader.head.leaps, reader.head.void_from_ms
+        machine.roster = Roster(reader.roster())
+        machine.namespace = Namespace(reader.namespace())
+        machine.registry = Registry(reader.registry())
+        machine.applications = Applications(reader.rows["application"])
+        machine.ledger = Ledger(reader.ledger())
+        machine.recent = Recent(reader.recent())
+        machine.references = machine.recount()
+        return machine
+
+    def become(self, other: Machine) -> Machine:
+        """All parts that hold this machine see the other one's state from now on. Returns the old
+        state as a machine."""
+        was = Machine.__new__(Machine)
+        vars(was).update(vars(self))
+        vars(self).update(vars(other))
+        return was
+
+    def free(self) -> None:
+        """Free the memory in steps, when nothing uses this machine any more."""
+        self.namespace.free()
+        self.references.free()
+
+    def recount(self) -> References:
+        """The references, counted anew from the parts. They must equal `references`."""
+        counted = References()
+        for name, record in self.namespace.each():
+            counted.add(stored_blocks(record), only_reader(name, record.owner))
+        for entry in self.namespace.trash.entries.values():
+            for record in entry.versions:
+                counted.add(stored_blocks(record))
+        for model in self.registry.all_versions():
+            counted.add(model_blocks(model))
+        for job in self.ledger.jobs():
+            counted.add(() if job.input_small else job.input_blocks, job.client)
+        return counted
+
+    def digest(self) -> bytes:
+        """32 bytes that are equal on all nodes at the same index. This costs as much as a
+        snapshot."""
+        hasher = blake3()
+        for piece in self.capture():
+            hasher.update(piece)
+        return hasher.digest()
+
+
+_APPLY: Final[Handlers] = {
+    **roster_changes.HANDLERS,
+    **file_changes.HANDLERS,
+    **model_changes.HANDLERS,
+    **job_changes.HANDLERS,
+}

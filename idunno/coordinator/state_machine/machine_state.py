@@ -1,0 +1,145 @@
+# idunno/coordinator/state_machine/machine_state.py: the parts of the replicated machine, and what the
+# handlers of its commands share.
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Protocol, TypeAlias, TypeVar
+
+import msgspec
+
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema.applications import Applications
+from idunno.coordinator.state_machine.schema.names import description_name, job_of, model_of
+from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
+from idunno.coordinator.state_machine.schema.results import Done
+from idunno.coordinator.state_machine.state.block_references import References
+from idunno.coordinator.state_machine.state.leaps import VOID_MS, Leaps, time_before, with_leap
+from idunno.coordinator.state_machine.state.ledger import Ledger
+from idunno.coordinator.state_machine.state.namespace import Namespace
+from idunno.coordinator.state_machine.state.recent_requests import Recent
+from idunno.coordinator.state_machine.state.registry import Registry
+from idunno.coordinator.state_machine.state.roster import Roster
+from idunno.wire.calls import Actor
+
+
+class Asked(msgspec.Struct, frozen=True, gc=False):
+    """The actor that asked, and the id of its request."""
+
+    actor: Actor
+    request: str
+
+
+class _Answer(Protocol):
+    @property
+    def changed(self) -> bool: ...
+
+
+D = TypeVar("D", bound=_Answer)
+
+
+class MachineState:
+    """Only the handlers of commands change it (machine.py)."""
+
+    def __init__(self) -> None:
+        self.now_ms = 0
+        self.leaps: Leaps = ()
+        # If not 0: ignore stamps from here on, up to VOID_MS later. They were given before the time
+        # was set back.
+        self.void_from_ms = 0
+        self.roster = Roster()
+        self.namespace = Namespace()
+        self.registry = Registry()
+        self.applications = Applications()
+        self.ledger = Ledger()
+        self.references = References()
+        self.recent = Recent()
+        self.effects: list[e.Effect] = []
+
+    def pass_to(self, stamp_ms: int) -> None:
+        """Machine time is at least `stamp_ms` from now on."""
+        if stamp_ms <= self.now_ms:
+            return
+        if self.roster.machine_version >= 5:
+            if 0 < self.void_from_ms <= stamp_ms < self.void_from_ms + VOID_MS:
+                return
+            self.void_from_ms = 0
+            self.leaps = with_leap(self.leaps, self.now_ms, stamp_ms)
+        self.now_ms = stamp_ms
+
+    def since(self, age_ms: int, now_ms: int) -> int:
+        """The machine time from which the cluster has run for `age_ms`, when it is `now_ms` now."""
+        return time_before(with_leap(self.leaps, self.now_ms, now_ms), now_ms, age_ms)
+
+    def is_orphan(self, name: str) -> bool:
+        """Whether the file was put for a job or a model that does not hold it. This happens when a
+        client ends before it submits or deploys.
+
+        Other jobs and models may have been given the file too. They refer to its blocks themselves,
+        as they do when the file's own job is forgotten.
+        """
+        job, model = job_of(name), model_of(name)
+        if job is not None:
+            return self.ledger.find(job) is None
+        if model is not None and name == self.description(model):
+            return self.registry.find(model) is None
+        return model is not None and all(
+            file.name != name for record in self.registry.versions(model) for file in record.files
+        )
+
+    def description(self, model: str) -> str | None:
+        """The name of the model's description, if it has one."""
+        name = description_name(model)
+        return name if self.roster.machine_version >= 5 and self.namespace.find(name) is not None else None
+
+    def asked_versions(self, model: str) -> list[int]:
+        """The versions that must answer at once, also while another one serves: those that
+        applications name, and the one on trial. Rising."""
+        trial = self.registry.trial(model)
+        return sorted({*self.applications.versions(model), *([trial.version] if trial is not None else [])})
+
+    # -- for the handlers --------------------------------------------------------------------------
+
+    def tell(self, effect: e.Effect) -> None:
+        self.effects.append(effect)
+
+    def told(self, done: D, effect: e.Effect) -> D:
+        """Returns `done`, and tells the effect if something changed."""
+        if done.changed:
+            self.tell(effect)
+        return done
+
+    def once(self, command: c.Command, what: str, asked: Asked, do: Callable[[], Done]) -> Done:
+        """Do `do()`, unless this very request did it before. Then only answer that nothing
+        changed."""
+        kind = c.REPEATED_AS[type(command)]
+        if self.recent.answered(kind, what, asked.actor.name, asked.request):
+            return Done(changed=False)
+        done = do()
+        self.recent.keep(kind, what, asked.actor.name, asked.request)
+        return done
+
+    def remove_files(self, names: list[str]) -> None:
+        for name, versions in self.namespace.remove(names):
+            self.tell(e.FileDeleted(name, versions))
+            self.unrefer(versions, name)
+
+    def unrefer(self, versions: Iterable[VersionRecord], name: str = "") -> None:
+        """These versions are gone for good. `name`: the name of their file. It matters only for
+        files of jobs, which never enter the trash."""
+        for record in versions:
+            self.references.remove(stored_blocks(record), only_reader(name, record.owner))
+
+
+Handlers: TypeAlias = dict[type[Any], Callable[[MachineState, Any, Asked], msgspec.Struct]]
+"""By the type of the command."""
+
+
+def only_reader(name: str, owner: str) -> str | None:
+    """The only user that may read the file; None: everybody may."""
+    return owner if job_of(name) is not None else None
+
+
+def stored_blocks(record: VersionRecord) -> tuple[Block, ...]:
+    """The blocks of a version that are in block stores. Small contents are not stored there."""
+    return () if record.small else record.blocks

@@ -1,0 +1,211 @@
+# idunno/coordinator/state_machine/model_changes.py: what commands about models and applications do. The
+# rules of machine.py hold here.
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, NotFound
+from idunno.base.latency import check_timing
+from idunno.coordinator.state_machine.machine_state import Asked, Handlers, MachineState
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, check_application, variants
+from idunno.coordinator.state_machine.schema.names import model_directory
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
+from idunno.coordinator.state_machine.schema.results import Done
+from idunno.coordinator.state_machine.state.block_references import model_blocks
+
+
+def _needs(machine: MachineState, model: str, version: int) -> bool:
+    return machine.ledger.needs(model, version) or machine.applications.names(model, version)
+
+
+def _deploy(machine: MachineState, command: c.Deploy, asked: Asked) -> msgspec.Struct:
+    for node in command.assign:
+        machine.roster.node(node)
+    old = machine.registry.versions(command.model)
+    done = machine.registry.deploy(
+        command,
+        asked.actor.name,
+        asked.request,
+        machine.roster.name,
+        machine.namespace,
+        machine.now_ms,
+        machine.roster.machine_version,
+        partial(_needs, machine),
+    )
+    if done.changed:
+        machine.tell(e.ModelChanged(command.model))
+        _follow_versions(machine, command.model, old)
+    return done
+
+
+def _rollback(machine: MachineState, command: c.Rollback, asked: Asked) -> msgspec.Struct:
+    for node in command.assign:
+        machine.roster.node(node)
+    old = machine.registry.versions(command.model)
+    done = machine.registry.rollback(
+        command, asked.request, machine.roster.name, machine.now_ms, partial(_needs, machine)
+    )
+    if done.changed:
+        machine.tell(e.ModelChanged(command.model))
+        _follow_versions(machine, command.model, old)
+    return done
+
+
+def _undeploy(machine: MachineState, command: c.Undeploy, asked: Asked) -> Done:
+    def undeploy() -> Done:
+        machine.registry.get(command.model)
+        machine.applications.check_unnamed(command.model)
+        waiting = [job.job for job in machine.ledger.unfinished() if job.model == command.model]
+        if waiting:
+            raise Conflict(
+                f"model {command.model} has {len(waiting)} unfinished jobs, the first is "
+                f"{waiting[0]}; wait for them, or cancel them: `idunno cancel {waiting[0]}`"
+            )
+        old = machine.registry.versions(command.model)
+        done = machine.registry.undeploy(command.model)
+        if (description := machine.description(command.model)) is not None:
+            machine.remove_files([description])
+        machine.tell(e.ModelChanged(command.model))
+        _follow_versions(machine, command.model, old)
+        return done
+
+    return machine.once(command, command.model, asked, undeploy)
+
+
+def _set_loaded(machine: MachineState, command: c.SetLoaded, asked: Asked) -> Done:
+    def set_loaded() -> Done:
+        for node in command.assign:
+            machine.roster.node(node)
+        done = machine.registry.set_loaded(command, asked.actor.name, machine.roster.name, machine.now_ms)
+        return machine.told(done, e.ModelChanged(command.model))
+
+    return machine.once(command, command.model, asked, set_loaded)
+
+
+def _follow_versions(machine: MachineState, model: str, old: list[ModelRecord]) -> None:
+    """The model had the versions `old`. Count the blocks of the new ones, and remove the files
+    that a client put only for those that are gone."""
+    now = machine.registry.versions(model)
+    for record in now:
+        if all(one.version != record.version for one in old):
+            machine.references.add(model_blocks(record))
+    gone = [record for record in old if all(one.version != record.version for one in now)]
+    for record in gone:
+        machine.references.remove(model_blocks(record))
+    kept = {file.name for record in now for file in record.files}
+    for file in (file for record in gone for file in record.files):
+        if file.name.startswith(model_directory(model)) and file.name not in kept:
+            machine.remove_files([file.name])
+            kept.add(file.name)
+
+
+def _assign(machine: MachineState, command: c.Assign, asked: Asked) -> Done:
+    machine.roster.node(command.node)
+    done = machine.registry.assign(command.model, command.version, command.node, machine.roster.name, machine.now_ms)
+    return machine.told(done, e.ModelChanged(command.model))
+
+
+def _unassign(machine: MachineState, command: c.Unassign, asked: Asked) -> Done:
+    done = machine.registry.unassign(command.model, command.version, command.node, command.reason, machine.roster.name)
+    return machine.told(done, e.ModelChanged(command.model))
+
+
+def _report_worker(machine: MachineState, command: c.ReportWorker, asked: Asked) -> msgspec.Struct:
+    done = machine.registry.report(command, machine.roster.name, machine.now_ms)
+    return machine.told(done, e.ModelChanged(command.model))
+
+
+def _count_queries(machine: MachineState, command: c.CountQueries, asked: Asked) -> Done:
+    for _, timing in command.timings:
+        check_timing(timing)
+    for model, timing in command.timings:
+        machine.registry.count_queries(model, timing.count, timing)
+    return Done()
+
+
+def _set_batch_size(machine: MachineState, command: c.SetBatchSize, asked: Asked) -> Done:
+    model = command.model
+    return machine.once(
+        command,
+        model,
+        asked,
+        lambda: machine.told(machine.registry.set_batch_size(model, command.batch_size), e.ModelChanged(model)),
+    )
+
+
+def _promote(machine: MachineState, command: c.Promote, asked: Asked) -> Done:
+    told = e.ModelChanged(command.model)
+    return machine.once(command, command.model, asked, lambda: machine.told(machine.registry.promote(command), told))
+
+
+def _configure(machine: MachineState, command: c.Configure, asked: Asked) -> Done:
+    told = e.ModelChanged(command.model)
+    return machine.once(command, command.model, asked, lambda: machine.told(machine.registry.configure(command), told))
+
+
+# -- applications ----------------------------------------------------------------------------------
+
+
+def _set_application(machine: MachineState, command: c.SetApplication, asked: Asked) -> Done:
+    def set_application() -> Done:
+        check_application(command.application)
+        old = machine.applications.find(command.application.name)
+        if old is not None and command.only_new:
+            raise Conflict(f"application {old.name} already exists")
+        new = msgspec.structs.replace(command.application, owner=old.owner if old else asked.actor.name)
+        for variant in variants(new):
+            if variant.version:
+                _check_may_be_named(machine, variant.model, variant.version)
+        if new == old:
+            return Done(changed=False)
+        machine.applications.set(new)
+        return _application_changed(machine, new.name, old, new)
+
+    return machine.once(command, command.application.name, asked, set_application)
+
+
+def _remove_application(machine: MachineState, command: c.RemoveApplication, asked: Asked) -> Done:
+    def remove() -> Done:
+        old = machine.applications.get(command.name)
+        machine.applications.remove(command.name)
+        return _application_changed(machine, command.name, old)
+
+    return machine.once(command, command.name, asked, remove)
+
+
+def _check_may_be_named(machine: MachineState, model: str, version: int) -> None:
+    serving, record = machine.registry.get(model), machine.registry.version(model, version)
+    if record is None:
+        kept = ", ".join(map(str, sorted(one.version for one in machine.registry.versions(model))))
+        raise NotFound(f"model {model} has no version {version}: it has {kept}")
+    if record is serving and record.before == NEVER_SERVED:  # the next deploy would replace it
+        raise Conflict(f"version {version} of model {model} is {record.state}: wait until it is deployed")
+
+
+def _application_changed(machine: MachineState, name: str, *records: ApplicationRecord | None) -> Done:
+    for model in dict.fromkeys(one.model for record in records for one in variants(record) if one.version):
+        machine.tell(e.ModelChanged(model))
+    machine.tell(e.ApplicationChanged(name))
+    return Done()
+
+
+HANDLERS: Final[Handlers] = {
+    c.Deploy: _deploy,
+    c.Undeploy: _undeploy,
+    c.Rollback: _rollback,
+    c.SetLoaded: _set_loaded,
+    c.Assign: _assign,
+    c.Unassign: _unassign,
+    c.ReportWorker: _report_worker,
+    c.CountQueries: _count_queries,
+    c.SetBatchSize: _set_batch_size,
+    c.Promote: _promote,
+    c.Configure: _configure,
+    c.SetApplication: _set_application,
+    c.RemoveApplication: _remove_application,
+}

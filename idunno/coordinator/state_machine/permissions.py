@@ -1,0 +1,283 @@
+# idunno/coordinator/state_machine/permissions.py: what each role may do. This is the table of
+# docs/roles.md, as code.
+#
+# Rule 1: Every command has exactly one rule here. Nobody may give a command without a rule.
+# Rule 2: The leader checks before it proposes, and apply checks again, because the state may have
+#         changed in between.
+# Rule 3: Users may change what they own, admins may change everything, and readers nothing. Nodes
+#         act for the system. What only the system may do is forbidden even to admins: an admin's
+#         tool that could complete a task could also lose one.
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from idunno.base.errors import Conflict, PermissionDenied
+from idunno.base.ids import ENDPOINT, NodeId, check_file_name
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import variants
+from idunno.coordinator.state_machine.schema.names import SYSTEM, input_name, input_of, job_of, model_of
+from idunno.wire.calls import Actor, Role
+
+if TYPE_CHECKING:
+    from idunno.coordinator.state_machine.machine import Machine
+    from idunno.coordinator.state_machine.state.roster import Roster
+
+Owns = Callable[[Any, Actor, "Machine"], None]
+
+_PUTS: Final = (c.BeginPut, c.PutSmall)
+
+
+def check(command: c.Command, actor: Actor, machine: Machine) -> None:
+    """Raises PermissionDenied unless `actor` may give this command now. The error names the role or
+    the owner that may."""
+    least, owns = RULES[type(command)]
+    if not actor.may(least):
+        raise PermissionDenied(f"{_what(command)} takes the role {least.value}; {_who(actor)} is a {actor.role.value}")
+    if owns is not None:
+        owns(command, actor, machine)
+
+
+def check_new_name(command: c.Command, machine: Machine) -> None:
+    """Check the name of a file that does not exist yet. The leader does this before it proposes, so
+    that a command that apply would refuse does not enter the log."""
+    if isinstance(command, _PUTS) and machine.namespace.find(command.name) is None:
+        check_file_name(command.name, system=True)
+
+
+def may_read(name: str, actor: Actor, machine: Machine) -> bool:
+    """Whether `actor` may read that file. Everybody may read all files, but users may not read the
+    files of others' jobs."""
+    if actor.role is not Role.USER or job_of(name) is None:
+        return True
+    current = machine.namespace.find(name)
+    return current is None or current.owner == actor.name
+
+
+def check_read(name: str, actor: Actor, machine: Machine) -> None:
+    """Raises PermissionDenied unless `may_read`."""
+    if not may_read(name, actor, machine):
+        raise PermissionDenied(f"{name[:200]} belongs to another user's job; to see your own jobs: `idunno jobs`")
+
+
+def present_actor(roster: Roster, owner: str) -> Actor:
+    """The owner of a model or training, with the role that it has now."""
+    user = roster.user(owner)
+    if user is not None:
+        return Actor(owner, Role(user.role) if user.fingerprint else Role.ANYONE)
+    if roster.find(NodeId(owner)) is not None:
+        return Actor(owner, Role.NODE)
+    return Actor(owner, Role.ADMIN if owner.endswith("@local") else Role.ANYONE)
+
+
+def _is_above_owners(actor: Actor) -> bool:
+    """Whether ownership does not bind this actor."""
+    return actor.may(Role.ADMIN)
+
+
+def _owner(what: str, owner: str, actor: Actor, instead: str) -> None:
+    if owner != actor.name and not _is_above_owners(actor):
+        raise PermissionDenied(f"{what} belongs to {owner}; {instead}, or ask {owner} or an admin")
+
+
+def _genesis(command: c.Genesis, actor: Actor, machine: Machine) -> None:
+    if machine.roster.cluster:
+        raise Conflict(f"this log already belongs to cluster {machine.roster.cluster}")
+
+
+def _itself(command: c.UpdateNode, actor: Actor, machine: Machine) -> None:
+    if actor.name != command.node:
+        raise PermissionDenied(
+            f"node {machine.roster.name(command.node)} may only be described by itself, not by {_who(actor)}"
+        )
+
+
+def _put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: Machine) -> None:
+    made = machine.namespace.made(command.put)
+    if made is not None and made[0] == command.name:
+        return  # a retry gets its answer, and changes nothing
+    _system_name(command.name, actor, machine)
+    _file(command.name, actor, machine, "choose another name")
+
+
+def _end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: Machine) -> None:
+    open_put = machine.namespace.open_put(command.put)
+    if open_put is None:
+        return
+    _owner(f"put {command.put}", open_put.owner, actor, "leave it alone")
+    if isinstance(command, c.CommitPut):
+        _file(open_put.name, actor, machine, "choose another name")
+
+
+def _delete(command: c.DeleteFile, actor: Actor, machine: Machine) -> None:
+    _system_name(command.name, actor, machine)
+    _file(command.name, actor, machine, "it stays")
+
+
+def _file(name: str, actor: Actor, machine: Machine, instead: str) -> None:
+    """A description belongs to the owner of its model, whoever has written it last."""
+    model = machine.registry.find(model_of(name) or "")
+    if model is not None and machine.description(model.model) == name:
+        _owner(f"model {model.model}", model.owner, actor, instead)
+    elif (current := machine.namespace.find(name)) is not None:
+        _owner(name, current.owner, actor, instead)
+
+
+def _restore(command: c.RestoreTrash, actor: Actor, machine: Machine) -> None:
+    current = machine.namespace.find(command.name)
+    if current is not None:
+        _owner(command.name, current.owner, actor, "get the old versions under another name")
+
+
+def _purge(command: c.Purge, actor: Actor, machine: Machine) -> None:
+    for number in command.entries:
+        entry = machine.namespace.trash.entries.get(number)
+        if entry is not None:
+            _owner(f"{entry.name} in the trash", entry.owner, actor, "it stays there")
+
+
+def _system_name(name: str, actor: Actor, machine: Machine) -> None:
+    """Only nodes may write below .idunno/. The exceptions are the files that a client puts before
+    it submits a job or deploys a model."""
+    if not (name + "/").startswith(SYSTEM) or actor.role is Role.NODE:
+        return
+    job, model = input_of(name), model_of(name)
+    if job is None and model is None:
+        raise PermissionDenied(f"{name[:200]} is reserved for the system: choose a name outside {SYSTEM}")
+    if job is not None and machine.ledger.find(job) is not None:
+        raise Conflict(
+            f"job {job} was submitted, so its input cannot be changed; when the job has finished, "
+            f"`idunno forget {job}` removes both"
+        )
+    record = machine.registry.find(model) if model is not None else None
+    if record is not None:
+        _owner(f"model {record.model}", record.owner, actor, "choose another name")
+    for kept in machine.registry.versions(model) if model is not None else ():
+        if any(file.name == name for file in kept.files):
+            raise Conflict(
+                f"{name} is part of model {model}, version {kept.version}; undeploy that first: "
+                f"`idunno undeploy {model}`"
+            )
+
+
+def _model(
+    command: c.Deploy | c.Undeploy | c.Rollback | c.SetLoaded | c.SetBatchSize | c.Promote | c.Configure,
+    actor: Actor,
+    machine: Machine,
+) -> None:
+    model = machine.registry.find(command.model)
+    if model is not None:
+        instead = "choose another name" if isinstance(command, c.Deploy) else "leave it as it is"
+        _owner(f"model {command.model}", model.owner, actor, instead)
+    elif isinstance(command, c.Deploy):
+        _new_name(command.model, actor, machine)
+    for file in command.files if isinstance(command, c.Deploy) else ():
+        check_read(file.name, actor, machine)
+
+
+def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, machine: Machine) -> None:
+    """An application gets the requests for a model of its name, so that model must be one's own.
+    So must a version that it names, because its owner could not undeploy it any more."""
+    name = command.application.name if isinstance(command, c.SetApplication) else command.name
+    if (application := machine.applications.find(name)) is not None:
+        _owner(f"application {name}", application.owner, actor, "leave it as it is")
+    else:
+        _new_name(name, actor, machine)
+    for variant in variants(command.application) if isinstance(command, c.SetApplication) else ():
+        if variant.version and (model := machine.registry.find(variant.model)) is not None:
+            _owner(f"model {variant.model}", model.owner, actor, "name it without a version")
+
+
+def _new_name(name: str, actor: Actor, machine: Machine) -> None:
+    """Whatever gets the requests for this name so far must be one's own. Other aliases are checked
+    outside apply (alias_owners.py)."""
+    for one in (name, ENDPOINT + name, name.removeprefix(ENDPOINT)):
+        for kind, found in (("application", machine.applications.find(one)), ("model", machine.registry.find(one))):
+            if found is not None:
+                _owner(f"{kind} {one}", found.owner, actor, "choose another name")
+    endpoint = machine.applications.find(ENDPOINT + name)
+    if endpoint is not None and endpoint.owner != actor.name:  # an admin would not notice who answers
+        raise Conflict(
+            f"an endpoint of {endpoint.owner} gets Hydro-serving's requests for {name}: choose another name, or "
+            f"`idunno app rm {endpoint.name}`"
+        )
+
+
+def _submit(command: c.SubmitJob, actor: Actor, machine: Machine) -> None:
+    check_read(command.input_name, actor, machine)
+    _own_input(command, actor, machine)
+
+
+def _own_input(command: c.SubmitJob | c.SubmitRequest, actor: Actor, machine: Machine) -> None:
+    given = machine.namespace.find(input_name(command.job))
+    # Forgetting a job removes its files. So they must not belong to another user that put them for
+    # a job with the same id.
+    if given is not None:
+        _owner(f"the input of job {command.job}", given.owner, actor, "a new job needs a new id")
+
+
+def _job(command: c.CancelJob | c.ForgetJob, actor: Actor, machine: Machine) -> None:
+    job = machine.ledger.find(command.job)
+    if job is not None:
+        _owner(f"job {command.job}", job.client, actor, "leave it alone")
+
+
+RULES: Final[dict[type[Any], tuple[Role, Owns | None]]] = {
+    c.Genesis: (Role.NODE, _genesis),
+    c.AddNode: (Role.NODE, None),
+    c.UpdateNode: (Role.NODE, _itself),
+    c.SetPresence: (Role.NODE, None),
+    c.RemoveNode: (Role.ADMIN, None),
+    c.PauseNode: (Role.ADMIN, None),
+    c.RenewClusterKey: (Role.NODE, None),
+    c.RaiseVersion: (Role.ADMIN, None),
+    c.SetTimeBack: (Role.ADMIN, None),
+    c.TakeDigest: (Role.NODE, None),
+    c.ConfirmDigest: (Role.NODE, None),
+    c.AddUser: (Role.NODE, None),
+    c.RevokeUser: (Role.ADMIN, None),
+    c.AddToken: (Role.ADMIN, None),
+    c.RevokeToken: (Role.ADMIN, None),
+    c.AddKey: (Role.ADMIN, None),
+    c.BeginPut: (Role.USER, _put),
+    c.CommitPut: (Role.USER, _end_put),
+    c.AbortPut: (Role.USER, _end_put),
+    c.PutSmall: (Role.USER, _put),
+    c.DeleteFile: (Role.USER, _delete),
+    c.Deploy: (Role.USER, _model),
+    c.Undeploy: (Role.USER, _model),
+    c.Rollback: (Role.USER, _model),
+    c.SetLoaded: (Role.USER, _model),
+    c.Assign: (Role.NODE, None),
+    c.Unassign: (Role.NODE, None),
+    c.ReportWorker: (Role.NODE, None),
+    c.CountQueries: (Role.NODE, None),
+    c.SetBatchSize: (Role.USER, _model),
+    c.Promote: (Role.USER, _model),
+    c.Configure: (Role.USER, _model),
+    c.SetApplication: (Role.USER, _application),
+    c.RemoveApplication: (Role.USER, _application),
+    c.SubmitJob: (Role.USER, _submit),
+    c.SubmitRequest: (Role.USER, _own_input),
+    c.PlanJob: (Role.NODE, None),
+    c.CutJob: (Role.NODE, None),
+    c.CompleteTask: (Role.NODE, None),
+    c.FailAttempt: (Role.NODE, None),
+    c.CancelJob: (Role.USER, _job),
+    c.ForgetJob: (Role.USER, _job),
+    c.ExpireJob: (Role.NODE, None),
+    c.SetRetention: (Role.USER, None),
+    c.Expire: (Role.NODE, None),
+    c.RestoreTrash: (Role.USER, _restore),
+    c.Purge: (Role.USER, _purge),
+    c.RemoveOrphan: (Role.NODE, None),
+}
+"""The least role for each command, and what else must hold."""
+
+
+def _what(command: c.Command) -> str:
+    return str(type(command).__struct_config__.tag).replace("-", " ")
+
+
+def _who(actor: Actor) -> str:
+    return actor.name or "the sender"

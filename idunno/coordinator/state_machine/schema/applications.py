@@ -1,0 +1,185 @@
+# idunno/coordinator/state_machine/schema/applications.py: the applications: names under which models answer in
+# stages, side by side, or within a bound of time (docs/applications.md).
+#
+# Rule 1: A variant names a model, never an application. So there are no circles.
+# Rule 2: A version that is named by its number exists, and stays for as long as it is named. A
+#         variant without a number asks whichever version serves, and its model may be missing.
+# Rule 3: Every method either raises and has changed nothing, or has done all of it.
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound
+from idunno.base.ids import check_label
+from idunno.coordinator.state_machine.schema.records import Record
+from idunno.coordinator.state_machine.schema.snapshot_rows import Row
+
+APPLICATIONS_MAX: Final = 2_000
+STAGES_MAX: Final = 16
+VARIANTS_MAX: Final = 16
+LABELS_MAX: Final = 16
+TEXT_MAX: Final = 256
+DEFAULT_MAX: Final = 1_024
+"""Characters of a default answer."""
+WEIGHT_MAX: Final = 1_000_000
+LATENCY_MAX_US: Final = 300_000_000
+CACHE_MAX_S: Final = 30 * 86_400
+MODES: Final = ("split", "join", "choose")
+INPUT_TYPES: Final = ("bytes", "integers", "floats", "doubles", "strings")
+
+
+class VariantRecord(Record, frozen=True):
+    model: str
+    version: int = 0  # 0: the one that serves
+    weight: int = 1
+    shadow: bool = False
+    when: str = ""
+
+
+class StageRecord(Record, frozen=True):
+    variants: tuple[VariantRecord, ...]
+    mode: str = "split"
+    output: str = ""
+
+
+class ApplicationRecord(Record, frozen=True):
+    """The fields are explained in scheduler/api/applications.py."""
+
+    name: str
+    stages: tuple[StageRecord, ...] = ()
+    labels: tuple[tuple[str, str], ...] = ()
+    input_type: str = ""
+    latency_us: int = 0
+    default: str = ""  # JSON; "": there is none
+    cache_s: int = 0
+    durable: bool = False
+    owner: str = ""
+
+
+def variants(record: ApplicationRecord | None) -> Iterator[VariantRecord]:
+    return (variant for stage in (record.stages if record is not None else ()) for variant in stage.variants)
+
+
+class Applications:
+    def __init__(self, records: Iterable[ApplicationRecord] = ()) -> None:
+        self._records: dict[str, ApplicationRecord] = {}
+        self._named: dict[str, dict[int, set[str]]] = {}  # the applications, by model and version
+        for record in records:
+            self._add(record)
+
+    def capture(self) -> Iterator[Row]:
+        """The present state as rows for a snapshot."""
+        return (("application", record, 10 + 2 * sum(1 for _ in variants(record))) for record in self.each())
+
+    def find(self, name: str) -> ApplicationRecord | None:
+        return self._records.get(name)
+
+    def get(self, name: str) -> ApplicationRecord:
+        """Raises NotFound."""
+        record = self.find(name)
+        if record is None:
+            raise NotFound(f"there is no application {name[:80]!r}; see `idunno app ls`")
+        return record
+
+    def each(self) -> list[ApplicationRecord]:
+        """By name."""
+        return [record for _, record in sorted(self._records.items())]
+
+    def versions(self, model: str) -> list[int]:
+        """The versions of the model that applications name by their number, rising."""
+        return sorted(self._named.get(model, ()))
+
+    def names(self, model: str, version: int) -> bool:
+        return version in self._named.get(model, ())
+
+    def check_unnamed(self, model: str) -> None:
+        """Raises Conflict if the model must stay."""
+        for version in self.versions(model):
+            name = min(self._named[model][version])
+            raise Conflict(
+                f"application {name} names version {version} of model {model}: change it, or `idunno app rm {name}`"
+            )
+
+    def set(self, record: ApplicationRecord) -> None:
+        """`record` has passed `check_application`. Raises Exhausted."""
+        if record.name in self._records:
+            self.remove(record.name)
+        elif len(self._records) >= APPLICATIONS_MAX:
+            raise Exhausted(f"there are {APPLICATIONS_MAX} applications, which is the limit: `idunno app rm NAME`")
+        self._add(record)
+
+    def remove(self, name: str) -> None:
+        """Raises NotFound."""
+        for model, version in _numbered(self.get(name)):
+            by_version = self._named[model]
+            by_version[version].remove(name)
+            if not by_version[version]:
+                del by_version[version]
+            if not by_version:
+                del self._named[model]
+        del self._records[name]
+
+    def _add(self, record: ApplicationRecord) -> None:
+        self._records[record.name] = record
+        for model, version in _numbered(record):
+            self._named.setdefault(model, {}).setdefault(version, set()).add(record.name)
+
+
+def _numbered(record: ApplicationRecord) -> Iterable[tuple[str, int]]:
+    return dict.fromkeys((variant.model, variant.version) for variant in variants(record) if variant.version)
+
+
+def check_application(record: ApplicationRecord) -> None:
+    """Check all that needs no look at the models. Raises InvalidArgument."""
+    check_label("application", record.name)
+    try:
+        _check_settings(record)
+        for number, stage in enumerate(record.stages, 1):
+            _check_stage(stage, number)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"application {record.name}: {error}") from None
+
+
+def _check_settings(record: ApplicationRecord) -> None:
+    _within("the number of stages", len(record.stages), 0 if record.default else 1, STAGES_MAX)
+    _within("the number of labels", len(record.labels), 0, LABELS_MAX)
+    _within("the latency bound in microseconds", record.latency_us, 0, LATENCY_MAX_US)
+    _within("the time in the cache in seconds", record.cache_s, 0, CACHE_MAX_S)
+    _within("the length of the default answer", len(record.default), 0, DEFAULT_MAX)
+    for name, text in record.labels:
+        check_label("label", name)
+        _within(f"the length of label {name}", len(text), 0, TEXT_MAX)
+    if record.input_type not in ("", *INPUT_TYPES):
+        raise InvalidArgument(f"the input type is {record.input_type[:40]!r}: use one of {', '.join(INPUT_TYPES)}")
+
+
+def _check_stage(stage: StageRecord, number: int) -> None:
+    what = f"stage {number}"
+    if stage.mode not in MODES:
+        raise InvalidArgument(f"{what} has the mode {stage.mode[:40]!r}: use one of {', '.join(MODES)}")
+    _within(f"the number of variants in {what}", len(stage.variants), 1, VARIANTS_MAX)
+    _within(f"the length of the output of {what}", len(stage.output), 0, TEXT_MAX)
+    for variant in stage.variants:
+        check_label("model", variant.model)
+        _within(f"the version of {variant.model}", variant.version, 0, 1 << 62)
+        _within(f"the weight of {variant.model}", variant.weight, 1, WEIGHT_MAX)
+        _within(f"the length of `when` of {variant.model}", len(variant.when), 0, TEXT_MAX)
+        if variant.when and stage.mode != "choose":
+            raise InvalidArgument(f"{variant.model} has a `when`, but {what} has the mode {stage.mode}, not choose")
+        if (variant.shadow or variant.weight != 1) and stage.mode != "split":
+            raise InvalidArgument(f"{what} has the mode {stage.mode}: only a split has weights and shadows")
+    if all(variant.shadow for variant in stage.variants):
+        raise InvalidArgument(f"{what} has only shadows: one variant must answer")
+    if stage.mode == "choose":
+        if number == 1:
+            raise InvalidArgument("stage 1 has the mode choose, but no stage before it that could choose")
+        if len({variant.when for variant in stage.variants}) < len(stage.variants):
+            raise InvalidArgument(f"two variants of {what} have the same `when`, or none")
+    elif len({(variant.model, variant.version) for variant in stage.variants}) < len(stage.variants):
+        raise InvalidArgument(f"{what} names a version twice")
+
+
+def _within(what: str, value: int, low: int, high: int) -> None:
+    if not low <= value <= high:
+        raise InvalidArgument(f"{what} is {value}: it must be {low} to {high}")

@@ -1,0 +1,555 @@
+# idunno/coordinator/state_machine/schema/commands.py: everything that may be written into the replicated log.
+#
+# Rule 1: A log entry is one Entry in MessagePack, or empty (a leader's no-op). Its format carries a
+#         version.
+# Rule 2: A command names all that decides its effect. The leader makes its choices (replicas,
+#         workers, task sizes) before it proposes, and writes them into the command. Apply never
+#         chooses.
+# Rule 3: An unknown command or field is an error that stops the node's machine, because the node is
+#         older than its log.
+from __future__ import annotations
+
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from idunno.base.errors import DecodeError
+from idunno.base.ids import BlockId, NodeId
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
+from idunno.coordinator.state_machine.schema.records import (
+    Block,
+    ModelFile,
+    NodeRecord,
+    Record,
+    Timing,
+    TokenRecord,
+    UserRecord,
+)
+
+FORMAT: Final = 1
+
+
+# -- roster ----------------------------------------------------------------------------------------
+
+
+class Genesis(Record, frozen=True, tag="genesis"):
+    """Entry 1 of every log. Every first voter has the same bytes."""
+
+    cluster: str  # 32 hex digits
+    nodes: tuple[NodeRecord, ...]
+    cluster_key: bytes  # 32 bytes: seals datagrams
+    tokens: tuple[TokenRecord, ...] = ()
+    # Always set: a new cluster begins with the version that its release knows.
+    machine_version: int = 0
+
+
+class AddNode(Record, frozen=True, tag="add-node"):
+    node: NodeRecord
+    token: str
+
+
+class UpdateNode(Record, frozen=True, tag="update-node"):
+    """A node's description of itself, at each start. The actor is always the node itself."""
+
+    node: NodeId
+    address: str
+    boot: int
+    slots: int
+    zone: str
+    software: str
+
+
+class SetPresence(Record, frozen=True, tag="set-presence"):
+    node: NodeId
+    presence: str
+    boot: int  # the process that this is about: a verdict on an older process changes nothing
+    reason: str
+
+
+class RemoveNode(Record, frozen=True, tag="remove-node"):
+    """Remove a node for good: its id and certificate never count again. It must not be a voter any
+    more."""
+
+    node: NodeId
+
+
+class PauseNode(Record, frozen=True, tag="pause-node"):
+    """Give the node no work, or give it work again."""
+
+    node: NodeId
+    paused: bool
+    until_ms: int = 0  # 0: until it is resumed
+
+
+class RenewClusterKey(Record, frozen=True, tag="renew-cluster-key"):
+    """The new key that seals datagrams. The old key stays valid beside it for a minute. This is an
+    entry of its own after the one that removes a node, because the removed node may still get that
+    one."""
+
+    cluster_key: bytes  # 32 bytes
+
+
+class AddUser(Record, frozen=True, tag="add-user"):
+    user: UserRecord
+    token: str
+
+
+class RevokeUser(Record, frozen=True, tag="revoke-user"):
+    name: str
+
+
+class AddToken(Record, frozen=True, tag="add-token"):
+    token: TokenRecord
+
+
+class RevokeToken(Record, frozen=True, tag="revoke-token"):
+    token: str
+
+
+class AddKey(Record, frozen=True, tag="add-key"):
+    """Add a key for HTTP. `user` is added too, unless the name is there already."""
+
+    key: TokenRecord
+    user: UserRecord
+
+
+class RaiseVersion(Record, frozen=True, tag="raise-version"):
+    """Entries may be of this machine version from now on, because all nodes know it. A node that
+    does not know it stops here."""
+
+    version: int
+
+
+class SetTimeBack(Record, frozen=True, tag="set-time-back"):
+    """Machine time is ahead, because clocks were wrong. It goes on from `to_ms`, and nothing counts
+    as made later than that."""
+
+    to_ms: int
+
+
+class TakeDigest(Record, frozen=True, tag="take-digest"):
+    """Every node takes the digest of its machine as it is right after this entry."""
+
+
+class ConfirmDigest(Record, frozen=True, tag="confirm-digest"):
+    """The digest that the machine has after entry `index`. A node with another digest must not be
+    trusted."""
+
+    index: int
+    digest: bytes  # 32 bytes
+
+
+# -- namespace -------------------------------------------------------------------------------------
+
+
+class BeginPut(Record, frozen=True, tag="begin-put"):
+    put: str
+    name: str
+    # The file's current version must be this one; 0: the file must not exist.
+    if_version: int | None = None
+    node: NodeId | None = None
+
+
+class CommitPut(Record, frozen=True, tag="commit-put"):
+    put: str
+    name: str
+    size: int
+    blocks: tuple[Block, ...]
+
+
+class AbortPut(Record, frozen=True, tag="abort-put"):
+    put: str
+    reason: str
+
+
+class PutSmall(Record, frozen=True, tag="put-small"):
+    put: str
+    name: str
+    block: BlockId
+    content: bytes
+    if_version: int | None = None
+
+
+class DeleteFile(Record, frozen=True, tag="delete-file"):
+    """Move all versions into the trash. Files with the system's own names are gone at once."""
+
+    name: str
+
+
+class SetRetention(Record, frozen=True, tag="set-retention"):
+    """A user's rule holds for the user's own files, an admin's rule for everybody's. If both limits
+    are 0, the rule is removed. An admin then also removes all users' rules for that very prefix."""
+
+    prefix: str
+    versions: int = 0
+    age_ms: int = 0
+
+
+class Expire(Record, frozen=True, tag="expire"):
+    """Move these versions of the file into the trash, except the current one."""
+
+    name: str
+    versions: tuple[int, ...]
+
+
+class RestoreTrash(Record, frozen=True, tag="restore-trash"):
+    """Bring back what the trash holds of the file: for a user the user's own versions, for an admin
+    all."""
+
+    name: str
+
+
+class Purge(Record, frozen=True, tag="purge"):
+    """Remove these entries from the trash for good."""
+
+    entries: tuple[int, ...]
+
+
+class RemoveOrphan(Record, frozen=True, tag="remove-orphan"):
+    """Remove a file below .idunno/ that was put for a job or a model, if this is still its version
+    and that job or model does not hold it."""
+
+    name: str
+    version: int
+
+
+# -- registry --------------------------------------------------------------------------------------
+
+
+class Deploy(Record, frozen=True, tag="deploy"):
+    model: str
+    runtime: str
+    files: tuple[ModelFile, ...]
+    workers_wanted: int
+    batch_size: int
+    weight: int
+    workers_min: int
+    workers_max: int
+    assign: tuple[NodeId, ...]  # the first workers
+    # From machine version 5 on. The version does not take the place of the one that serves: it is
+    # on trial, and answers so many percent of the requests. 0: it is a shadow.
+    trial: int | None = None
+
+
+class Promote(Record, frozen=True, tag="promote"):
+    """Give the version on trial so many percent of the requests. With 100 it serves, and the trial
+    is over."""
+
+    model: str
+    percent: int
+
+
+class Configure(Record, frozen=True, tag="configure"):
+    """Change the settings of a version, without a deploy."""
+
+    model: str
+    version: int
+    workers_wanted: int
+    batch_size: int
+    weight: int
+    workers_min: int
+    workers_max: int
+
+
+class Undeploy(Record, frozen=True, tag="undeploy"):
+    model: str
+
+
+class Rollback(Record, frozen=True, tag="rollback"):
+    """Let an earlier version serve again, as soon as the workers in `assign` have set it up."""
+
+    model: str
+    to: int  # 0: the one before
+    assign: tuple[NodeId, ...]
+
+
+class SetLoaded(Record, frozen=True, tag="set-loaded"):
+    """Let the model answer nothing until it is loaded again; or load it again, on the workers that
+    it has left, or else on those in `assign`."""
+
+    model: str
+    loaded: bool
+    assign: tuple[NodeId, ...] = ()
+
+
+class Assign(Record, frozen=True, tag="assign"):
+    model: str
+    version: int
+    node: NodeId
+    reason: str
+
+
+class Unassign(Record, frozen=True, tag="unassign"):
+    model: str
+    version: int
+    node: NodeId
+    reason: str
+
+
+class ReportWorker(Record, frozen=True, tag="report-worker"):
+    """A worker says that it is ready, or why it cannot serve the model."""
+
+    model: str
+    version: int
+    node: NodeId
+    error: str = ""  # "" means ready
+    outage_ms: int = 0  # is added to that of the ModelRecord; only from machine version 5 on
+    is_final: bool = False  # other workers would fail alike; only from machine version 5 on
+
+
+class CountQueries(Record, frozen=True, tag="count-queries"):
+    """These models have answered requests, whose queries took so long."""
+
+    timings: tuple[tuple[str, Timing], ...]
+
+
+class SetBatchSize(Record, frozen=True, tag="set-batch-size"):
+    model: str
+    batch_size: int
+
+
+# -- applications ----------------------------------------------------------------------------------
+
+
+class SetApplication(Record, frozen=True, tag="set-application"):
+    """Make the application, or replace it. Its owner is whoever made it."""
+
+    application: ApplicationRecord
+    only_new: bool = False
+
+
+class RemoveApplication(Record, frozen=True, tag="remove-application"):
+    name: str
+
+
+# -- ledger ----------------------------------------------------------------------------------------
+
+
+class SubmitJob(Record, frozen=True, tag="submit-job"):
+    job: str
+    model: str
+    input_name: str
+    input_version: int
+    input_kind: str
+    batch_size: int = 0  # 0: use the model's batch size
+
+
+class SubmitRequest(Record, frozen=True, tag="submit-request"):
+    """A durable request: a job of one query, whose input was put under the job's own name."""
+
+    job: str
+    name: str  # of a model or an application
+    input_version: int
+    input_kind: str
+    digest: str  # of the input: a retry has the same
+
+
+class PlanJob(Record, frozen=True, tag="plan-job"):
+    """The number of queries in the input (a worker's child counted them), and the number in each
+    task."""
+
+    job: str
+    queries: int
+    task_queries: int
+    rules: str = ""  # as in JobRecord; only from machine version 5 on
+    note: str = ""
+    call_us: int = 0
+
+
+class CutJob(Record, frozen=True, tag="cut-job"):
+    """Make the tasks from `from_task` on void, as far as nothing has happened to them or to later
+    ones, and cut their queries into new tasks."""
+
+    job: str
+    cuts: int  # how many there were before, so that a repeated command changes nothing
+    from_task: int
+    task_queries: int
+
+
+class CompleteTask(Record, frozen=True, tag="complete-task"):
+    """Make the output file and set Success, in one command. A second completion of the task changes
+    nothing."""
+
+    job: str
+    task: int
+    node: NodeId
+    put: str  # the open put of the output's blocks; "" when the output is in `content`
+    size: int
+    blocks: tuple[Block, ...]
+    content: bytes
+    done: int
+    errors: int
+    timing: Timing
+
+
+class FailAttempt(Record, frozen=True, tag="fail-attempt"):
+    """An attempt ended without a result. Task -1 is the planning of the job. `fatal`: no retry can
+    help."""
+
+    job: str
+    task: int
+    node: NodeId
+    # How many attempts had ended before this one, so that a repeated report counts once.
+    attempt: int
+    error: str
+    fatal: bool = False
+
+
+class CancelJob(Record, frozen=True, tag="cancel-job"):
+    job: str
+
+
+class ForgetJob(Record, frozen=True, tag="forget-job"):
+    job: str
+
+
+class ExpireJob(Record, frozen=True, tag="expire-job"):
+    """Forget the finished job, whose time is over, and remove the first of its files. Repeat this
+    until it changes nothing."""
+
+    job: str
+    files: int  # at most so many
+    until_ms: int  # only files that were made up to then: the id may belong to a new job already
+
+
+Command: TypeAlias = (
+    Genesis
+    | AddNode
+    | UpdateNode
+    | SetPresence
+    | RemoveNode
+    | PauseNode
+    | RenewClusterKey
+    | RaiseVersion
+    | SetTimeBack
+    | TakeDigest
+    | ConfirmDigest
+    | AddUser
+    | RevokeUser
+    | AddToken
+    | RevokeToken
+    | AddKey
+    | BeginPut
+    | CommitPut
+    | AbortPut
+    | PutSmall
+    | DeleteFile
+    | Deploy
+    | Undeploy
+    | Rollback
+    | SetLoaded
+    | Assign
+    | Unassign
+    | ReportWorker
+    | CountQueries
+    | SetBatchSize
+    | Promote
+    | Configure
+    | SetApplication
+    | RemoveApplication
+    | SubmitJob
+    | SubmitRequest
+    | PlanJob
+    | CutJob
+    | CompleteTask
+    | FailAttempt
+    | CancelJob
+    | ForgetJob
+    | ExpireJob
+    | SetRetention
+    | Expire
+    | RestoreTrash
+    | Purge
+    | RemoveOrphan
+)
+
+
+SINCE: Final[dict[type[Any], int]] = {
+    SetTimeBack: 5,
+    Rollback: 5,
+    PauseNode: 5,
+    ExpireJob: 5,
+    CutJob: 5,
+    SubmitRequest: 5,
+    AddKey: 5,
+    SetLoaded: 5,
+    Promote: 5,
+    Configure: 5,
+    CountQueries: 5,
+    SetApplication: 5,
+    RemoveApplication: 5,
+}
+"""The machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks. A
+machine that knows only older versions stops at such a command. Until the cluster's version is
+raised, all machines refuse it alike.
+
+A command with a changed effect needs a new version too: clusters of an older version keep the old
+effect.
+"""
+
+
+REPEATED_AS: Final[dict[type[Any], str]] = {
+    RemoveNode: "RemoveNode",
+    PauseNode: "PauseNode",
+    RevokeUser: "RevokeUser",
+    DeleteFile: "DeleteFile",
+    SetRetention: "SetRetention",
+    RestoreTrash: "RestoreTrash",
+    Undeploy: "Undeploy",
+    SetLoaded: "SetLoaded",
+    SetBatchSize: "SetBatchSize",
+    Promote: "Promote",
+    Configure: "Configure",
+    SetApplication: "SetApplication",
+    RemoveApplication: "RemoveApplication",
+    SubmitJob: "SubmitJob",
+    ForgetJob: "ForgetJob",
+}
+"""The beginning of the key by which the machine finds a repeated request (recent_requests.py). Keys
+are part of the replicated state: a class may be renamed, but its text here must never change."""
+
+
+class Entry(Record, frozen=True):
+    """A log entry's payload."""
+
+    format: int
+    # The leader's time when it proposed the entry (clock.py). An older stamp never sets machine
+    # time back.
+    stamp_ms: int
+    actor: str
+    role: str
+    request: str  # the request id; "" for the system's own commands
+    command: Command
+
+
+_ENCODER: Final = msgspec.msgpack.Encoder()
+_DECODER: Final = msgspec.msgpack.Decoder(Entry)
+_COMMAND_DECODER: Final = msgspec.msgpack.Decoder(Command)
+
+
+def encode_command(command: Command) -> bytes:
+    return _ENCODER.encode(command)
+
+
+def decode_command(payload: bytes | memoryview) -> Command:
+    """The command that a node forwards to the leader. Raises DecodeError for anything else."""
+    try:
+        command: Any = _COMMAND_DECODER.decode(payload)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise DecodeError(f"command of {len(payload)} bytes is not one that this version knows: {error}") from error
+    return command  # type: ignore[no-any-return]
+
+
+def encode_entry(entry: Entry) -> bytes:
+    return _ENCODER.encode(entry)
+
+
+def decode_entry(payload: bytes | memoryview) -> Entry:
+    """The entry in `payload`. Raises DecodeError unless this version knows every field of it."""
+    try:
+        entry: Any = _DECODER.decode(payload)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise DecodeError(f"log entry of {len(payload)} bytes is not one that this version knows: {error}") from error
+    if entry.format != FORMAT:
+        raise DecodeError(f"the log entry has format {entry.format}, but this version reads {FORMAT}")
+    return entry  # type: ignore[no-any-return]

@@ -1,0 +1,79 @@
+# idunno/coordinator/state_machine/schema/names.py: which names the machine itself accepts.
+#
+# Rule 1: Apply must give the same answer on every node, whatever Python version it has. So only
+#         fixed ranges of characters count.
+from __future__ import annotations
+
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import BlockId
+
+SYSTEM: Final = ".idunno/"
+JOBS: Final = f"{SYSTEM}jobs/"
+MODELS: Final = f"{SYSTEM}models/"
+REQUEST_BYTES_MAX: Final = 128
+"""The limit for a request or put id: four times a UUID, and short enough to be stored in every
+version."""
+
+
+def check_request(kind: str, request: str) -> str:
+    """Returns `request` if it can be the id of a request or put. Raises InvalidArgument."""
+    if not request.isascii() or not request.isprintable() or not 1 <= len(request) <= REQUEST_BYTES_MAX:
+        raise InvalidArgument(
+            f"{request[:80]!r} is not a valid {kind} id: use 1 to {REQUEST_BYTES_MAX} printable ASCII characters"
+        )
+    return request
+
+
+def is_block_id(block: BlockId) -> bool:
+    return len(block) == 64 and all(c in "0123456789abcdef" for c in block)
+
+
+def behind(prefix: str) -> str:
+    """A text that is greater than all names that begin with `prefix` (which ends in '/'), but not
+    greater than any name after them."""
+    return prefix[:-1] + chr(ord("/") + 1)
+
+
+def job_directory(job: str) -> str:
+    return f"{JOBS}{job}/"
+
+
+def input_name(job: str) -> str:
+    """The name under which a client puts the input of a job before it submits the job."""
+    return f"{job_directory(job)}input"
+
+
+def output_name(job: str, task: int) -> str:
+    """The name of a task's output: JSON lines."""
+    return f"{job_directory(job)}output/{task:06d}.jsonl"
+
+
+def model_directory(model: str) -> str:
+    """The directory for the files that a client puts before it deploys the model. Each deploy has
+    its own directory below it."""
+    return f"{MODELS}{model}/"
+
+
+def description_name(model: str) -> str:
+    """The name of what people say about the model. It lasts until the model is undeployed."""
+    return f"{model_directory(model)}description/text"
+
+
+def model_of(name: str) -> str | None:
+    """The model to which the file `name` belongs; None if it is not a file of a model."""
+    parts = name.split("/")
+    return parts[2] if len(parts) >= 5 and parts[:2] == [".idunno", "models"] else None
+
+
+def input_of(name: str) -> str | None:
+    """The job whose input the file `name` is; None if it is not an input."""
+    parts = name.split("/")
+    return parts[2] if len(parts) == 4 and parts[:2] == [".idunno", "jobs"] and parts[3] == "input" else None
+
+
+def job_of(name: str) -> str | None:
+    """The job to which the file `name` belongs, as input or output; None if it belongs to none."""
+    parts = name.split("/")
+    return parts[2] if len(parts) >= 4 and parts[:2] == [".idunno", "jobs"] else None

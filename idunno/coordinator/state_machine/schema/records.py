@@ -1,0 +1,280 @@
+# idunno/coordinator/state_machine/schema/records.py: the records that the replicated machine holds, in the form
+# that they have in commands and snapshots.
+#
+# Rule 1: These types are the format of the log and of snapshots. So a field is never renamed, and
+#         never gets another meaning. A new field needs a default and a raised machine version.
+#         Unknown fields are an error here, unlike in RPC.
+# Rule 2: Records hold only whole numbers, text, bytes and lists of them. There are no floats and no
+#         sets. Times are machine time in ms since 1970.
+from __future__ import annotations
+
+from typing import Final, TypeVar
+
+import msgspec
+
+from idunno.base.errors import Incompatible
+from idunno.base.ids import BlockId, NodeId
+
+MACHINE_VERSION_LEAST: Final = 4
+"""The oldest machine version that this release reads."""
+MACHINE_VERSION: Final = 5
+"""The newest machine version that this release knows. What an entry of the log may say depends on
+the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes know
+the next one."""
+BLOCK_BYTES_MAX: Final = 8 * 1024 * 1024
+SMALL_BYTES_MAX: Final = 4 * 1024
+"""Contents up to this size are part of the command itself. Then one entry of the log stores them,
+and no block has to be placed."""
+COPIES_WANTED: Final = 4
+"""Three simultaneous losses leave one copy."""
+
+
+RULES_CHARACTERS_MAX: Final = 64
+NOTE_CHARACTERS_MAX: Final = 300
+
+
+def check_not_too_old(machine_version: int, what: str) -> None:
+    """Raises Incompatible."""
+    if machine_version < MACHINE_VERSION_LEAST:
+        raise Incompatible(
+            f"{what} has machine version {machine_version}, but this idunno reads only "
+            f"{MACHINE_VERSION_LEAST} and newer ones: use the idunno that wrote it"
+        )
+
+
+class Record(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
+    """The base of everything in the log or a snapshot. Records hold no cycles, so the garbage
+    collector skips them."""
+
+
+R = TypeVar("R", bound=Record)
+
+MOMENTS: Final = ("at_ms", "created_ms", "deleted_ms", "finished_ms", "since_ms", "started_ms", "submitted_ms")
+"""The fields of records that say when something happened."""
+
+
+def not_after(record: R, now_ms: int) -> R:
+    """The record, with `now_ms` in place of all later times."""
+    late = {name: now_ms for name in MOMENTS if getattr(record, name, 0) > now_ms}
+    return msgspec.structs.replace(record, **late) if late else record
+
+
+class Pause(Record, frozen=True):
+    """For as long as it holds, the node gets no work. It still stores files and votes."""
+
+    by: str  # who paused the node
+    since_ms: int
+    until_ms: int = 0  # 0: until somebody resumes it
+
+
+class NodeRecord(Record, frozen=True):
+    node: NodeId
+    name: str
+    address: str  # HOST:PORT, TCP and UDP alike, as advertised
+    fingerprint: bytes  # SHA-256 of the node's certificate (DER)
+    presence: str = "present"  # present | failed | stopped
+    boot: int = 0
+    voter: bool = False
+    slots: int = 1  # how many tasks of models run at once
+    zone: str = ""
+    software: str = ""  # the version of idunno that the node runs
+    since_ms: int = 0  # since when the node has this presence
+    reason: str = ""
+    # SHA-256 of its public key (SPKI, DER). The same key may enrol again, and gets the same answer.
+    key: bytes = b""
+    certificate: bytes = b""  # PEM; this is that answer
+    pause: Pause | None = None  # the last one, which may be over; from machine version 5 on
+
+
+def may_work(node: NodeRecord, now_ms: int) -> bool:
+    """Whether the node may get work now: no pause holds. `now_ms`: machine time."""
+    return node.pause is None or 0 < node.pause.until_ms <= now_ms
+
+
+class UserRecord(Record, frozen=True):
+    name: str
+    role: str  # admin | user | reader
+    fingerprint: bytes
+    since_ms: int = 0
+    key: bytes = b""  # as in NodeRecord
+    certificate: bytes = b""
+
+
+class TokenRecord(Record, frozen=True):
+    """A token lets a node or user in. If it has a `user`, it is a key for HTTP instead."""
+
+    token: str  # the token's public id
+    role: str  # node | admin | user | reader | KEY_ROLE
+    secret_hash: bytes  # SHA-256 of the secret (which is 32 random bytes), or of a key's whole text
+    expires_ms: int  # of a key: when it was revoked; 0 before
+    created_by: str = ""
+    revoked: bool = False
+    # These two are written from machine version 5 on.
+    user: str = ""  # the one for whom a key acts, with the role that this user has then
+    requests_per_s: int = 0  # that a node answers for a key; 0: no limit
+
+
+KEY_ROLE: Final = "http"
+"""Of keys. No token for it lets anybody in, so a key never does."""
+
+
+class Block(Record, frozen=True):
+    block: BlockId
+    size: int
+
+
+class VersionRecord(Record, frozen=True):
+    """One version of a file. A small version has a single block, which is in every node's
+    small-block store."""
+
+    version: int
+    size: int
+    blocks: tuple[Block, ...]
+    created_ms: int
+    owner: str
+    request: str  # the put that made it, by which a retry finds it
+    small: bool = False
+
+
+class OpenPut(Record, frozen=True):
+    put: str  # the request id of the put
+    name: str
+    owner: str
+    started_ms: int
+    if_version: int | None = None
+    node: NodeId | None = None  # the node from which a system put (a task's output) comes
+
+
+class ModelFile(Record, frozen=True):
+    """A file of a model: its path within the model, and the SDFS version that holds it. The record
+    pins the version's blocks."""
+
+    path: str
+    name: str
+    version: int
+    size: int
+    blocks: tuple[Block, ...]
+
+
+class WorkerRecord(Record, frozen=True):
+    """A node's part in serving a model."""
+
+    node: NodeId
+    state: str  # assigned | ready | failed
+    since_ms: int
+    error: str = ""
+
+
+NEVER_SERVED: Final = -1
+
+
+class ModelRecord(Record, frozen=True):
+    """One version of a model."""
+
+    model: str
+    version: int
+    owner: str
+    runtime: str  # the kind of model: what workers need to serve it
+    files: tuple[ModelFile, ...]
+    workers_wanted: int  # 0: every worker
+    batch_size: int  # queries in each task; 0: chosen from the measured cost
+    weight: int  # thousandths
+    workers_min: int
+    workers_max: int  # 0: no bound
+    state: str  # undeployed | deployed | failed
+    created_ms: int
+    request: str
+    workers: tuple[WorkerRecord, ...] = ()
+    failures: tuple[str, ...] = ()  # why workers could not set it up; at most FAILURES_KEPT
+    reason: str = ""
+    # The version that served before this one first did; 0: none, NEVER_SERVED: this one has not
+    # served yet, which is noted from machine version 5 on. It is lower than `version`, so rollbacks
+    # end.
+    before: int = 0
+    # Who wants it to answer nothing, until it is loaded again; written from machine version 5 on.
+    unloaded_by: str = ""
+    # For how long nobody could answer while it was set up, because the only worker of the version
+    # that served had no room for both; written from machine version 5 on.
+    outage_ms: int = 0
+    # Other workers would repeat the last of `failures`; written from machine version 5 on.
+    failure_is_final: bool = False
+
+
+class Output(Record, frozen=True):
+    """Where a task's output is. `small` as in VersionRecord."""
+
+    name: str
+    size: int
+    blocks: tuple[Block, ...]
+    small: bool = False
+
+
+class Attempt(Record, frozen=True):
+    node: NodeId
+    error: str
+
+
+class TaskRecord(Record, frozen=True):
+    task: int
+    first: int  # queries [first, last) of the job's input, in input order
+    last: int
+    # Ready | success | failed | void ("waiting" is a ready task with a lease, which the log lacks).
+    state: str
+    attempts: tuple[Attempt, ...] = ()  # the attempts that ended without a result
+    output: Output | None = None
+    done: int = 0  # queries answered with an output
+    errors: int = 0  # queries answered with an error of their own
+    node: NodeId | None = None  # the node that completed it
+
+
+class Cut(Record, frozen=True):
+    """A job's queries from `first` on make tasks of `task_queries` each, numbered from `task` on.
+    The tasks [void_from, task) had these queries before."""
+
+    void_from: int
+    task: int
+    first: int
+    task_queries: int
+
+
+class JobRecord(Record, frozen=True):
+    job: str
+    client: str
+    model: str
+    model_version: int
+    input_name: str
+    input_version: int
+    input_size: int
+    input_kind: str  # how to read the input's bytes: see inputs/formats.py
+    input_blocks: tuple[Block, ...]
+    input_small: bool
+    batch_size: int
+    state: str  # planning | running | success | failed | cancelled
+    submitted_ms: int
+    queries: int = 0
+    finished_ms: int = 0
+    reason: str = ""
+    plan_attempts: tuple[Attempt, ...] = ()
+    # These two are written from machine version 5 on.
+    rules: str = ""  # by which the input was counted, and all its tasks are read; "": the first release's
+    note: str = ""  # what the user must hear about how the input was read
+    # How long the job is kept after its end; 0: until somebody forgets it. Written from machine
+    # version 5 on.
+    kept_ms: int = 0
+    # Only a durable request has these two: the digest of its input, and how many came before it.
+    # Its `model` may be an application, and it has no version.
+    digest: str = ""
+    number: int = 0
+    # These two are written from machine version 5 on.
+    call_us: int = 0  # what a call of the model costs without any query, as measured at planning
+    cuts: tuple[Cut, ...] = ()  # those after the plan
+
+
+class Timing(Record, frozen=True):
+    """Processing times of queries, in whole microseconds, as counts in buckets that grow by 5 %
+    (base/latency.py)."""
+
+    count: int = 0
+    sum_us: int = 0
+    sum_squares_us2: int = 0
+    buckets: tuple[tuple[int, int], ...] = ()  # (bucket number, count), rising

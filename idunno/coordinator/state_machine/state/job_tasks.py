@@ -1,0 +1,180 @@
+# idunno/coordinator/state_machine/state/job_tasks.py: one job of the ledger with its tasks.
+#
+# Rule 1: A job may have a million tasks. A task costs one byte until something happens to it, and
+#         no method here walks over all tasks.
+# Rule 2: In jobs that were submitted under machine version 5 or later, a task that succeeded at
+#         once costs no more than that byte: the namespace has its output under a name that follows
+#         from its number. Older jobs keep a record of each task that ended, as release 0.1.0 does.
+# Rule 3: A task number never gets other queries. When a job is cut anew, the old tasks become void,
+#         and the new ones get the numbers after them.
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+import msgspec
+
+from idunno.coordinator.state_machine.schema.records import Cut, JobRecord, Record, TaskRecord
+
+TASKS_MAX: Final = 1_000_000
+"""Of one job, void ones included."""
+PART_TASKS: Final = 1_024
+"""Tasks that have a record are held in parts of this many task numbers. The first change of a part
+after a capture copies the part, in 10 us."""
+
+READY, SUCCESS, FAILED, VOID = 0, 1, 2, 3
+_STATE: Final = {READY: "ready", SUCCESS: "success", FAILED: "failed", VOID: "void"}
+_CODE: Final = {name: code for code, name in _STATE.items()}
+
+
+class JobState(Record, frozen=True):
+    record: JobRecord
+    task_queries: int = 0  # queries a task, by the plan; 0 while planning
+    tasks: tuple[TaskRecord, ...] = ()  # tasks to which something has happened, rising
+    # The state of each task up to the last one that ended; only of jobs that keep no record of a
+    # task that succeeded at once. If the job has several rows, the first one has them.
+    states: bytes = b""
+
+
+class Rest(NamedTuple):
+    """The end of a job that may be cut anew."""
+
+    task: int  # its first one
+    queries: int
+    numbers: int  # that are left for new tasks
+
+
+class HeldJob:
+    __slots__ = ("captures", "cuts", "done", "errors", "failed", "own", "parts", "record", "states", "success")
+
+    def __init__(self, state: JobState, captures: int = 0) -> None:
+        # How many captures there were before this object; later ones hold this very object.
+        self.captures = captures
+        self.record = state.record
+        self.plan(state.task_queries)
+        self.success = self.failed = self.done = self.errors = 0
+        for task in state.tasks:
+            self._put_record(task)
+        if state.states:
+            self._put_states(state.states)
+
+    @property
+    def is_brief(self) -> bool:
+        """Whether tasks that succeeded at once have no record."""
+        return self.record.kept_ms > 0
+
+    @property
+    def task_queries(self) -> int:
+        """As in JobState."""
+        return self.cuts[0].task_queries
+
+    @property
+    def tasks(self) -> int:
+        """How many there are, without the void ones."""
+        return len(self.states) - sum(cut.task - cut.void_from for cut in self.record.cuts)
+
+    @property
+    def ready(self) -> int:
+        return self.tasks - self.success - self.failed
+
+    def plan(self, task_queries: int) -> None:
+        """Make the tasks for the queries and cuts of the record."""
+        self.cuts = (Cut(0, 0, 0, task_queries), *self.record.cuts)
+        self.states = bytearray()
+        # The records of tasks, by number // PART_TASKS. `own` has a bit for each part that is not
+        # shared with a copy of this job.
+        self.parts: list[dict[int, TaskRecord]] = []
+        self.own = 0
+        for cut in self.cuts:
+            self._add_tasks(cut)
+
+    def rest(self, from_task: int) -> Rest:
+        """From that task on, or from a later one after which nothing has happened."""
+        last_record = next((max(part) for part in reversed(self.parts) if part), -1)
+        task = max(from_task, last_record + 1, len(self.states.rstrip(b"\0")), self.cuts[-1].task)
+        queries = self.record.queries - self.task(task).first if task < len(self.states) else 0
+        return Rest(task, queries, TASKS_MAX - len(self.states))
+
+    def cut(self, rest: Rest, task_queries: int) -> None:
+        cut = Cut(rest.task, len(self.states), self.record.queries - rest.queries, task_queries)
+        self.record, self.cuts = msgspec.structs.replace(self.record, cuts=(*self.record.cuts, cut)), (*self.cuts, cut)
+        self._add_tasks(cut)
+
+    def task_at(self, query: int) -> int:
+        """The task that has this query. There is none with the number if there is no such query."""
+        cut = next(cut for cut in reversed(self.cuts) if cut.first <= query)
+        return cut.task + (query - cut.first) // max(1, cut.task_queries)
+
+    def copy(self, captures: int) -> HeldJob:
+        """A copy that can be changed while a capture holds this object. The parts are shared until
+        they are changed."""
+        new = object.__new__(HeldJob)
+        for name in self.__slots__:
+            setattr(new, name, getattr(self, name))
+        new.states, new.parts, new.own, new.captures = self.states.copy(), self.parts.copy(), 0, captures
+        return new
+
+    def task(self, number: int) -> TaskRecord:
+        known = self.parts[number // PART_TASKS].get(number)
+        if known is not None:
+            return known
+        cut = next(cut for cut in reversed(self.cuts) if cut.task <= number)
+        first = cut.first + (number - cut.task) * cut.task_queries
+        last = min(first + cut.task_queries, self.record.queries)
+        state = self.states[number]
+        return TaskRecord(number, first, last, _STATE[state], done=last - first if state == SUCCESS else 0)
+
+    def put(self, task: TaskRecord) -> None:
+        """The task was ready, and is now as `task` says."""
+        if not self.is_brief:
+            self._put_record(task)
+            return
+        if task.state == "success" and not task.errors and not task.attempts:
+            self.states[task.task] = SUCCESS
+            self.success += 1
+            self.done += task.done
+        else:
+            self._put_record(msgspec.structs.replace(task, output=None))
+
+    def touched(self) -> Iterator[TaskRecord]:
+        """The tasks that have a record, in order. Each part is sorted by itself, so that no step
+        takes long, even with a million tasks."""
+        for part in self.parts:
+            for number in sorted(part):
+                yield part[number]
+
+    def brief_states(self) -> bytes:
+        """As in JobState."""
+        return bytes(self.states).rstrip(b"\0") if self.is_brief else b""
+
+    def _add_tasks(self, cut: Cut) -> None:
+        self.states[cut.void_from :] = bytes([VOID]) * (cut.task - cut.void_from)
+        self.states += bytes(task_count(self.record.queries - cut.first, cut.task_queries))
+        self.parts += [{}] * (-(-len(self.states) // PART_TASKS) - len(self.parts))
+
+    def _put_record(self, task: TaskRecord) -> None:
+        part = task.task // PART_TASKS
+        if not self.own >> part & 1:
+            self.own |= 1 << part
+            self.parts[part] = self.parts[part].copy()
+        self.parts[part][task.task] = task
+        self.states[task.task] = _CODE[task.state]
+        self.success += task.state == "success"
+        self.failed += task.state == "failed"
+        self.done += task.done
+        self.errors += task.errors
+
+    def _put_states(self, states: bytes) -> None:
+        self.states[: len(states)] = states
+        self.success = states.count(SUCCESS)
+        ends, last = [*(cut.task for cut in self.cuts[1:]), len(states)], self.cuts[-1]
+        queries = sum(
+            states.count(SUCCESS, cut.task, end) * cut.task_queries for cut, end in zip(self.cuts, ends, strict=True)
+        )
+        if self.states[-1] == SUCCESS:  # the last task may have fewer queries than the others
+            queries -= (last.first - self.record.queries) % last.task_queries
+        self.done = queries - self.errors
+
+
+def task_count(queries: int, task_queries: int) -> int:
+    return -(-queries // task_queries) if task_queries else 0

@@ -1,0 +1,602 @@
+# idunno/coordinator/state_machine/state/ledger.py: the jobs and their tasks.
+#
+# Rule 1: The states of a task are ready -> success | failed | void. Those of a job are planning ->
+#         running -> success | failed | cancelled. A "waiting" task is a ready task with a lease.
+#         Leases are soft state of the scheduler, and are not here.
+# Rule 2: A task counts once: its first completion makes the result, and later ones change nothing.
+#         A failed attempt counts only if it names how many attempts had ended before it.
+# Rule 3: A job may have a million tasks, so no method here walks over all of them (job_tasks.py).
+# Rule 4: Every method either raises and has changed nothing, or has done all of it.
+# Rule 5: A durable request is a job with one task from its beginning. No worker gets a lease for it
+#         (features/durable/service.py), so it is not among the `unfinished` jobs.
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from heapq import merge
+from itertools import count, islice
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound
+from idunno.base.ids import NodeId, check_label
+from idunno.coordinator.state_machine.schema.commands import (
+    CompleteTask,
+    CutJob,
+    FailAttempt,
+    PlanJob,
+    SubmitJob,
+    SubmitRequest,
+)
+from idunno.coordinator.state_machine.schema.names import check_request, input_name
+from idunno.coordinator.state_machine.schema.records import (
+    NOTE_CHARACTERS_MAX,
+    RULES_CHARACTERS_MAX,
+    Attempt,
+    Cut,
+    JobRecord,
+    ModelRecord,
+    Output,
+    Record,
+    TaskRecord,
+    VersionRecord,
+    not_after,
+)
+from idunno.coordinator.state_machine.schema.results import Done, JobResult, TaskResult
+from idunno.coordinator.state_machine.schema.snapshot_rows import Row, runs
+from idunno.coordinator.state_machine.state.job_tasks import (
+    FAILED,
+    READY,
+    SUCCESS,
+    TASKS_MAX,
+    VOID,
+    HeldJob,
+    JobState,
+    Rest,
+    task_count,
+)
+
+JOBS_MAX: Final = 100_000
+"""The limit for all jobs. Finished jobs count until they are forgotten."""
+REQUESTS_MAX: Final = JOBS_MAX // 2
+"""The limit for durable requests, which leaves room for other jobs."""
+CUTS_MAX: Final = 32  # of one job
+QUERIES_MAX: Final = 10**12
+ATTEMPTS_ALLOWED: Final = 3
+KIND_CHARACTERS_MAX: Final = 64
+ERROR_MAX: Final = 1_000  # characters kept of an attempt's error
+KEPT_MS: Final = 30 * 86_400_000
+"""How long a finished job is kept that was submitted under machine version 5."""
+REQUEST_KEPT_MS: Final = 86_400_000
+PLANNING: Final = -1  # the task number that stands for counting a job's queries
+
+_STATES_WEIGHT: Final = 1_000  # so many states are as heavy in a snapshot as one record
+FINISHED: Final = ("success", "failed", "cancelled")
+
+
+class Counts(msgspec.Struct, frozen=True):
+    """The number of tasks by state, and of answered queries: `done` with an output, `errors` with
+    an error of their own."""
+
+    tasks: int = 0
+    ready: int = 0
+    success: int = 0
+    failed: int = 0
+    done: int = 0
+    errors: int = 0
+
+
+class LedgerState(Record, frozen=True):
+    jobs: tuple[JobState, ...] = ()  # in the order in which they were submitted
+
+
+class _Totals:
+    """The totals of all unfinished jobs, so that nobody has to walk over a hundred thousand jobs
+    for them."""
+
+    __slots__ = ("failed", "ready", "success", "unanswered")
+
+    def __init__(self) -> None:
+        self.ready = self.success = self.failed = 0  # tasks
+        self.unanswered: dict[str, int] = {}  # model -> queries; models with 0 queries are left out
+
+    def add(self, held: HeldJob, sign: int) -> None:
+        """Add the job to the totals (1), or take it out (-1). Each change of a job has to be made
+        between the two: take it out, change it, add it again."""
+        if held.record.digest:
+            return
+        ready, size = held.ready, max(cut.task_queries for cut in held.cuts)
+        self.ready += sign * ready
+        self.success += sign * held.success
+        self.failed += sign * held.failed
+        # The error of a failed task answers its queries. The last task may have fewer queries than
+        # the others.
+        model, unanswered = held.record.model, held.record.queries - held.done - held.errors
+        left = self.unanswered.pop(model, 0) + sign * min(unanswered, ready * size)
+        if left:
+            self.unanswered[model] = left
+
+
+class Ledger:
+    def __init__(self, state: LedgerState | None = None) -> None:
+        jobs = state.jobs if state is not None else ()
+        self._jobs = {job.record.job: HeldJob(job) for job in jobs}
+        # client -> jobs, in the order in which they were submitted
+        self._of_client: dict[str, dict[str, None]] = {}
+        for name, job in self._jobs.items():
+            self._of_client.setdefault(job.record.client, {})[name] = None
+        self._captures = 0
+        self._unfinished: dict[str, None] = {}
+        self._requests: dict[str, None] = {}  # all durable requests, in their order
+        self._open_requests: dict[str, dict[str, None]] = {}  # by model or application
+        for name, job in self._jobs.items():
+            if job.record.digest:
+                self._list_request(job.record)
+            elif job.record.state not in FINISHED:
+                self._unfinished[name] = None
+        self._totals = _Totals()
+        # How many unfinished jobs each version of a model has.
+        self._of_version: Counter[tuple[str, int]] = Counter()
+        for name in self._unfinished:
+            self._totals.add(self._jobs[name], 1)
+            self._of_version[_version(self._jobs[name].record)] += 1
+
+    def state(self) -> LedgerState:
+        return LedgerState(
+            tuple(
+                JobState(job.record, job.task_queries, tuple(job.touched()), job.brief_states())
+                for job in self._jobs.values()
+            )
+        )
+
+    def capture(self) -> Iterator[Row]:
+        """The present state as rows for a snapshot."""
+        self._captures += 1
+        return _rows(list(self._jobs.values()))
+
+    def _own(self, job: str) -> HeldJob:
+        """The job, ready to be changed: a copy of it if a capture holds the original."""
+        held = self._job(job)
+        if held.captures != self._captures:
+            held = self._jobs[job] = held.copy(self._captures)
+        return held
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def find(self, job: str) -> JobRecord | None:
+        held = self._jobs.get(job)
+        return held.record if held is not None else None
+
+    def job(self, job: str) -> JobRecord:
+        """Raises NotFound."""
+        return self._job(job).record
+
+    def jobs(self) -> Iterator[JobRecord]:
+        """All jobs, in the order in which they were submitted. Do not hold the iterator across
+        awaits."""
+        return (job.record for job in self._jobs.values())
+
+    def newest(self, limit: int, client: str | None = None) -> list[str]:
+        """The newest jobs of all clients or of one, at most `limit`, the oldest of them first.
+        O(limit)."""
+        names = self._jobs if client is None else self._of_client.get(client, {})
+        return list(islice(reversed(names), limit))[::-1]
+
+    def listed(self, limit: int, client: str | None = None) -> list[str]:
+        """As `newest`, but durable requests take at most half of the places: those of a day would
+        hide all other jobs."""
+        names = self._jobs if client is None else self._of_client.get(client, {})
+        requests = count()
+        shown = (job for job in reversed(names) if job not in self._requests or next(requests) < limit // 2)
+        return list(islice(shown, limit))[::-1]
+
+    def unfinished(self) -> Iterator[JobRecord]:
+        """The jobs in planning or running, in the order in which they were submitted. Do not hold
+        the iterator across awaits."""
+        return (self._jobs[job].record for job in self._unfinished)
+
+    def open_requests(self, limit: int) -> Iterator[JobRecord]:
+        """For each model and application the oldest durable requests without an answer, at most
+        `limit`. Do not hold the iterator across awaits."""
+        return (self._jobs[job].record for jobs in self._open_requests.values() for job in islice(jobs, limit))
+
+    def counts(self, job: str) -> Counts:
+        held = self._job(job)
+        return Counts(held.tasks, held.ready, held.success, held.failed, held.done, held.errors)
+
+    def unfinished_tasks(self) -> Counts:
+        """The counts of all unfinished jobs together. O(1)."""
+        t = self._totals
+        return Counts(t.ready + t.success + t.failed, t.ready, t.success, t.failed)
+
+    def unanswered(self, model: str) -> int:
+        """How many queries of the model's unfinished jobs have no answer yet. O(1)."""
+        return self._totals.unanswered.get(model, 0)
+
+    def needs(self, model: str, version: int) -> bool:
+        """Whether an unfinished job belongs to that version of the model. O(1)."""
+        return (model, version) in self._of_version
+
+    def task_queries(self, job: str) -> int:
+        """The number of queries in each task of the plan (the last may have fewer); 0 while
+        planning."""
+        return self._job(job).task_queries
+
+    def last_cut(self, job: str) -> Cut:
+        """The plan, if the job was not cut anew."""
+        return self._job(job).cuts[-1]
+
+    def rest(self, job: str, from_task: int) -> Rest:
+        """What a cut from that task on would take. This looks at one byte for each task, in C."""
+        return self._job(job).rest(from_task)
+
+    def task_numbers(self, job: str) -> int:
+        """How many are in use, those of void tasks included."""
+        return len(self._job(job).states)
+
+    def task_at(self, job: str, query: int) -> int:
+        return self._job(job).task_at(query)
+
+    def task(self, job: str, task: int) -> TaskRecord:
+        """Raises NotFound."""
+        held = self._job(job)
+        if not 0 <= task < len(held.states):
+            raise NotFound(f"job {job} has {len(held.states)} tasks, but no task {task}")
+        return held.task(task)
+
+    def tasks(self, job: str) -> Iterator[TaskRecord]:
+        """All tasks in order. Do not hold the iterator across awaits."""
+        held = self._job(job)
+        return (held.task(number) for number, state in enumerate(held.states) if state != VOID)
+
+    def next_ready(self, job: str, after: int = -1) -> int:
+        """The lowest ready task above `after`; -1: there is none. This searches one byte for each
+        task, in C. Raises NotFound."""
+        held = self._job(job)
+        return held.states.find(READY, after + 1) if held.record.state == "running" else -1
+
+    def ended(self, job: str, first: int = 0) -> Iterator[TaskRecord]:
+        """The tasks from number `first` on that succeeded or failed, in order. This searches one
+        byte for each task twice, in C. Do not hold the iterator across awaits. Raises NotFound."""
+        held = self._job(job)
+        numbers = merge(_each(held.states, SUCCESS, first), _each(held.states, FAILED, first))
+        return map(held.task, numbers)
+
+    def _job(self, job: str) -> HeldJob:
+        held = self._jobs.get(job)
+        if held is None:
+            raise NotFound(f"there is no job {job[:80]!r}; see `idunno jobs`")
+        return held
+
+    def set_time_back(self, to_ms: int) -> None:
+        """Machine time goes on from `to_ms`."""
+        for name, job in list(self._jobs.items()):
+            if max(job.record.submitted_ms, job.record.finished_ms) > to_ms:
+                held = self._own(name)
+                held.record = not_after(held.record, to_ms)
+
+    # -- life of a job -----------------------------------------------------------------------------
+
+    def submitted(self, command: SubmitJob, client: str) -> JobResult | None:
+        """The job that this submit made before; None if it made none. Raises Conflict when the id
+        belongs to another job."""
+        old = self.find(command.job)
+        if old is None:
+            return None
+        same = (old.client, old.model, old.input_name, old.input_version)
+        if same != (client, command.model, command.input_name, command.input_version):
+            raise Conflict(f"there is another job {command.job} already; a new job needs a new id")
+        return JobResult(old.job, old.state, changed=False)
+
+    def submit(
+        self,
+        command: SubmitJob,
+        client: str,
+        model: ModelRecord,
+        given: VersionRecord,
+        now_ms: int,
+        kept_ms: int,
+    ) -> JobResult:
+        """Add a new job. `given`: the version of the input. `kept_ms`: as in JobRecord. Ask
+        `submitted` first."""
+        check_label("job", command.job)
+        if not 0 <= command.batch_size <= 1_000_000:
+            raise InvalidArgument(
+                f"the batch size is {command.batch_size}: it must be 1 to 1000000, or 0 to have it chosen"
+            )
+        if not 1 <= len(command.input_kind) <= KIND_CHARACTERS_MAX:
+            raise InvalidArgument(f"{command.input_kind[:80]!r} is not a kind of input")
+        self._check_room()
+        self._jobs[command.job] = HeldJob(
+            JobState(
+                JobRecord(
+                    job=command.job,
+                    client=client,
+                    model=command.model,
+                    model_version=model.version,
+                    input_name=command.input_name,
+                    input_version=command.input_version,
+                    input_size=given.size,
+                    input_kind=command.input_kind,
+                    input_blocks=given.blocks,
+                    input_small=given.small,
+                    batch_size=command.batch_size or model.batch_size,
+                    state="planning",
+                    submitted_ms=now_ms,
+                    kept_ms=kept_ms,
+                )
+            ),
+            self._captures,
+        )
+        self._unfinished[command.job] = None
+        self._of_version[command.model, model.version] += 1
+        self._of_client.setdefault(client, {})[command.job] = None
+        return JobResult(command.job, "planning")
+
+    def requested(self, command: SubmitRequest, client: str) -> JobResult | None:
+        """As `submitted`, for a durable request."""
+        old = self.find(command.job)
+        if old is None:
+            return None
+        if (old.client, old.digest) != (client, command.digest):
+            raise Conflict(f"this key was used for another request, job {command.job}: a new request needs a new key")
+        return JobResult(old.job, old.state, changed=False)
+
+    def submit_request(self, command: SubmitRequest, client: str, given: VersionRecord, now_ms: int) -> JobResult:
+        """Add a durable request. Ask `requested` first."""
+        check_label("job", command.job)
+        check_request("input", command.digest)
+        if len(command.input_kind) > KIND_CHARACTERS_MAX:
+            raise InvalidArgument(f"{command.input_kind[:80]!r} is not a kind of input")
+        if len(self._requests) >= REQUESTS_MAX:
+            raise Exhausted(
+                f"there are {REQUESTS_MAX} durable requests, which is the limit: each is forgotten a day after its "
+                "answer, or by `idunno forget JOB`"
+            )
+        self._check_room()
+        last = next(reversed(self._requests), None)
+        record = JobRecord(
+            job=command.job,
+            client=client,
+            model=command.name,
+            model_version=0,
+            input_name=input_name(command.job),
+            input_version=command.input_version,
+            input_size=given.size,
+            input_kind=command.input_kind,
+            input_blocks=given.blocks,
+            input_small=given.small,
+            batch_size=1,
+            state="running",
+            submitted_ms=now_ms,
+            queries=1,
+            kept_ms=REQUEST_KEPT_MS,
+            digest=command.digest,
+            number=self.job(last).number + 1 if last is not None else 0,
+        )
+        held = self._jobs[command.job] = HeldJob(JobState(record), self._captures)
+        held.plan(1)
+        self._list_request(record)
+        self._of_client.setdefault(client, {})[command.job] = None
+        return JobResult(command.job, "running")
+
+    def _list_request(self, record: JobRecord) -> None:
+        self._requests[record.job] = None
+        if record.state not in FINISHED:
+            self._open_requests.setdefault(record.model, {})[record.job] = None
+
+    def _check_room(self) -> None:
+        if len(self._jobs) >= JOBS_MAX:
+            raise Exhausted(
+                f"there are {JOBS_MAX} jobs, which is the limit; `idunno forget JOB` removes a finished one"
+            )
+
+    def plan(self, command: PlanJob, now_ms: int) -> JobResult:
+        """Cut the job into tasks. Only the first plan counts. A plan for a job that is planned,
+        cancelled or gone changes nothing."""
+        held = self._jobs.get(command.job)
+        if held is None or held.record.state != "planning":
+            return JobResult(command.job, held.record.state if held is not None else "", changed=False)
+        if not 0 <= command.queries <= QUERIES_MAX or not 1 <= command.task_queries <= QUERIES_MAX:
+            raise InvalidArgument(f"{command.queries} queries cannot be planned in tasks of {command.task_queries}")
+        tasks = task_count(command.queries, command.task_queries)
+        if tasks > TASKS_MAX:
+            least = -(-command.queries // TASKS_MAX)
+            raise InvalidArgument(
+                f"job {command.job} would have {tasks} tasks, at most {TASKS_MAX}: at least {least} queries a task"
+            )
+        held = self._own(command.job)
+        held.record = msgspec.structs.replace(
+            held.record,
+            state="running",
+            queries=command.queries,
+            rules=command.rules[:RULES_CHARACTERS_MAX],
+            note=command.note[:NOTE_CHARACTERS_MAX],
+            call_us=max(0, command.call_us),
+        )
+        held.plan(command.task_queries)
+        self._totals.add(held, 1)  # while the job was in planning, it had nothing to count
+        self._finish_if_done(held, now_ms)
+        return JobResult(command.job, held.record.state)
+
+    def cut(self, command: CutJob) -> Done:
+        """Cut the rest of a running job anew. Nothing changes if it was cut meanwhile, or if
+        nothing is left. Jobs in the form of release 0.1.0 cannot keep void tasks."""
+        held = self._jobs.get(command.job)
+        if held is None or held.record.state != "running" or held.record.digest or not held.is_brief:
+            return Done(changed=False)
+        rest, size = held.rest(command.from_task), command.task_queries
+        if command.cuts != len(held.record.cuts) or not rest.queries:
+            return Done(changed=False)
+        if not 1 <= size <= QUERIES_MAX or task_count(rest.queries, size) > rest.numbers or command.cuts >= CUTS_MAX:
+            raise InvalidArgument(
+                f"{rest.queries} queries of job {command.job} cannot be cut into tasks of {size}: a job has at most "
+                f"{TASKS_MAX} tasks and {CUTS_MAX} cuts"
+            )
+        held = self._own(command.job)
+        self._totals.add(held, -1)
+        held.cut(rest, size)
+        self._totals.add(held, 1)
+        return Done()
+
+    def cancel(self, job: str, by: str, now_ms: int) -> JobResult:
+        """Cancel the job. Idempotent; a job that has finished stays as it is."""
+        held = self._job(job)
+        if held.record.state in FINISHED:
+            return JobResult(job, held.record.state, changed=False)
+        self._finish(self._own(job), "cancelled", f"cancelled by {by}", now_ms)
+        return JobResult(job, "cancelled")
+
+    def forget(self, job: str) -> JobRecord:
+        """Remove a finished job. The caller must remove its files. Raises NotFound, Conflict."""
+        record = self.job(job)
+        if record.state not in FINISHED:
+            raise Conflict(f"job {job} is {record.state}; cancel it first: `idunno cancel {job}`")
+        del self._jobs[job]
+        self._requests.pop(job, None)
+        of_client = self._of_client[record.client]
+        del of_client[job]
+        if not of_client:
+            del self._of_client[record.client]
+        return record
+
+    # -- tasks -------------------------------------------------------------------------------------
+
+    def refused(self, job: str, task: int) -> TaskResult | None:
+        """Why a completion or failure of that task comes too late; None when it does not. Raises
+        NotFound when there is no such task."""
+        held = self._jobs.get(job)
+        if held is None:
+            return TaskResult(job, task, "", counted=False, why="the job was forgotten")
+        if held.record.state == "cancelled":
+            return TaskResult(job, task, "", counted=False, why=f"the job was {held.record.reason}")
+        if held.record.state == "planning":
+            return TaskResult(job, task, "", counted=False, why="the job is not planned yet")
+        now = self.task(job, task)
+        if now.state == "ready":
+            return None
+        return TaskResult(
+            job, task, now.state, counted=False, duplicate=now.state == "success", why=f"the task is {now.state}"
+        )
+
+    def check_completion(self, command: CompleteTask) -> None:
+        """Raises InvalidArgument unless every query of the task is answered."""
+        task = self.task(command.job, command.task)
+        queries = task.last - task.first
+        if command.done < 0 or command.errors < 0 or command.done + command.errors != queries:
+            raise InvalidArgument(
+                f"task {command.task} of job {command.job} has {queries} queries; {command.done} "
+                f"outputs and {command.errors} errors do not answer each query once"
+            )
+        if command.timing.count > queries:
+            raise InvalidArgument(
+                f"task {command.task} of job {command.job} times {command.timing.count} of {queries} queries"
+            )
+
+    def complete(self, command: CompleteTask, output: Output, now_ms: int) -> TaskResult:
+        """Store the result of the task. Ask `refused` and `check_completion` first."""
+        held = self._own(command.job)
+        task = msgspec.structs.replace(
+            held.task(command.task),
+            state="success",
+            output=output,
+            done=command.done,
+            errors=command.errors,
+            node=command.node,
+        )
+        self._put(held, task, now_ms)
+        return TaskResult(command.job, command.task, "success", counted=True)
+
+    def fail_attempt(self, command: FailAttempt, now_ms: int) -> TaskResult:
+        """An attempt ended without a result. If it was fatal or the last one allowed, the task (or
+        the planning) fails."""
+        if command.task == PLANNING:
+            return self._fail_planning(command, now_ms)
+        late = self.refused(command.job, command.task)
+        if late is not None:
+            return late
+        held = self._own(command.job)
+        task = held.task(command.task)
+        if command.attempt != len(task.attempts):
+            why = f"{len(task.attempts)} attempts have ended, but this was number {command.attempt}"
+            return TaskResult(command.job, command.task, task.state, counted=False, why=why)
+        attempts = (*task.attempts, _attempt(command.node, command.error))
+        over = command.fatal or len(attempts) >= ATTEMPTS_ALLOWED
+        self._put(held, msgspec.structs.replace(task, attempts=attempts, state="failed" if over else "ready"), now_ms)
+        return TaskResult(command.job, command.task, "failed" if over else "ready", counted=True)
+
+    def _fail_planning(self, command: FailAttempt, now_ms: int) -> TaskResult:
+        held = self._jobs.get(command.job)
+        if held is None or held.record.state != "planning":
+            why = f"the job is {held.record.state}" if held is not None else "the job was forgotten"
+            return TaskResult(command.job, PLANNING, "", counted=False, why=why)
+        if command.attempt != len(held.record.plan_attempts):
+            why = f"{len(held.record.plan_attempts)} attempts have ended, but this was number {command.attempt}"
+            return TaskResult(command.job, PLANNING, "ready", counted=False, why=why)
+        attempts = (*held.record.plan_attempts, _attempt(command.node, command.error))
+        held = self._own(command.job)
+        held.record = msgspec.structs.replace(held.record, plan_attempts=attempts)
+        if not command.fatal and len(attempts) < ATTEMPTS_ALLOWED:
+            return TaskResult(command.job, PLANNING, "ready", counted=True)
+        self._finish(held, "failed", f"its input could not be read: {attempts[-1].error}", now_ms)
+        return TaskResult(command.job, PLANNING, "failed", counted=True)
+
+    def _put(self, held: HeldJob, task: TaskRecord, now_ms: int) -> None:
+        self._totals.add(held, -1)
+        held.put(task)
+        self._totals.add(held, 1)
+        self._finish_if_done(held, now_ms)
+
+    def _finish_if_done(self, held: HeldJob, now_ms: int) -> None:
+        if held.ready:
+            return
+        if not held.failed:
+            self._finish(held, "success", "", now_ms)
+            return
+        first = held.task(held.states.find(FAILED))
+        reason = f"{held.failed} of {held.tasks} tasks failed: {first.attempts[-1].error}"
+        self._finish(held, "failed", reason, now_ms)
+
+    def _finish(self, held: HeldJob, state: str, reason: str, now_ms: int) -> None:
+        held.record = msgspec.structs.replace(held.record, state=state, reason=reason, finished_ms=now_ms)
+        if held.record.digest:
+            del self._open_requests[held.record.model][held.record.job]
+            if not self._open_requests[held.record.model]:
+                del self._open_requests[held.record.model]
+            return
+        del self._unfinished[held.record.job]
+        version = _version(held.record)
+        self._of_version[version] -= 1
+        if not self._of_version[version]:
+            del self._of_version[version]
+        self._totals.add(held, -1)
+
+
+def _rows(jobs: list[HeldJob]) -> Iterator[Row]:
+    yield "ledger", LedgerState(), 1
+    for job in jobs:
+        states = job.brief_states()
+        for tasks, weight in runs(job.touched(), _weight):
+            weight += len(job.record.input_blocks) + len(states) // _STATES_WEIGHT
+            yield "job", JobState(job.record, job.task_queries, tasks, states), weight
+            states = b""
+
+
+def _each(states: bytearray, state: int, at: int) -> Iterator[int]:
+    """The positions of `state`, from `at` on."""
+    while (at := states.find(state, at)) >= 0:
+        yield at
+        at += 1
+
+
+def _weight(task: TaskRecord) -> int:
+    return 1 + len(task.attempts) + (len(task.output.blocks) if task.output is not None else 0)
+
+
+def _attempt(node: NodeId, error: str) -> Attempt:
+    return Attempt(node, error[:ERROR_MAX] or "no reason given")
+
+
+def _version(record: JobRecord) -> tuple[str, int]:
+    return record.model, record.model_version

@@ -1,0 +1,508 @@
+# idunno/coordinator/state_machine/state/roster.py: the members of the cluster, and what is certain about them.
+#
+# Rule 1: The number of copies follows this roster, never gossip. Only then do all nodes count
+#         alike.
+# Rule 2: A node id, a name and a certificate each appear here only once. A command that would use
+#         one twice is refused.
+# Rule 3: Every method either raises and has changed nothing, or has done all of it.
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, Unauthenticated
+from idunno.base.ids import NodeId, check_label, printable
+from idunno.coordinator.state_machine.schema.commands import Genesis, PauseNode, UpdateNode
+from idunno.coordinator.state_machine.schema.names import check_request
+from idunno.coordinator.state_machine.schema.records import (
+    COPIES_WANTED,
+    KEY_ROLE,
+    NodeRecord,
+    Pause,
+    Record,
+    TokenRecord,
+    UserRecord,
+    may_work,
+    not_after,
+)
+from idunno.coordinator.state_machine.schema.results import Done, NodeAdded, UserAdded
+from idunno.coordinator.state_machine.schema.snapshot_rows import Row
+from idunno.coordinator.state_machine.state.leaps import Leaps
+from idunno.wire.calls import Actor, Peer, Role
+
+NODES_MAX: Final = 10_000
+USERS_MAX: Final = 10_000
+TOKENS_MAX: Final = 1_000
+SLOTS_MAX: Final = 1_024
+TOKEN_KEPT_MS: Final = 30 * 24 * 3600 * 1000
+"""How long an expired token is still listed, so that its owner sees why it does not work any
+more."""
+TEXT_MAX: Final = 1_000
+"""Characters kept of a reason, an address or a version that somebody else wrote."""
+PRESENCES: Final = ("present", "failed", "stopped")
+TOKEN_ROLES: Final = (Role.NODE.value, Role.ADMIN.value, Role.USER.value, Role.READER.value)
+_USER_RANKS: Final = {Role.READER.value: 1, Role.USER.value: 2, Role.ADMIN.value: 3}
+
+
+def rises(old: str, new: str) -> bool:
+    """Whether `new` is a role for users that may do more than `old`."""
+    return _USER_RANKS.get(new, 0) > _USER_RANKS.get(old, 0)
+
+
+class RosterState(Record, frozen=True):
+    cluster: str = ""
+    cluster_key: bytes = b""
+    # Never change this default: a field that a snapshot leaves out must always mean the same.
+    machine_version: int = 0
+    nodes: tuple[NodeRecord, ...] = ()
+    users: tuple[UserRecord, ...] = ()
+    tokens: tuple[TokenRecord, ...] = ()
+    key_is_stale: bool = False  # a removed node knows the cluster's key
+
+
+class Roster:
+    def __init__(self, state: RosterState | None = None) -> None:
+        self._load(state if state is not None else RosterState())
+
+    def _load(self, state: RosterState) -> None:
+        self.cluster = state.cluster
+        self.cluster_key = state.cluster_key
+        self.machine_version = state.machine_version
+        self.key_is_stale = state.key_is_stale
+        self.present = 0  # how many nodes count as present
+        self._nodes: dict[NodeId, NodeRecord] = {}
+        self._users: dict[str, UserRecord] = {}
+        self._tokens: dict[str, TokenRecord] = {token.token: token for token in state.tokens}
+        self._by_name: dict[str, NodeId] = {}
+        self._by_fingerprint: dict[bytes, Peer] = {}
+        for node in state.nodes:
+            self._keep_node(node)
+        for user in state.users:
+            self._keep_user(user)
+
+    def state(self) -> RosterState:
+        return RosterState(
+            self.cluster,
+            self.cluster_key,
+            self.machine_version,
+            tuple(self._nodes.values()),
+            tuple(self._users.values()),
+            tuple(self._tokens.values()),
+            self.key_is_stale,
+        )
+
+    def capture(self) -> Iterator[Row]:
+        """The present state as rows for a snapshot."""
+        return _rows(self.state())
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def find(self, node: NodeId) -> NodeRecord | None:
+        return self._nodes.get(node)
+
+    def node(self, node: NodeId) -> NodeRecord:
+        """Raises NotFound."""
+        record = self._nodes.get(node)
+        if record is None:
+            raise NotFound(f"there is no node {node[:80]} in the cluster; see `idunno members`")
+        return record
+
+    def resolve(self, name_or_id: str) -> NodeRecord:
+        """The node with that name, or else with that id. Raises NotFound."""
+        return self.node(self._by_name.get(name_or_id, NodeId(name_or_id)))
+
+    def name(self, node: NodeId) -> str:
+        """The node's name for people, or its id if the node is not in the roster (any more)."""
+        record = self._nodes.get(node)
+        return record.name if record is not None else node
+
+    def nodes(self) -> list[NodeRecord]:
+        """All nodes, in the order in which they joined."""
+        return list(self._nodes.values())
+
+    def user(self, name: str) -> UserRecord | None:
+        return self._users.get(name)
+
+    def users(self) -> list[UserRecord]:
+        return list(self._users.values())
+
+    def token(self, token: str) -> TokenRecord | None:
+        return self._tokens.get(token)
+
+    def tokens(self) -> list[TokenRecord]:
+        return list(self._tokens.values())
+
+    def peer(self, fingerprint: bytes) -> Peer | None:
+        """The node or user that holds the certificate with that fingerprint; None if no member does
+        (any more)."""
+        return self._by_fingerprint.get(fingerprint)
+
+    @property
+    def size(self) -> int:
+        """The number of nodes, present or not."""
+        return len(self._nodes)
+
+    def acknowledge_copies(self) -> int:
+        """On how many nodes an entry must be synced before its reply leaves: min(4, present nodes),
+        at least 1."""
+        return min(COPIES_WANTED, self.present) or 1
+
+    def copies_wanted(self) -> int:
+        """How many copies of a block there should be: min(4, all nodes), at least 1."""
+        return min(COPIES_WANTED, len(self._nodes)) or 1
+
+    # -- nodes -------------------------------------------------------------------------------------
+
+    def begin(self, command: Genesis, now_ms: int) -> Done:
+        """Apply the first entry of the log."""
+        if self.cluster:
+            raise Conflict(f"this log already belongs to cluster {self.cluster}")
+        fresh = Roster()
+        for node in command.nodes:
+            fresh._check_new_node(node)
+            fresh._keep_node(msgspec.structs.replace(node, since_ms=now_ms))
+        nodes = tuple(fresh.nodes())
+        self._load(
+            RosterState(
+                command.cluster, command.cluster_key, command.machine_version, nodes, users=(), tokens=command.tokens
+            )
+        )
+        return Done()
+
+    def add_node(self, node: NodeRecord, token: str, now_ms: int) -> NodeAdded:
+        old = self._nodes.get(node.node)
+        if old is not None and old.key != b"" and old.key == node.key:
+            return NodeAdded(old, changed=False)
+        self._check_token(token, Role.NODE.value, now_ms)
+        self._check_new_node(node)
+        # The node has a certificate, but was not started yet. If it counted as present, every reply
+        # would wait for a copy on it until it starts.
+        new = msgspec.structs.replace(
+            node, presence="stopped", boot=0, voter=False, since_ms=now_ms, reason="has not been started yet"
+        )
+        self._keep_node(new)
+        return NodeAdded(new)
+
+    def update_node(self, command: UpdateNode, now_ms: int) -> Done:
+        old = self.node(command.node)
+        if command.boot < old.boot:
+            raise Conflict(
+                f"node {old.name} says that this is boot {command.boot}, but boot {old.boot} of "
+                "it was seen: this data directory is a copy or was restored from an old image; "
+                "join with an empty directory instead"
+            )
+        _check_node_texts(command.address, command.zone, command.software, command.slots)
+        new = msgspec.structs.replace(
+            old,
+            address=command.address,
+            boot=command.boot,
+            slots=command.slots,
+            zone=command.zone,
+            software=command.software,
+        )
+        if command.boot > old.boot and old.presence != "present":
+            new = msgspec.structs.replace(new, presence="present", since_ms=now_ms, reason="")
+        if new == old:
+            return Done(changed=False)
+        self._keep_node(new)
+        return Done()
+
+    def set_presence(self, node: NodeId, presence: str, boot: int, reason: str, now_ms: int) -> Done:
+        old = self.node(node)
+        if presence not in PRESENCES:
+            raise InvalidArgument(f"presence {presence[:40]!r} is not one of {', '.join(PRESENCES)}")
+        if boot < old.boot or (boot == old.boot and presence == old.presence):
+            return Done(changed=False)
+        self._keep_node(
+            msgspec.structs.replace(old, presence=presence, boot=boot, since_ms=now_ms, reason=reason[:TEXT_MAX])
+        )
+        return Done()
+
+    def remove_node(self, node: NodeId) -> NodeRecord:
+        """Remove the node for good. It knows the cluster's key, so the key must be renewed. Raises
+        NotFound, and Conflict while the node votes."""
+        record = self.node(node)
+        if record.voter:
+            raise Conflict(f"{record.name} is still a voter; `idunno leave {record.name}` ends that")
+        self.key_is_stale = True
+        self.present -= record.presence == "present"
+        del self._nodes[node]
+        del self._by_name[record.name]
+        del self._by_fingerprint[record.fingerprint]
+        return record
+
+    def pause(self, command: PauseNode, by: str, now_ms: int) -> Done:
+        """Pause the node, or resume it. If it is paused already, only the end of that changes."""
+        old, pause = self.node(command.node), None
+        if command.paused:
+            first = old.pause if old.pause is not None and not may_work(old, now_ms) else Pause(by, now_ms)
+            pause = msgspec.structs.replace(first, until_ms=command.until_ms)
+        if pause == old.pause:
+            return Done(changed=False)
+        self._keep_node(msgspec.structs.replace(old, pause=pause))
+        return Done()
+
+    def raise_version(self, version: int) -> Done:
+        if version <= self.machine_version:
+            return Done(changed=False)
+        self.machine_version = version
+        return Done()
+
+    def renew_key(self, cluster_key: bytes) -> Done:
+        if len(cluster_key) != 32:
+            raise InvalidArgument(f"a cluster key has 32 bytes, but this one has {len(cluster_key)}")
+        if not self.key_is_stale:
+            return Done(changed=False)  # it was renewed by another command meanwhile
+        self.cluster_key, self.key_is_stale = cluster_key, False
+        return Done()
+
+    def set_voters(self, voters: frozenset[NodeId]) -> Done:
+        """Set each node's `voter` as an entry of the log that names the voters says."""
+        changed = [node for node in self._nodes.values() if node.voter != (node.node in voters)]
+        for node in changed:
+            self._keep_node(msgspec.structs.replace(node, voter=not node.voter))
+        return Done(changed=bool(changed))
+
+    def _check_new_node(self, node: NodeRecord) -> None:
+        check_label("node", node.name)
+        if len(node.node) != 16 or any(c not in "0123456789abcdef" for c in node.node):
+            raise InvalidArgument(f"{node.node[:40]!r} is not a node id, which has 16 hex digits")
+        if len(node.fingerprint) != 32:
+            raise InvalidArgument(f"a certificate's fingerprint has 32 bytes, but this one has {len(node.fingerprint)}")
+        _check_node_texts(node.address, node.zone, node.software, node.slots)
+        if node.presence not in PRESENCES:
+            raise InvalidArgument(f"presence {node.presence[:40]!r} is not one of {', '.join(PRESENCES)}")
+        same = self._nodes.get(node.node)
+        if same is not None:
+            raise Conflict(
+                f"node id {node.node} belongs to {same.name} at {same.address}, but "
+                f"{node.address} has another key: this data directory is a copy; join with an "
+                "empty one"
+            )
+        holder = self._by_name.get(node.name)
+        if holder is not None:
+            raise Conflict(
+                f"the name {node.name} is in use by the node at {self._nodes[holder].address}; the one at {node.address} "
+                f"needs another: `--name NAME`"
+            )
+        if node.fingerprint in self._by_fingerprint:
+            raise Conflict(
+                f"the certificate of {node.name} is in use by {self._by_fingerprint[node.fingerprint].actor.name}"
+            )
+        if len(self._nodes) >= NODES_MAX:
+            raise Exhausted(f"the cluster has {NODES_MAX} nodes, which is the limit")
+
+    def _keep_node(self, node: NodeRecord) -> None:
+        old = self._nodes.get(node.node)
+        self.present += (node.presence == "present") - (old is not None and old.presence == "present")
+        self._nodes[node.node] = node
+        self._by_name[node.name] = node.node
+        self._by_fingerprint[node.fingerprint] = Peer(Actor(node.node, Role.NODE), node=node.node)
+
+    # -- users -------------------------------------------------------------------------------------
+
+    def add_user(self, user: UserRecord, token: str, now_ms: int) -> UserAdded:
+        """Add a user. If the same key asks again, it gets the same answer as the first time. From
+        machine version 5 on it gets a new certificate if its role rises, because the key proves
+        that it is the same user. For every other key the name is taken."""
+        old = self._users.get(user.name)
+        is_same = old is not None and old.key != b"" and old.key == user.key
+        if old is not None and is_same and not (self.machine_version >= 5 and rises(old.role, user.role)):
+            return UserAdded(old, changed=False)
+        self._check_token(token, user.role, now_ms)
+        _check_user(user)
+        if old is not None and not is_same and not old.fingerprint:
+            raise Conflict(
+                f"{user.name} was revoked, and what {user.name} stored is still there under that name; log in under another "
+                f"one, or let an admin free it, with all it holds: `idunno users revoke {user.name}` a second time"
+            )
+        if old is not None and not is_same:
+            raise Conflict(
+                f"the name {user.name} is in use, with the role {old.role}; log in under another "
+                f"name, or ask an admin to free it: `idunno users revoke {user.name}`"
+            )
+        self._check_room(user)
+        if old is not None:
+            del self._by_fingerprint[old.fingerprint]
+        new = msgspec.structs.replace(user, since_ms=now_ms)
+        self._keep_user(new)
+        return UserAdded(new)
+
+    def _check_room(self, user: UserRecord) -> None:
+        if NodeId(user.name) in self._nodes:
+            raise Conflict(f"{user.name} is a node's id; log in under another name")
+        if user.fingerprint in self._by_fingerprint:
+            raise Conflict(
+                f"the certificate of {user.name} is in use by {self._by_fingerprint[user.fingerprint].actor.name}"
+            )
+        if user.name not in self._users and len(self._users) >= USERS_MAX:
+            raise Exhausted(
+                f"the cluster has {USERS_MAX} users, which is the limit; `idunno users revoke NAME` frees one"
+            )
+
+    def revoke_user(self, name: str, now_ms: int) -> Done:
+        """End the user's certificate. The name and all that it owns stay taken until it is revoked
+        a second time. Otherwise somebody could log in under the free name and get the old user's
+        files."""
+        user = self._users.get(name)
+        if user is None:
+            raise NotFound(f"there is no user {name[:80]}; see `idunno users`")
+        # A key that outlived its user would act for the next one of this name.
+        for key in [token for token in self._tokens.values() if token.user == name]:
+            self.revoke_token(key.token, now_ms)
+        if user.fingerprint:
+            del self._by_fingerprint[user.fingerprint]
+        if user.fingerprint:
+            self._users[name] = UserRecord(name, user.role, b"", now_ms)
+        else:
+            del self._users[name]
+        return Done()
+
+    def _keep_user(self, user: UserRecord) -> None:
+        self._users[user.name] = user
+        if user.fingerprint:
+            self._by_fingerprint[user.fingerprint] = Peer(Actor(user.name, Role(user.role)))
+
+    # -- tokens ------------------------------------------------------------------------------------
+
+    def add_token(self, token: TokenRecord, by: str, before_ms: int) -> Done:
+        """Add a token. Tokens that expired before `before_ms` are forgotten."""
+        if token.user:
+            raise InvalidArgument(f"token {token.token[:40]} names a user, as only keys for HTTP do")
+        return self._add_token(token, by, before_ms)
+
+    def add_key(self, key: TokenRecord, user: UserRecord, by: str, now_ms: int, before_ms: int) -> Done:
+        """Add a key for HTTP. `user` says for whom it acts. If the name is free, that user is
+        added, with a fingerprint that no certificate has, so that nobody else can take the
+        name."""
+        there = self._users.get(user.name)
+        if key.token in self._tokens:
+            return self._add_token(key, by, before_ms)
+        if key.role != KEY_ROLE or key.user != user.name or key.expires_ms or key.requests_per_s < 0:
+            raise InvalidArgument("a key for HTTP names its user, and holds until it is revoked")
+        if there is not None and not there.fingerprint:
+            raise Conflict(
+                f"{user.name} was revoked, and what {user.name} stored is still there under that name; name another "
+                f"user, or free this one, with all it holds: `idunno users revoke {user.name}` a second time"
+            )
+        if there is not None and there.role != user.role:
+            raise Conflict(f"{user.name} has the role {there.role} here: leave out the role, or name another user")
+        if there is None:
+            _check_user(user)
+            self._check_room(user)
+        done = self._add_token(key, by, before_ms)
+        if there is None:
+            self._keep_user(msgspec.structs.replace(user, since_ms=now_ms))
+        return done
+
+    def _add_token(self, token: TokenRecord, by: str, before_ms: int) -> Done:
+        new = msgspec.structs.replace(token, created_by=by, revoked=False)
+        old = self._tokens.get(token.token)
+        if old is not None:
+            if old.secret_hash != new.secret_hash:
+                raise Conflict(f"there is already another token {token.token}")
+            return Done(changed=False)
+        check_request("token", token.token)
+        if token.role not in TOKEN_ROLES and not token.user:
+            raise InvalidArgument(f"role {token.role[:40]!r} is not one of {', '.join(TOKEN_ROLES)}")
+        if len(token.secret_hash) != 32 or token.expires_ms < 0:
+            raise InvalidArgument("a token has the 32 bytes SHA-256 of its secret, and expires after 1970")
+        dead = [t.token for t in self._tokens.values() if t.expires_ms < before_ms and (t.revoked or not t.user)]
+        if len(self._tokens) - len(dead) >= TOKENS_MAX:
+            raise Exhausted(
+                f"there are {TOKENS_MAX} tokens, which is the limit; they are deleted 30 days after they expire"
+            )
+        for gone in dead:
+            del self._tokens[gone]
+        self._tokens[token.token] = new
+        return Done()
+
+    def revoke_token(self, token: str, now_ms: int) -> Done:
+        old = self._tokens.get(token)
+        if old is None:
+            raise NotFound(f"there is no token {token[:80]}; see `idunno token ls`")
+        if old.revoked:
+            return Done(changed=False)
+        self._tokens[token] = msgspec.structs.replace(
+            old, revoked=True, expires_ms=now_ms if old.user else old.expires_ms
+        )
+        return Done()
+
+    def set_time_back(self, from_ms: int, to_ms: int, undone: Leaps) -> None:
+        """Machine time goes on from `to_ms`. `undone`: the leaps that led beyond it.
+
+        A token that expired within such a leap is from the time before it, and keeps its time of
+        expiry. Any other token keeps the rest of its lifetime. The same holds for a node's pause.
+        """
+
+        def moved(then_ms: int) -> int:
+            if any(end - length <= min(then_ms, to_ms) and then_ms < end for end, length in undone):
+                return then_ms
+            return min(then_ms, to_ms + max(0, then_ms - from_ms))
+
+        for node in self.nodes():
+            pause = node.pause
+            if pause is not None:
+                pause = msgspec.structs.replace(
+                    not_after(pause, to_ms), until_ms=pause.until_ms and moved(pause.until_ms)
+                )
+            self._nodes[node.node] = msgspec.structs.replace(not_after(node, to_ms), pause=pause)
+        for user in self.users():
+            self._users[user.name] = not_after(user, to_ms)
+        for token in self.tokens():
+            self._tokens[token.token] = msgspec.structs.replace(token, expires_ms=moved(token.expires_ms))
+
+    def _check_token(self, token: str, role: str, now_ms: int) -> None:
+        """Check that the token may bring in a `role` now. The leader has compared its secret
+        already; only its state counts here."""
+        record = self._tokens.get(token)
+        if record is None:
+            raise Unauthenticated(
+                f"there is no token {token[:40]} in this cluster; ask an admin for `idunno token new --role {role}`"
+            )
+        if record.revoked:
+            raise Unauthenticated(
+                f"token {record.token} was revoked; ask an admin for `idunno token new --role {record.role}`"
+            )
+        if record.expires_ms <= now_ms:
+            raise Unauthenticated(
+                f"token {record.token} has expired; ask an admin for `idunno token new --role {record.role}`"
+            )
+        if record.role != role:
+            raise Unauthenticated(
+                f"token {record.token} is for a {record.role}, not for a {role}; ask an admin for another"
+            )
+
+
+def _rows(state: RosterState) -> Iterator[Row]:
+    yield "roster", msgspec.structs.replace(state, nodes=(), users=(), tokens=()), 1
+    for kind, records in (("node", state.nodes), ("user", state.users), ("token", state.tokens)):
+        for record in records:
+            yield kind, record, 10
+
+
+def _check_user(user: UserRecord) -> None:
+    check_label("user", user.name)
+    if user.role not in TOKEN_ROLES or user.role == Role.NODE.value:
+        raise InvalidArgument(f"role {user.role[:40]!r} is not one of admin, user, reader")
+    if len(user.fingerprint) != 32:
+        raise InvalidArgument(f"a certificate's fingerprint has 32 bytes, but this one has {len(user.fingerprint)}")
+
+
+def _check_node_texts(address: str, zone: str, software: str, slots: int) -> None:
+    host, colon, port = address.rpartition(":")
+    if (
+        not host
+        or not colon
+        or not printable(address)
+        or not (port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) < 65536)
+    ):
+        raise InvalidArgument(f"{address[:80]!r} is not of the form HOST:PORT")
+    if len(address) > 300 or len(zone) > 63 or len(software) > 63 or not printable(zone + software):
+        raise InvalidArgument(
+            "an address has at most 300 characters; zone and software version have at most 63 printable ones"
+        )
+    if not 1 <= slots <= SLOTS_MAX:
+        raise InvalidArgument(f"a node has 1 to {SLOTS_MAX} slots, not {slots}")

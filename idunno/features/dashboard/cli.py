@@ -1,0 +1,48 @@
+# idunno/features/dashboard/cli.py: `idunno dashboard`, and the link that `idunno up` prints.
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import click
+
+from idunno.cli.common import running
+from idunno.cli.common.options import command
+from idunno.cli.common.running import note, result, work
+
+LINK_S: Final = 5.0
+
+
+@command("dashboard", example="idunno dashboard")
+@click.option("--sign-out", is_flag=True, help="End all links, and sign everybody out. For admins.")
+def dashboard(sign_out: bool) -> None:
+    """Print a link to the dashboard. It holds for an hour, and signs a browser in as you for a
+    week."""
+    if sign_out:
+        work(lambda cluster: cluster.end_sign_ins())
+        result({"signed_out": True}, lambda: click.echo("all links have ended, and everybody is signed out"))
+        return
+    link = work(lambda cluster: cluster.dashboard_link())
+
+    def show() -> None:
+        click.echo(link.url)
+        note("whoever opens it within an hour acts as you; `idunno dashboard --sign-out` ends that")
+
+    result(link, show)
+
+
+def link_of(directory: Path) -> str:
+    """For the cluster that was just started there; "" if it gives none."""
+    import asyncio
+
+    from idunno.base.errors import IdunnoError
+
+    async def ask() -> str:
+        async with await running.connect(str(directory), LINK_S) as cluster:
+            return (await cluster.dashboard_link()).url
+
+    try:
+        return asyncio.run(ask())
+    except IdunnoError as error:
+        note(f"there is no link to the dashboard: {error}")
+        return ""

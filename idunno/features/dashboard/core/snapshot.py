@@ -1,0 +1,223 @@
+# idunno/features/dashboard/core/snapshot.py: all that a page shows, who may see which part of it, and what
+# has changed from one second to the next.
+#
+# Rule 1: times are seconds since 1970, lengths are seconds, sizes are bytes.
+# Rule 2: the first field of a row is its key.
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from idunno.coordinator.api import Attention
+from idunno.features.dashboard.api import Viewer
+from idunno.features.dashboard.core.traffic import Charts
+from idunno.wire.calls import Actor, Role
+
+JOBS_SHOWN: Final = 30
+REQUESTS_SHOWN: Final = 20
+TABLES: Final = ("members", "models", "applications", "jobs", "tasks", "requests")
+
+
+class Shortfall(msgspec.Struct, frozen=True, kw_only=True):
+    """The copies of blocks that are missing, as `idunno repair` tells them."""
+
+    blocks: int  # that lack a copy
+    lost: int  # of those, without any copy on a node that answers
+    is_mending: bool  # copies are being made, or will be
+    seconds: int | None  # until they are all made
+    away: dict[str, int]  # how many copies each node has that does not answer; 0: not known
+    full: list[str]  # nodes that take no blocks
+
+
+class Summary(msgspec.Struct, frozen=True, kw_only=True):
+    healthy: bool
+    why: str
+    node: str
+    scheduler: str | None
+    files: int
+    copies_missing: int | None  # None: no scheduler has counted them
+    shortfall: Shortfall | None = None
+    rate: float  # of requests
+    batch_rate: float  # of the queries of jobs
+    queue: int  # queries of jobs that wait
+
+
+class Used(msgspec.Struct, frozen=True):
+    used: int
+    total: int
+
+
+class MemberRow(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    address: str
+    http: str
+    state: str
+    since: float
+    role: str
+    version: str
+    zone: str
+    paused: str
+    watches: list[str]
+    models: list[str]
+    # The rest is None when the node has not said it.
+    load: float | None = None  # the share of its cores that is busy
+    cores: int | None = None
+    memory: Used | None = None
+    disk: Used | None = None
+
+
+class VersionRow(msgspec.Struct, frozen=True):
+    version: int
+    created: float
+    state: str  # that of a model, or: kept
+
+
+class ModelRow(msgspec.Struct, frozen=True, kw_only=True):
+    model: str
+    version: int
+    state: str
+    why: str
+    owner: str
+    runtime: str
+    weight: float
+    batch_size: int
+    workers: list[str]
+    versions: list[VersionRow]
+    loaded: list[str] = []  # workers that have it in memory
+    rate: float = 0.0  # queries/s, of requests and jobs
+    median: float | None = None  # of requests
+    p99: float | None = None
+    waiting: int = 0
+    queries_done: int = 0
+    takes_pictures: bool = False
+    differs: str = ""  # the columns in which its newest day differs
+
+
+class ApplicationRow(msgspec.Struct, frozen=True):
+    name: str
+    stages: list[str]
+    rate: float = 0.0  # of its rows
+
+
+class FailureRow(msgspec.Struct, frozen=True):
+    reason: str
+    count: int
+    example: str
+
+
+class JobRow(msgspec.Struct, frozen=True, kw_only=True):
+    job: str
+    client: str
+    model: str
+    state: str
+    reason: str
+    queries: int
+    done: int
+    errors: int
+    submitted: float
+    finished: float | None
+    seconds_left: int | None
+    failures: list[FailureRow]  # of attempts
+
+
+class TaskRow(msgspec.Struct, frozen=True, gc=False):
+    """A bar. Tasks that are too short to be drawn alone share one."""
+
+    task: str
+    job: str
+    model: str
+    node: str
+    tasks: int
+    queries: int
+    start: float
+    end: float | None  # None: it is being computed
+    reason: str = ""  # why it failed
+
+
+class RequestRow(msgspec.Struct, frozen=True, kw_only=True):
+    request: str
+    at: float
+    model: str
+    version: int
+    client: str
+    node: str
+    worker: str
+    status: int
+    error: str
+    seconds: float
+    stages: dict[str, float]
+
+
+class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
+    now: float
+    you: Viewer
+    status: Summary
+    attention: list[Attention]
+    members: list[MemberRow]
+    models: list[ModelRow]
+    applications: list[ApplicationRow]
+    jobs: list[JobRow]  # the newest first
+    tasks: list[TaskRow]
+    requests: list[RequestRow]  # the newest first
+    history: Charts
+
+
+def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
+    """Users see their own jobs and requests, and a viewer without a name sees none. The error of a
+    request may quote its data, so a reader sees only its status."""
+    jobs, tasks, requests, models = snapshot.jobs, snapshot.tasks, snapshot.requests, snapshot.models
+    if not actor.name:
+        jobs, tasks, requests = [], [], []
+    elif actor.role is Role.USER:
+        jobs = [job for job in jobs if job.client == actor.name]
+        own = {job.job for job in jobs}
+        tasks = [task for task in tasks if task.job in own]
+        requests = [request for request in requests if request.client == actor.name]
+    elif actor.role is Role.READER:
+        requests = [msgspec.structs.replace(one, error="") if one.error else one for one in requests[:REQUESTS_SHOWN]]
+    if not actor.may(Role.ADMIN):
+        models = [
+            msgspec.structs.replace(model, differs="") if model.differs and model.owner != actor.name else model
+            for model in models
+        ]
+    return msgspec.structs.replace(
+        snapshot,
+        you=Viewer(actor.name, actor.role.value),
+        models=models,
+        jobs=jobs[:JOBS_SHOWN],
+        tasks=tasks,
+        requests=requests[:REQUESTS_SHOWN],
+    )
+
+
+def changes(old: Snapshot | None, new: Snapshot) -> dict[str, Any]:
+    """An event. `set` has parts of the snapshot that are replaced. For the other tables `merge` has
+    new rows and changed fields, and `gone` the keys of rows."""
+    if old is None:
+        return {"set": new, "merge": {}, "gone": {}}
+    whole, merge, gone = {}, {}, {}
+    for name in new.__struct_fields__:
+        before, now = getattr(old, name), getattr(new, name)
+        if before == now:
+            continue
+        if name in TABLES:
+            merge[name], gone[name] = _changed_rows(before, now)
+        else:
+            whole[name] = now
+    return {"set": whole, "merge": merge, "gone": gone}
+
+
+def _changed_rows(before: Sequence[Any], now: Sequence[Any]) -> tuple[list[Any], list[str]]:
+    fields: tuple[str, ...] = (now or before)[0].__struct_fields__
+    known = {getattr(row, fields[0]): row for row in before}
+    changed = []
+    for row in now:
+        was = known.pop(getattr(row, fields[0]), None)
+        if was is None:
+            changed.append(row)
+        elif was is not row and was != row:
+            named = (name for name in fields if name == fields[0] or getattr(row, name) != getattr(was, name))
+            changed.append({name: getattr(row, name) for name in named})
+    return changed, list(known)

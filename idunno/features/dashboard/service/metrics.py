@@ -1,0 +1,123 @@
+# idunno/features/dashboard/service/metrics.py: the node's part of /metrics (docs/metrics.md).
+#
+# Rule 1: the node asks nobody. What only the scheduler knows is told only by the scheduler, so that
+#         no node shows a 0 that it does not know.
+# Rule 2: a label is a state from a fixed list, or a model. Prometheus adds the node's own.
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Final
+
+from idunno.coordinator.api import StatusAnswer
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.features.dashboard.api import METRICS, METRICS_MODELS_MAX, Metric, Metrics
+from idunno.scheduler.state.views import model_info
+from idunno.wire.calls import Call, Empty, Registrar
+
+if TYPE_CHECKING:
+    from idunno.node.platform import Platform
+
+MEMBER_STATES: Final = ("active", "suspicious", "failed", "stopped")
+MODEL_STATES: Final = ("deployed", "undeployed", "failed")
+STALL_MS: Final = 100
+"""An event loop that is this late has stalled."""
+
+
+class NodeMetrics:
+    """`blocks`: how many this node holds. `queries`: how many of jobs it has answered. `gossip`:
+    the counters of the failure detector."""
+
+    def __init__(
+        self,
+        machine: Machine,
+        platform: Platform,
+        server: Registrar,
+        *,
+        status: Callable[[], StatusAnswer],
+        job_rates: Callable[[], Mapping[str, float]],
+        blocks: Callable[[], int],
+        queries: Callable[[], int],
+        gossip: Callable[[], Mapping[str, int]],
+    ) -> None:
+        self._machine, self._platform, self._status, self._job_rates = machine, platform, status, job_rates
+        self._blocks, self._queries, self._gossip = blocks, queries, gossip
+        server.register(METRICS, self._metrics)
+
+    async def _metrics(self, call: Call[Empty]) -> Metrics:
+        platform, space = self._platform, await self._platform.disk.space()
+        status, gossip = self._status(), self._gossip()
+        stalls = sum(count for bound, count in status.loop_late.items() if float(bound) > STALL_MS)
+        own = [
+            _gauge("cores", "Cores that the node may use.", platform.cores),
+            _gauge("memory_bytes", "Memory that the node may use.", platform.memory_bytes),
+            _gauge("memory_available_bytes", "The part of it that is free.", platform.available_memory()),
+            _gauge("disk_bytes", "The size of the node's disk.", space.total_bytes),
+            _gauge("disk_free_bytes", "The part of it that is free.", space.free_bytes),
+            _gauge("store_blocks", "Blocks on this node.", self._blocks()),
+            _gauge("model_processes", "Processes of this node that hold a model.", len(list(platform.doors))),
+            _counter("worker_queries_total", "Queries of jobs that this node has answered.", self._queries()),
+            _counter("loop_stalls_total", f"Timers that were over {STALL_MS} ms late.", stalls),
+            _counter(
+                "suspicions_refuted_total", "How often this node was suspected wrongly.", gossip.get("refuted", 0)
+            ),
+        ]
+        return Metrics([*own, *of_cluster(status), *of_models(self._machine, self._job_rates())])
+
+
+def of_cluster(status: StatusAnswer) -> Iterator[Metric]:
+    leads = status.scheduler == status.node
+    levels = Counter(entry.level for entry in status.attention)
+    yield _gauge("healthy", "1 if this node sees nothing wrong with the cluster.", status.healthy)
+    yield _by("level", ("now", "soon"), "attention", "Things that need a decision.", levels)
+    yield _by("state", MEMBER_STATES, "members", "Members as this node sees them.", status.members)
+    yield _gauge("raft_term", "The term of the consensus.", status.term)
+    yield _gauge("raft_is_leader", "1 on the scheduler.", leads)
+    yield _gauge("raft_has_leader", "1 if this node knows a scheduler.", status.scheduler is not None)
+    yield _gauge("raft_voters", "Members that vote.", len(status.voters))
+    yield _gauge("raft_commit_index", "The last entry of the log that is committed.", status.commit)
+    yield _gauge("raft_applied_index", "The last entry that this node has applied.", status.applied)
+    yield _gauge("store_files", "Files in the store.", status.files)
+    yield _by("state", MODEL_STATES, "models", "Models of the cluster.", status.models)
+    if leads and not status.recovering:
+        yield _gauge("raft_lag_entries", "How far the slowest node is behind.", max(status.lag.values(), default=0))
+        yield _gauge("store_copies_missing", "Copies of blocks that are missing.", status.copies_missing)
+        yield _gauge(
+            "store_blocks_lost", "Blocks without a copy on a present node, up to 100.", len(status.blocks_lost)
+        )
+        yield _gauge(
+            "store_blocks_rotten", "Damaged blocks that running nodes found.", sum(status.blocks_rotten.values())
+        )
+        yield _gauge("store_nodes_refusing", "Nodes that take no blocks.", len(status.disk_problems))
+        yield _gauge("workers_set_aside", "Workers that get no tasks, because those fail there.", len(status.set_aside))
+        states = ("ready", "waiting", "success", "failed")
+        yield _by("state", states, "tasks", "Tasks of unfinished jobs; waiting ones are at workers.", status.queue)
+
+
+def of_models(machine: Machine, rates: Mapping[str, float]) -> Iterator[Metric]:
+    registry = machine.registry
+    busiest = sorted(registry.models(), key=lambda record: -registry.queries_done(record.model))[:METRICS_MODELS_MAX]
+    names = [record.model for record in busiest]
+    workers = {
+        record.model: sum(worker.state == "ready" for worker in model_info(machine, record).workers)
+        for record in busiest
+    }
+    waiting = {model: machine.ledger.unanswered(model) for model in names}
+    done = {model: registry.queries_done(model) for model in names}
+    yield _by("model", names, "model_workers", "Workers that are ready to answer.", workers)
+    yield _by("model", names, "job_rate", "Queries/s of jobs, over the last 10 s.", rates)
+    yield _by("model", names, "job_queries_waiting", "Queries of jobs that are not answered yet.", waiting)
+    yield _by("model", names, "model_queries_total", "Queries of jobs and requests, since the first deploy.", done)
+
+
+def _gauge(name: str, help_: str, value: float) -> Metric:
+    return Metric(f"idunno_{name}", "gauge", help_, [({}, float(value))])
+
+
+def _counter(name: str, help_: str, value: float) -> Metric:
+    return Metric(f"idunno_{name}", "counter", help_, [({}, float(value))])
+
+
+def _by(label: str, texts: Iterable[str], name: str, help_: str, values: Mapping[str, float]) -> Metric:
+    samples = [({label: text}, float(values.get(text, 0))) for text in texts]
+    return Metric(f"idunno_{name}", "counter" if name.endswith("_total") else "gauge", help_, samples)

@@ -1,0 +1,240 @@
+# idunno/features/dashboard/service/rows.py: the dashboard's rows of members, models, applications and jobs,
+# from this node's machine and from what the nodes have told.
+#
+# Rule 1: nothing here needs a scheduler or a quorum.
+# Rule 2: this runs each second while a page is open. So what follows from a record alone is kept
+#         for as long as the record is the same.
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from idunno.base.ids import NodeId
+from idunno.coordinator.api import Member
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.applications import StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord
+from idunno.features.dashboard.core.snapshot import (
+    ApplicationRow,
+    FailureRow,
+    JobRow,
+    MemberRow,
+    ModelRow,
+    Shortfall,
+    VersionRow,
+)
+from idunno.features.dashboard.core.traffic import Traffic, together
+from idunno.features.dashboard.service.vitals import Vitals
+from idunno.gateway.inference.core.stats import APPLICATION, BOUNDS_S
+from idunno.membership.core.messages import State
+from idunno.membership.core.ring import Ring
+from idunno.scheduler.state.views import job_waits_for, model_info
+from idunno.sdfs.core.api import RepairAnswer
+
+JOBS_MAX: Final = 50
+"""Of the newest, and of the oldest that are unfinished."""
+TASKS_READ_MAX: Final = 2_000
+"""Of a job, for the reasons of its failures."""
+FAILURES_S: Final = 10.0
+"""How old those of a running job may be."""
+REASONS_MAX: Final = 5
+
+
+class Rows:
+    """`vitals` is by the nodes' names."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._models: dict[str, tuple[object, ModelRow]] = {}  # with what each was made of
+        self._failures: dict[str, tuple[object, list[FailureRow]]] = {}
+
+    def members(
+        self,
+        members: Sequence[Member],
+        since: Mapping[str, float],
+        vitals: Mapping[str, Vitals],
+        models: list[ModelRow],
+    ) -> list[MemberRow]:
+        watches = _watches(tuple((member.id, member.name) for member in members if member.state == "active"))
+        held = defaultdict(list)
+        for model in models:
+            for worker in model.workers:
+                held[worker].append(model.model)
+        rows = []
+        for member in members:
+            row = MemberRow(
+                name=member.name,
+                address=member.address,
+                http=member.http.partition(" ")[0],
+                state=member.state,
+                since=since.get(member.name, 0.0),
+                role=member.role,
+                version=member.version,
+                zone=member.zone,
+                paused=member.paused,
+                watches=watches.get(member.name, []),
+                models=held[member.name],
+            )
+            if (told := vitals.get(member.name)) is not None:
+                row = msgspec.structs.replace(row, load=told.load, cores=told.cores, memory=told.memory, disk=told.disk)
+            rows.append(row)
+        return rows
+
+    def models(
+        self,
+        members: Sequence[Member],
+        vitals: Mapping[str, Vitals],
+        rates: Mapping[str, float],
+        differs: Mapping[str, str],
+    ) -> list[ModelRow]:
+        """`rates`: those of jobs."""
+        machine, rows = self._machine, []
+        loaded, traffic, waiting = (
+            defaultdict[str, list[str]](list),
+            defaultdict[str, list[Traffic]](list),
+            Counter[str](),
+        )
+        for name, told in vitals.items():
+            waiting.update(told.waiting)
+            for model in told.loaded:
+                loaded[model].append(name)
+            for model, part in told.traffic.items():
+                traffic[model].append(part)
+        active = {member.name for member in members if member.state == "active"}
+        known, self._models = self._models, {}
+        for record in machine.registry.models():
+            model = record.model
+            made_of = machine.registry.versions(model), active
+            kept = known.get(model)
+            kept = self._models[model] = kept if kept and kept[0] == made_of else (made_of, self._model(record, active))
+            parts = traffic.get(model)
+            online = together(parts) if parts else None
+            rows.append(
+                msgspec.structs.replace(
+                    kept[1],
+                    loaded=loaded[model],
+                    rate=round(rates.get(model, 0.0) + sum(part.per_s(part.rows) for part in parts or ()), 1),
+                    median=online.percentile_s(0.5, BOUNDS_S) if online else None,
+                    p99=online.percentile_s(0.99, BOUNDS_S) if online else None,
+                    waiting=machine.ledger.unanswered(model) + waiting[model],
+                    queries_done=machine.registry.queries_done(model),
+                    takes_pictures=any(vitals[name].loaded[model] for name in loaded[model]),
+                    differs=differs.get(model, ""),
+                )
+            )
+        return rows
+
+    def _model(self, record: ModelRecord, active: set[str]) -> ModelRow:
+        registry, info = self._machine.registry, model_info(self._machine, record)
+        coming = registry.coming(record.model)
+        return ModelRow(
+            model=record.model,
+            version=record.version,
+            state=record.state,
+            why=info.reason,
+            owner=record.owner,
+            runtime=record.runtime,
+            weight=info.weight,
+            batch_size=record.batch_size,
+            workers=[worker.node for worker in info.workers if worker.state == "ready" and worker.node in active],
+            versions=[
+                VersionRow(
+                    one.version,
+                    one.created_ms / 1000,
+                    one.state if one in (record, coming) or one.state == "failed" else "kept",
+                )
+                for one in sorted(registry.versions(record.model), key=lambda one: -one.version)
+            ],
+        )
+
+    def applications(self, vitals: Mapping[str, Vitals]) -> list[ApplicationRow]:
+        rows = []
+        for record in sorted(self._machine.applications.each(), key=lambda record: record.name):
+            parts = [told.traffic.get(APPLICATION + record.name) for told in vitals.values()]
+            rate = sum(part.per_s(part.rows) for part in parts if part is not None)
+            rows.append(ApplicationRow(record.name, [_stage(stage) for stage in record.stages], round(rate, 1)))
+        return rows
+
+    def jobs(self, rates: Mapping[str, float], now_s: float) -> list[JobRow]:
+        ledger = self._machine.ledger
+        records = {record.job: record for record in islice(ledger.unfinished(), JOBS_MAX)}
+        records.update((job, ledger.job(job)) for job in ledger.newest(JOBS_MAX))
+        self._failures = {job: kept for job, kept in self._failures.items() if job in records}
+        running = Counter(record.model for record in records.values() if record.state == "running")
+        ordered = sorted(records.values(), key=lambda record: (bool(record.finished_ms), -record.submitted_ms))
+        return [self._job(one, rates.get(one.model, 0.0) / max(1, running[one.model]), now_s) for one in ordered]
+
+    def _job(self, record: JobRecord, rate: float, now_s: float) -> JobRow:
+        counts = self._machine.ledger.counts(record.job)
+        done = counts.done + counts.errors
+        # A rate is that of ten seconds, also when the job has run for less.
+        rate = max(rate, done / max(1.0, now_s - record.submitted_ms / 1000)) if rate and done else 0.0
+        return JobRow(
+            job=record.job,
+            client=record.client,
+            model=record.model,
+            state=record.state,
+            reason=(record.reason if record.finished_ms else job_waits_for(self._machine, record, None))[:500],
+            queries=record.queries,
+            done=done,
+            errors=counts.errors,
+            submitted=record.submitted_ms / 1000,
+            finished=record.finished_ms / 1000 or None,
+            seconds_left=round((record.queries - done) / rate) if rate and record.state == "running" else None,
+            failures=self._failures_of(record, now_s),
+        )
+
+    def _failures_of(self, record: JobRecord, now_s: float) -> list[FailureRow]:
+        made_of = record.finished_ms or now_s // FAILURES_S
+        kept = self._failures.get(record.job)
+        if kept is None or kept[0] != made_of:
+            counts, examples = Counter[str](), dict[str, str]()
+            for task in islice(self._machine.ledger.tasks(record.job), TASKS_READ_MAX):
+                for attempt in task.attempts:
+                    counts[attempt.error[:300]] += 1
+                    where = f"task {task.task} on {self._machine.roster.name(attempt.node)}"
+                    examples.setdefault(attempt.error[:300], where)
+            rows = [FailureRow(reason, count, examples[reason]) for reason, count in counts.most_common(REASONS_MAX)]
+            kept = self._failures[record.job] = made_of, rows
+        return kept[1]
+
+
+def shortfall(repair: RepairAnswer) -> Shortfall:
+    return Shortfall(
+        blocks=repair.blocks,
+        lost=repair.lost_blocks,
+        is_mending=bool(repair.bytes or repair.running),
+        seconds=None if repair.seconds is None else round(repair.seconds + repair.begins_s),
+        away={one.node: one.blocks for one in repair.nodes if one.presence != "present"},
+        full=[one.node for one in repair.nodes if one.problem],
+    )
+
+
+@lru_cache(maxsize=1)
+def _watches(active: tuple[tuple[NodeId, str], ...]) -> dict[str, list[str]]:
+    """Whom each member watches, by names."""
+    names, found = dict(active), {}
+    for node, name in active:
+        ring = Ring(node)
+        ring.ids = sorted(names.keys() - {node})
+        found[name] = [names[other] for other in ring.watched(lambda _: State.ACTIVE)[0]]
+    return found
+
+
+def _stage(stage: StageRecord) -> str:
+    weights = sum(variant.weight for variant in stage.variants if not variant.shadow)
+
+    def said(variant: VariantRecord) -> str:
+        name = f"{variant.model} v{variant.version}" if variant.version else variant.model
+        if variant.shadow:
+            return f"{name} in the shadow"
+        if variant.when:
+            return f"{name} for {variant.when}"
+        return f"{name} {variant.weight / weights:.0%}" if stage.mode == "split" and variant.weight < weights else name
+
+    return (" and " if stage.mode == "join" else ", ").join(map(said, stage.variants))

@@ -1,0 +1,216 @@
+# idunno/features/dashboard/service/snapshots.py: gathers what the dashboard shows, and streams it to pages.
+#
+# Rule 1: nothing is gathered unless a page asks, and all pages of this node share one gathering.
+# Rule 2: a node that does not answer soon is left out. The page must work when little else does.
+# Rule 3: the pause grows with the cluster, so that a page costs about 30 calls a second at most.
+#         It is shortest while tasks run, because only their bars are drawn each second.
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import IdunnoError
+from idunno.base.ids import NodeId
+from idunno.base.tasks import Tasks
+from idunno.coordinator.api import STATUS, Member, Status, StatusAnswer
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.features.dashboard.api import WATCH, Viewer, Watch
+from idunno.features.dashboard.core.snapshot import (
+    REQUESTS_SHOWN,
+    RequestRow,
+    Shortfall,
+    Snapshot,
+    Summary,
+    TaskRow,
+    changes,
+    seen_by,
+)
+from idunno.features.dashboard.core.task_bars import SHOWN_S, followed
+from idunno.features.dashboard.core.traffic import STEP_S, Charts, Traffic, together
+from idunno.features.dashboard.service.drift import Differences
+from idunno.features.dashboard.service.history import History
+from idunno.features.dashboard.service.rows import Rows, shortfall
+from idunno.features.dashboard.service.vitals import VITALS, AskVitals, Vitals
+from idunno.gateway.inference.core.stats import BOUNDS_S
+from idunno.node.gateway.user_calls import ONLOOKER
+from idunno.node.services.status import Seat
+from idunno.sdfs.core.api import REPAIR, Repair
+from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Call, Empty, Peers, Registrar, Role
+
+log = logging.getLogger("idunno.node")
+
+PAUSE_S: Final = 1.0
+CALM_PAUSE_S: Final = 2.0
+PAUSE_MAX_S: Final = 3.0
+CALLS_PER_S: Final = 30
+ANSWER_S: Final = 0.5
+LATE_S: Final = 5.0
+"""So long the last word of a node stands for it."""
+STATUS_S: Final = 3.0
+CHARTS_S: Final = 5.0
+SHORTFALL_S: Final = 5.0
+REQUESTS_KEPT: Final = 200
+"""More than a page shows, because users see only their own."""
+LAST_EVENT_S: Final = 8.0
+"""A stream ends so long before the time of its call does."""
+READER: Final = Actor("dashboard", Role.READER)
+"""For the status, which then has nothing that any viewer may not see."""
+
+
+class Snapshots:
+    """`with_http` adds the nodes' addresses. `now_s`: seconds since 1970."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        machine: Machine,
+        seat: Seat,
+        history: History,
+        differences: Differences,
+        peers: Peers,
+        server: Registrar,
+        *,
+        with_http: Callable[[list[Member]], Awaitable[list[Member]]],
+        now_s: Callable[[], float],
+    ) -> None:
+        self._me, self._machine, self._seat, self._history, self._peers = me, machine, seat, history, peers
+        self._differences, self._with_http, self._now_s = differences, with_http, now_s
+        self._rows = Rows(machine)
+        self._told: dict[str, tuple[float, Vitals]] = {}  # with the loop's time, by the node's name
+        self._tasks: list[TaskRow] = []
+        self._requests: list[RequestRow] = []
+        self._charts: tuple[float, Charts] | None = None
+        self._steps: dict[int, dict[str, Traffic]] = {}  # the last two of other nodes, also of dead ones
+        self._shortfall: tuple[float, Shortfall | None] | None = None
+        self._latest: Snapshot | None = None
+        self._fresh_until_s = 0.0
+        self._gathering, self._background = asyncio.Lock(), Tasks()
+        server.register(WATCH, self._watch)
+
+    async def stop(self) -> None:
+        await self._background.end()
+
+    async def latest(self) -> Snapshot:
+        loop = asyncio.get_running_loop()
+        async with self._gathering:
+            if self._latest is None or loop.time() >= self._fresh_until_s:
+                began_s = loop.time()
+                self._latest = await self._gathered()
+                least_s = PAUSE_S if self._latest.tasks or self._latest.status.queue else CALM_PAUSE_S
+                pause_s = min(PAUSE_MAX_S, max(least_s, len(self._latest.members) / CALLS_PER_S))
+                self._fresh_until_s = max(began_s + pause_s, loop.time() + pause_s / 2)
+                if self._differences.is_due():
+                    self._background.begin(self._differences.look(), "quality for the dashboard")
+            return self._latest
+
+    async def _watch(self, call: Call[Watch]) -> Empty:
+        viewer = Actor("", Role.READER) if call.actor == ONLOOKER else call.actor
+        shown = seen_by(viewer, await self.latest())
+        if not call.request.events:
+            await _send(call, msgspec.json.encode(shown))
+            return Empty()
+        before = None
+        while True:
+            await _send(call, b"data: %b\n\n" % msgspec.json.encode(changes(before, shown)))
+            if call.remaining_s() < LAST_EVENT_S:
+                return Empty()
+            # A timer may fire a moment early.
+            await asyncio.sleep(self._fresh_until_s - asyncio.get_running_loop().time() + 0.005)
+            before, shown = shown, seen_by(viewer, await self.latest())
+
+    async def _gathered(self) -> Snapshot:
+        members = self._seat.own_members().members
+        status, members, vitals = await asyncio.gather(
+            self._peers.to(self._me).call(STATUS, Status(), timeout_s=STATUS_S, actor=READER),
+            self._with_http(members),
+            self._vitals([member for member in members if member.state == "active"]),
+        )
+        missing = await self._missing(status)
+        now_s, rows, rates = self._now_s(), self._rows, self._seat.job_rates()
+        models = rows.models(members, vitals, rates, self._differences.by_model)
+        return Snapshot(
+            now=round(now_s, 3),
+            you=Viewer("", ""),
+            status=Summary(
+                healthy=status.healthy,
+                why=status.why,
+                node=status.node,
+                scheduler=status.scheduler,
+                files=status.files,
+                copies_missing=None if status.scheduler is None or status.recovering else status.copies_missing,
+                shortfall=missing,
+                rate=round(
+                    sum(one.per_s(one.requests) for told in vitals.values() for one in told.traffic.values()), 1
+                ),
+                batch_rate=round(sum(rates.values()), 1),
+                queue=sum(self._machine.ledger.unanswered(model.model) for model in models),
+            ),
+            attention=status.attention,
+            members=rows.members(members, self._seat.members_since(), vitals, models),
+            models=models,
+            applications=rows.applications(vitals),
+            jobs=rows.jobs(rates, now_s),
+            tasks=self._tasks,
+            requests=self._requests,
+            history=self._day({name: told for name, told in vitals.items() if name != status.node}, now_s),
+        )
+
+    async def _missing(self, status: StatusAnswer) -> Shortfall | None:
+        """The scheduler is asked only while copies are missing."""
+        loop_s = asyncio.get_running_loop().time()
+        if not status.copies_missing and not status.blocks_lost:
+            self._shortfall = None
+            return None
+        if self._shortfall is None or loop_s >= self._shortfall[0]:
+            found = None
+            try:
+                found = shortfall(await self._peers.to(self._me).call(REPAIR, Repair(), timeout_s=ANSWER_S))
+            except IdunnoError as error:  # the page has their number all the same
+                log.debug("scheduler tells no repair", extra={"error": str(error)})
+            self._shortfall = loop_s + SHORTFALL_S, found
+        return self._shortfall[1]
+
+    async def _vitals(self, active: list[Member]) -> dict[str, Vitals]:
+        """Also takes in their tasks and requests."""
+        loop_s = asyncio.get_running_loop().time()
+        answers = await asyncio.gather(*(self._ask(member, len(active), loop_s) for member in active))
+        new = {member.name: told for member, told in zip(active, answers, strict=True) if told is not None}
+        self._told = {one.name: self._told[one.name] for one in active if one.name in self._told}
+        self._told.update((name, (loop_s, told)) for name, told in new.items())
+        self._tasks = followed(self._tasks, (bar for told in new.values() for bar in told.tasks), self._now_s())
+        if requests := {request.request: request for told in new.values() for request in told.requests}:
+            requests.update((request.request, request) for request in self._requests)
+            self._requests = sorted(requests.values(), key=lambda request: -request.at)[:REQUESTS_KEPT]
+        return {one.name: kept[1] for one in active if (kept := self._told.get(one.name)) and kept[0] > loop_s - LATE_S}
+
+    async def _ask(self, member: Member, nodes: int, loop_s: float) -> Vitals | None:
+        requests = max(2, 2 * REQUESTS_SHOWN // nodes)
+        asked = AskVitals(SHOWN_S, 0, requests)
+        if (kept := self._told.get(member.name)) is not None:
+            asked = AskVitals(loop_s - kept[0] + ANSWER_S, kept[1].newest if kept[0] > loop_s - LATE_S else 0, requests)
+        try:
+            return await self._peers.to(member.id).call(VITALS, asked, timeout_s=ANSWER_S)
+        except IdunnoError as error:  # it is busy, has just ended, or is of an earlier release
+            log.debug("node tells no vitals", extra={"member": member.name, "error": str(error)})
+            return None
+
+    def _day(self, others: Mapping[str, Vitals], now_s: float) -> Charts:
+        if self._charts is None or abs(now_s - self._charts[0]) >= CHARTS_S:
+            step = int(now_s // STEP_S)
+            self._steps = {
+                at: self._steps.get(at, {})
+                | {name: told.steps[at] for name, told in others.items() if at in told.steps}
+                for at in (step - 1, step)
+            }
+            lately = {at: together(parts.values()) for at, parts in self._steps.items()}
+            self._charts = now_s, self._history.day.charts(lately, now_s, BOUNDS_S)
+        return self._charts[1]
+
+
+async def _send(call: Call[Watch], content: bytes) -> None:
+    for at in range(0, len(content), BODY_BYTES_ASSUMED):
+        await call.send(content[at : at + BODY_BYTES_ASSUMED])

@@ -1,0 +1,201 @@
+# idunno/features/doctor/core/findings.py: judges what was measured on machines and between them.
+#
+# Rule 1: every finding that is not "ok" says what to do.
+# Rule 2: a check that finds nothing gives one line for all machines, with the worst value.
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from statistics import median_low
+from typing import Final, NamedTuple
+
+import msgspec
+
+from idunno.base.disk import Space
+from idunno.features.doctor.api import Finding
+from idunno.membership.core.clocks import SKEW_TO_TELL_MS
+
+SYNC_SLOW_MS: Final = 50.0
+"""Every change waits for a sync on four nodes. A turning disk takes 10 to 20 ms."""
+WRITE_SLOW_MB_PER_S: Final = 20.0
+FILES_FEW: Final = 4_096
+"""Each model takes 3 files, and each connection 1."""
+RENEW_DAYS: Final = 14
+NAMES_SHOWN: Final = 6
+
+
+class Facts(msgspec.Struct, kw_only=True):
+    """What was measured on one node's machine. It travels between nodes."""
+
+    node: str
+    software: str = ""
+    machine_version: int = 0  # the newest that it knows
+    free_bytes: int = 0
+    total_bytes: int = 0
+    reserve_bytes: int = 0
+    sync_ms: float = 0.0
+    write_mb_per_s: float = 0.0
+    disk_error: str = ""
+    files_max: int = 0
+    shortage: str = ""
+    key_faults: list[tuple[str, str]] = []  # what is wrong, and what to do
+    http_certificate_days: float | None = None  # until it ends
+    http: dict[str, str] = {}  # why each address gives no response; "" if it gives one
+
+
+class Clock(NamedTuple):
+    ahead_ms: float  # of the clock of the node that asked
+    doubt_ms: float  # half of the round trip
+
+
+class Link(NamedTuple):
+    """One direction between two nodes."""
+
+    source: str
+    target: str
+    address: str
+    tcp: str  # why it fails; "" if it works
+    udp: bool
+
+
+def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[Finding]:
+    """`machine_version`: that of the cluster; 0: it is not judged."""
+    if not machines:
+        return []
+    tested = [one for one in machines if not one.disk_error] or machines
+
+    def each(judge: Callable[[Facts], Iterable[Finding]]) -> list[Finding]:
+        return [finding for one in machines for finding in judge(one)]
+
+    speed = (
+        f"a sync takes at most {max(one.sync_ms for one in tested):.1f} ms, "
+        f"and at least {min(one.write_mb_per_s for one in tested):.0f} MB/s are written"
+    )
+    addresses = sum(len(one.http) for one in machines)
+    return [
+        *(each(_http) or (_ok("http", f"{addresses} of {addresses} addresses answer") if addresses else ())),
+        *(each(_space) or _ok("disk space", f"at least {_gb(min(one.free_bytes for one in machines))} are free")),
+        *(each(_speed) or _ok("disk speed", speed)),
+        *(each(_files) or _ok("file limits", f"a node may open {min(one.files_max for one in machines):,} files")),
+        *(list(_versions(machines, machine_version)) or _ok("versions", f"idunno {machines[0].software}")),
+        *(each(_certificates) or _ok("certificates", "they fit their keys and the cluster's CA, and keys are private")),
+    ]
+
+
+def _http(one: Facts) -> Iterator[Finding]:
+    silent = {address: why for address, why in one.http.items() if why}
+    if silent:
+        text = f"its gateway does not answer at {_names(list(silent))}: {next(iter(silent.values()))}"
+        step = "see why with `idunno grep gateway --since 1h`; if that says nothing, restart the node"
+        yield Finding("http", "problem", text, step, one.node)
+
+
+def _space(one: Facts) -> Iterator[Finding]:
+    free = f"{_gb(one.free_bytes)} of {_gb(one.total_bytes)} are free"
+    step = "free some space there, or delete files and run `idunno trash empty`; `idunno retain` limits versions"
+    floor = max(one.reserve_bytes, one.total_bytes // 20)
+    if one.total_bytes < 2 * floor:  # an empty disk would not be enough
+        step = f"give it a larger disk, or lower `disk_reserve_bytes` ({_gb(floor)}) in its node.toml"
+    if one.free_bytes < floor or Space(one.free_bytes, one.total_bytes).is_cramped:
+        yield Finding("disk space", "problem", f"only {free}, so it takes no blocks", step, one.node)
+    elif one.free_bytes < 2 * floor:
+        yield Finding("disk space", "warning", f"{free}; below {_gb(floor)} it takes no blocks", step, one.node)
+
+
+def _speed(one: Facts) -> Iterator[Finding]:
+    step = "see what else uses this disk (`iostat -x 1`), or move the node's directory to a local SSD"
+    if one.disk_error:
+        text = f"a test file cannot be written: {one.disk_error}"
+        yield Finding("disk speed", "problem", text, "check the disk's space and rights, and `dmesg`", one.node)
+    elif one.sync_ms > SYNC_SLOW_MS:
+        yield Finding(
+            "disk speed", "warning", f"a sync takes {one.sync_ms:.0f} ms, and changes wait for it", step, one.node
+        )
+    elif one.write_mb_per_s < WRITE_SLOW_MB_PER_S:
+        yield Finding("disk speed", "warning", f"it writes only {one.write_mb_per_s:.1f} MB/s", step, one.node)
+
+
+def _files(one: Facts) -> Iterator[Finding]:
+    step = "raise the hard limit (`ulimit -Hn`, or LimitNOFILE= of its unit), then start the node again"
+    if one.shortage:
+        yield Finding("file limits", "problem", one.shortage.partition(";")[0], step, one.node)
+    elif one.files_max < FILES_FEW:
+        yield Finding("file limits", "warning", f"it may open only {one.files_max:,} files", step, one.node)
+
+
+def _versions(machines: Sequence[Facts], machine_version: int) -> Iterator[Finding]:
+    releases = defaultdict[str, list[str]](list)
+    for one in machines:
+        releases[one.software].append(one.node)
+    known = min(one.machine_version for one in machines)
+    if len(releases) > 1:
+        text = "; ".join(f"{release} runs on {_names(nodes)}" for release, nodes in sorted(releases.items()))
+        yield Finding("versions", "warning", text, "install one release on all machines, and restart them one by one")
+    elif 0 < machine_version < known:
+        text = f"the cluster has machine version {machine_version}, and new features need {known}"
+        yield Finding("versions", "warning", text, "run `idunno upgrade`")
+
+
+def _certificates(one: Facts) -> Iterator[Finding]:
+    for text, step in one.key_faults:
+        yield Finding("certificates", "problem", text, step, one.node)
+    if (days := one.http_certificate_days) is not None and days < RENEW_DAYS:
+        level, when = ("problem", "has ended") if days <= 0 else ("warning", f"ends in {days:.0f} days")
+        step = "renew the file that `http_certificate` in node.toml names; the node reads it again by itself"
+        yield Finding("certificates", level, f"its certificate for HTTP {when}", step, one.node)
+
+
+def of_clocks(clocks: Mapping[str, Clock]) -> list[Finding]:
+    """The clock in the middle counts as right."""
+    if len(clocks) < 2:
+        return []
+    middle = median_low(clocks.values())
+    wrong = [
+        Finding(
+            "clocks",
+            "warning",
+            f"its clock is {abs(off_ms) / 1000:.1f} s {'ahead of' if off_ms > 0 else 'behind'} the others",
+            "let NTP set the clocks (`timedatectl set-ntp true`), then see `idunno clock`",
+            node,
+        )
+        for node, clock in clocks.items()
+        if abs(off_ms := clock.ahead_ms - middle.ahead_ms) - clock.doubt_ms - middle.doubt_ms > SKEW_TO_TELL_MS
+    ]
+    return wrong or _ok("clocks", f"they agree within {max(clocks.values())[0] - min(clocks.values())[0]:.0f} ms")
+
+
+def of_links(links: Sequence[Link]) -> list[Finding]:
+    """Links that fail in the same way at one node are one finding."""
+    failed = defaultdict[tuple[str, str, str, str], list[str]](list)
+    for link in links:
+        if link.tcp:
+            failed[link.target, link.address, "TCP", link.tcp].append(link.source)
+        if not link.udp:
+            failed[link.target, link.address, "UDP", "no datagram arrives"].append(link.source)
+    found = [
+        Finding(
+            "links",
+            "problem",
+            f"{_names(sources)} cannot reach it at {address} over {protocol}: {why}",
+            f"allow {protocol} to port {address.rpartition(':')[2]} in the firewalls on the way; "
+            "if the address is wrong, set `advertise` in its node.toml",
+            target,
+        )
+        for (target, address, protocol, why), sources in failed.items()
+    ]
+    if found or not links:
+        return found
+    return _ok("links", f"all {len(links)} directions between the nodes that answer work, over TCP and UDP")
+
+
+def _ok(check: str, text: str) -> list[Finding]:
+    return [Finding(check, "ok", text)]
+
+
+def _gb(count: int) -> str:
+    return f"{count / 1e9:.1f} GB"
+
+
+def _names(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(names[:NAMES_SHOWN]) + more

@@ -1,0 +1,222 @@
+# idunno/features/doctor/service.py: `cluster.check`: all living nodes test their machines, and their
+# links to each other.
+#
+# Rule 1: it needs no scheduler and no quorum, because it is asked when those are missing.
+# Rule 2: each direction is tested alone. The source opens a new TCP connection, without a
+#         handshake, and sends datagrams that the target says it has heard.
+# Rule 3: a node tests only addresses that it knows as members' itself.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
+
+import msgspec
+
+from idunno.base.errors import Conflict, IdunnoError, Incompatible
+from idunno.base.ids import NodeId
+from idunno.base.os_errors import reason
+from idunno.features.doctor.api import CHECK, Finding, Findings
+from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines
+from idunno.membership.core.messages import MemberView
+from idunno.membership.detector import split_address
+from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+
+NONCE_BYTES: Final = 16
+CHECKS_MAX: Final = 4
+"""For so many checks at once a node notes the datagrams."""
+LINKS_AT_ONCE: Final = 50
+CONNECT_S: Final = 2.5
+"""A lost SYN is sent again after 1 s."""
+DATAGRAMS: Final = 3
+DATAGRAM_PAUSE_S: Final = 0.05
+LISTEN_S: Final = 3.0
+STEP_S: Final = 10.0
+
+T = TypeVar("T")
+
+
+class Step(msgspec.Struct, frozen=True):
+    nonce: bytes
+    targets: list[NodeId] = []
+
+
+class Listening(msgspec.Struct, frozen=True):
+    now_ms: int
+
+
+class Tried(msgspec.Struct, frozen=True):
+    tcp: dict[NodeId, tuple[str, str]]  # the address, and why it fails
+
+
+class Examined(msgspec.Struct, frozen=True):
+    facts: Facts
+    heard: list[NodeId]
+
+
+LISTEN: Final = Method("check.listen", Step, Listening, Role.NODE)
+TRY_LINKS: Final = Method("check.links", Step, Tried, Role.NODE)
+EXAMINE: Final = Method("check.machine", Step, Examined, Role.NODE)
+
+
+async def why_no_tcp(address: str) -> str:
+    """Why no connection to `address` can be opened; "" if one can."""
+    try:
+        async with asyncio.timeout(CONNECT_S):
+            transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *split_address(address))
+    except TimeoutError:
+        return f"no answer within {CONNECT_S:g} s"
+    except OSError as error:
+        return reason(error)
+    transport.close()
+    return ""
+
+
+async def _send_datagrams(address: str, datagram: bytes) -> None:
+    try:
+        async with asyncio.timeout(CONNECT_S):
+            transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
+                asyncio.DatagramProtocol, remote_addr=split_address(address)
+            )
+    except OSError:  # also the time-out: the target hears nothing, and that is the finding
+        return
+    try:
+        for _ in range(DATAGRAMS):
+            transport.sendto(datagram)
+            await asyncio.sleep(DATAGRAM_PAUSE_S)
+    finally:
+        transport.close()
+
+
+class Checkups:
+    """Give `overheard` the datagrams at the node's port that are not the failure detector's.
+    `probe_http` says of each HTTP address of this node why it gives no response, or ""."""
+
+    def __init__(
+        self,
+        registrar: Registrar,
+        peers: Peers,
+        members: Callable[[], list[MemberView]],
+        me: NodeId,
+        *,
+        examine: Callable[[], Awaitable[Facts]],
+        machine_version: Callable[[], int],
+        now_ms: Callable[[], int],
+        random_bytes: Callable[[int], bytes],
+        probe_http: Callable[[], Awaitable[dict[str, str]]] | None = None,
+    ) -> None:
+        self._probe_http = probe_http
+        self._peers, self._members, self._me, self._examine = peers, members, me, examine
+        self._machine_version, self._now_ms, self._random_bytes = machine_version, now_ms, random_bytes
+        self._heard: dict[bytes, dict[NodeId, bool]] = {}  # by nonce
+        self._examining = asyncio.Lock()
+        registrar.register(CHECK, self._check)
+        registrar.register(LISTEN, self._listen)
+        registrar.register(TRY_LINKS, self._try_links)
+        registrar.register(EXAMINE, self._examined)
+
+    def overheard(self, datagram: bytes) -> None:
+        heard = self._heard.get(datagram[:NONCE_BYTES], {})
+        if (source := NodeId(datagram[NONCE_BYTES:].decode(errors="replace"))) in heard:
+            heard[source] = True
+
+    async def _listen(self, call: Call[Step]) -> Listening:
+        if len(self._heard) >= CHECKS_MAX:
+            del self._heard[next(iter(self._heard))]
+        self._heard[call.request.nonce] = dict.fromkeys(call.request.targets, False)
+        return Listening(self._now_ms())
+
+    async def _try_links(self, call: Call[Step]) -> Tried:
+        slots, datagram = asyncio.Semaphore(LINKS_AT_ONCE), call.request.nonce + self._me.encode()
+
+        async def one(target: MemberView) -> tuple[NodeId, tuple[str, str]]:
+            async with slots:
+                why, _ = await asyncio.gather(why_no_tcp(target.address), _send_datagrams(target.address, datagram))
+            return target.node, (target.address, why)
+
+        wanted = set(call.request.targets) - {self._me}
+        return Tried(dict(await asyncio.gather(*(one(member) for member in self._members() if member.node in wanted))))
+
+    async def _examined(self, call: Call[Step]) -> Examined:
+        async def machine() -> Facts:
+            async with self._examining:  # two tests of the disk would slow each other
+                return await self._examine()
+
+        async def http() -> dict[str, str]:
+            return {} if self._probe_http is None else await self._probe_http()
+
+        facts, probed = await asyncio.gather(machine(), http())
+        heard = self._heard.pop(call.request.nonce, None)
+        if heard is None:
+            raise Conflict("it has restarted, or several checks run at once")
+        return Examined(
+            msgspec.structs.replace(facts, http=probed), [node for node, is_heard in heard.items() if is_heard]
+        )
+
+    async def _check(self, call: Call[Empty]) -> Findings:
+        members = sorted((one for one in self._members() if one.state != "left"), key=lambda one: one.name)
+        names = {member.node: member.name for member in members}
+        # Members that count as failed are asked too: a blocked link may be the reason.
+        step = Step(self._random_bytes(NONCE_BYTES), list(names))
+        silent: dict[NodeId, IdunnoError] = {}
+
+        async def each(nodes: Sequence[NodeId], ask: Callable[[NodeId], Awaitable[T]]) -> dict[NodeId, T]:
+            answers: dict[NodeId, T] = {}
+
+            async def one(node: NodeId) -> None:
+                try:
+                    answers[node] = await ask(node)
+                except IdunnoError as error:
+                    silent[node] = error
+
+            await asyncio.gather(*map(one, nodes))
+            return {node: answers[node] for node in nodes if node in answers}
+
+        clocks = await each(list(names), lambda node: self._clock(node, step))
+        tried = await each(list(clocks), lambda node: self._peers.to(node).call(TRY_LINKS, step, timeout_s=STEP_S))
+        examined = await each(list(tried), lambda node: self._peers.to(node).call(EXAMINE, step, timeout_s=STEP_S))
+        links = [
+            Link(names[source], names[target], address, why, source in examined[target].heard)
+            for source, answer in tried.items()
+            for target, (address, why) in answer.tcp.items()
+            if target in examined
+        ]
+        absent = [_silent(one, silent[one.node], tried, names) for one in members if one.node in silent]
+        version = 0 if silent else self._machine_version()  # an upgrade needs all nodes
+        return Findings(
+            [
+                *(absent or [Finding("nodes", "ok", f"{len(members)} of {len(members)} answer")]),
+                *of_links(links),
+                *of_clocks({names[node]: clock for node, clock in clocks.items()}),
+                *of_machines([one.facts for one in examined.values()], machine_version=version),
+            ]
+        )
+
+    async def _clock(self, node: NodeId, step: Step) -> Clock:
+        before_ms = self._now_ms()
+        answer = await self._peers.to(node).call(LISTEN, step, timeout_s=LISTEN_S)
+        half_ms = (self._now_ms() - before_ms) / 2
+        return Clock(answer.now_ms - before_ms - half_ms, half_ms)
+
+
+def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], names: dict[NodeId, str]) -> Finding:
+    if isinstance(error, Incompatible):
+        text = "it runs an older release, and was not checked"
+        return Finding("versions", "warning", text, "install this release there, and restart it", member.name)
+    results = {names[source]: one.tcp[member.node][1] for source, one in tried.items() if member.node in one.tcp}
+    reaching = [source for source, why in results.items() if not why]
+    if not results:
+        text, step = str(error), "run `idunno doctor` again, or on its machine"
+    elif not reaching:
+        text = f"no node reaches it at {member.address}: {next(iter(results.values()))}"
+        step = (
+            "start it, or run `idunno doctor --cluster DIR` on its machine; if it runs, open its port for TCP and UDP"
+        )
+    elif len(reaching) < len(results):
+        blocked = next(source for source, why in results.items() if why)
+        text = f"{reaching[0]} reaches it at {member.address} over TCP, but {blocked} does not: {results[blocked]}"
+        step = "allow TCP and UDP to that port from all nodes, in the firewalls on the way"
+    else:
+        text = f"its port {member.address} is open, but it gave no answer: {error}"
+        step = "it may hang: end its process and start it again; or another program may have its port"
+    return Finding("nodes", "problem", text, step, member.name)

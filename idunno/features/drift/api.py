@@ -1,0 +1,50 @@
+# idunno/features/drift/api.py: the call of clients about what a model was asked and answered, day by day.
+# It is promised: fields may be added, and none goes or changes.
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.base.structs import AsDataclass
+from idunno.scheduler.api.calls import ByModel
+from idunno.wire.calls import Method, Role
+
+
+class ColumnProfile(msgspec.Struct, AsDataclass, frozen=True):
+    """Of a sample of the day's rows."""
+
+    column: str
+    side: str  # input | answer
+    missing: float  # the share of rows without a value
+    low: float | None  # None: it has no numbers
+    median: float | None
+    high: float | None
+    labels: dict[str, float]  # the shares of the most frequent texts or classes
+
+
+class ColumnDifference(msgspec.Struct, AsDataclass, frozen=True):
+    column: str
+    side: str  # input | answer
+    how: str
+
+
+class QualityDay(msgspec.Struct, AsDataclass, frozen=True):
+    """A day on which two versions answered has a row for each."""
+
+    day: str  # in UTC
+    version: int
+    rows: int
+    compared: bool  # False: it or the days before it have too few different rows
+    differences: list[ColumnDifference]  # from the days before, the largest first
+
+
+class Quality(msgspec.Struct, AsDataclass, frozen=True):
+    model: str
+    days: list[QualityDay]  # the newest first
+    columns: list[ColumnProfile]  # of the newest day
+    unreachable: list[str]  # nodes whose rows are missing
+
+
+QUALITY: Final = Method("model.quality", ByModel, Quality, Role.READER)
+"""For the model's owner and for admins, because ranges and labels are users' data."""

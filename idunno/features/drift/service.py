@@ -1,0 +1,243 @@
+# idunno/features/drift/service.py: keeps a profile a day of what each model was asked and answered
+# on this node, and answers `model.quality` with those of all nodes.
+#
+# Rule 1: the samples of the models' processes are read now and then, when a process ends, and when
+#         somebody asks. Profiles lie on the disk, one file for each model.
+# Rule 2: whatever is computed from them is computed off the loop.
+# Rule 3: profiles are not copied. When a node is gone, those of the others are still a sample.
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+import msgspec
+
+from idunno.base.disk import Disk
+from idunno.base.errors import Corrupt, IdunnoError, NotFound, PermissionDenied
+from idunno.base.ids import NodeId
+from idunno.base.tasks import Tasks
+from idunno.base.times import iso_time
+from idunno.coordinator.api import Member
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.features.drift.api import QUALITY, Quality
+from idunno.features.drift.core.days import DAYS_KEPT, by_day, kept, report
+from idunno.features.drift.core.profile import Cell, Profile, columns_of, least, mark
+from idunno.ipc.sample_page import SampledRow, sample_of
+from idunno.models.signature import Contract, rules_of
+from idunno.scheduler.api.calls import ByModel
+from idunno.sdfs.core.block_id import Offload
+from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+from idunno.worker.hosting.channels import Door, Doors
+
+log = logging.getLogger("idunno.node")
+
+FOLDER: Final = "quality"
+DAY_MS: Final = 86_400_000
+READ_S: Final = 300.0
+"""So much of a day is lost when the node is killed, and at midnight."""
+ROWS_MAX: Final = 1 << 48
+UNSAVED_MAX: Final = 32
+FILE_BYTES_MAX: Final = 16 * 1024 * 1024
+ASKED_AT_ONCE: Final = 16
+ANSWER_S: Final = 3.0
+
+PROFILES: Final = Method("node.profiles", ByModel, Empty, Role.NODE)
+"""Each item of the answer's stream has a Profile as its note."""
+
+
+class _Reading(NamedTuple):
+    """A copy of a process's sample."""
+
+    model: str
+    version: int
+    owner: str
+    process: str
+    contract: Contract
+    page: bytes
+
+
+class QualityService:
+    """`boot` tells this node's processes from those before its start."""
+
+    def __init__(
+        self,
+        boot: int,
+        machine: Machine,
+        doors: Doors,
+        disk: Disk,
+        offload: Offload,
+        peers: Peers,
+        server: Registrar,
+        *,
+        members: Callable[[], list[Member]],
+        now_ms: Callable[[], int],
+    ) -> None:
+        self._boot, self._machine, self._doors, self._disk, self._offload = boot, machine, doors, disk, offload
+        self._peers, self._members, self._now_ms = peers, members, now_ms
+        self._counted: dict[int, tuple[int, int]] = {}  # what each door's page said when it was read last
+        self._unsaved: deque[_Reading] = deque(maxlen=UNSAVED_MAX)
+        self._saving, self._tasks = asyncio.Lock(), Tasks()
+        self.reported: Callable[[Quality], None] = lambda quality: None
+        """Hears of each report that this node has made."""
+        server.register(QUALITY, self._quality)
+        server.register(PROFILES, self._profiles)
+
+    def start(self) -> None:
+        self._doors.last_look = self._has_ended
+        self._tasks.begin(self._keep_reading(), "quality")
+
+    async def stop(self) -> None:
+        self._doors.last_look = lambda door: None
+        async with self._saving:
+            await self._tasks.end()
+        await self._save()
+
+    async def of_cluster(self, model: str) -> Quality:
+        """Raises NotFound."""
+        owner, members = self._machine.registry.get(model).owner, self._members()
+        active = [member for member in members if member.state == "active"]
+        unreachable, profiles = [member.name for member in members if member.state != "active"], list[Profile]()
+        for at in range(0, len(active), ASKED_AT_ONCE):
+            asked = active[at : at + ASKED_AT_ONCE]
+            for member, told in zip(asked, await asyncio.gather(*(self._ask(m.id, model) for m in asked)), strict=True):
+                unreachable += [member.name] if told is None else []
+                profiles += [one for one in told or () if one.owner == owner]  # the name may have had another one
+            profiles = await self._offload(partial(by_day, profiles))
+        quality = await self._offload(partial(report, model, profiles, unreachable, _date))
+        self.reported(quality)
+        return quality
+
+    async def _quality(self, call: Call[ByModel]) -> Quality:
+        record = self._machine.registry.get(call.request.model)
+        if record.owner != call.actor.name and not call.actor.may(Role.ADMIN):
+            raise PermissionDenied(f"only {record.owner} and admins may see what model {record.model} was asked")
+        return await self.of_cluster(record.model)
+
+    async def _ask(self, node: NodeId, model: str) -> list[Profile] | None:
+        found = []
+        try:
+            async with self._peers.to(node).open(PROFILES, ByModel(model), timeout_s=ANSWER_S) as stream:
+                while (item := await stream.receive()) is not None:
+                    found.append(msgspec.msgpack.decode(item.note, type=Profile))
+                await stream.answer()
+        except (IdunnoError, msgspec.DecodeError):  # the report names the node
+            return None
+        return found
+
+    async def _profiles(self, call: Call[ByModel]) -> Empty:
+        model = self._machine.registry.get(call.request.model).model  # so it is a name, and not a path
+        for door in self._doors:
+            if door.model == model:
+                self._read(door)
+        await self._save()
+        today, stored = self._now_ms() // DAY_MS, await self._stored(model)
+        for profile in await self._offload(lambda: by_day(one for one in stored if one.day > today - DAYS_KEPT)):
+            await call.send(note=msgspec.msgpack.encode(profile))
+        return Empty()
+
+    # -- this node's profiles ----------------------------------------------------------------------
+
+    def _has_ended(self, door: Door) -> None:
+        self._read(door)
+        self._counted.pop(door.number, None)
+        if self._unsaved:
+            self._tasks.begin(self._save(), "profile of an ended process")
+
+    def _read(self, door: Door) -> None:
+        counted, record = door.sample.counted(), self._machine.registry.find(door.model)
+        if counted[1] and counted != self._counted.get(door.number) and door.contract and record is not None:
+            self._counted[door.number] = counted
+            page = door.sample.copy()
+            self._unsaved.append(
+                _Reading(door.model, door.version, record.owner, self._name(door), door.contract, page)
+            )
+
+    def _name(self, door: Door) -> str:
+        return f"{self._boot}-{door.number}"
+
+    async def _keep_reading(self) -> None:
+        while True:
+            await asyncio.sleep(READ_S)
+            for door in self._doors:
+                if door in self._doors:  # it may have ended while another one was saved
+                    self._read(door)
+                    await self._save()
+            await self._remove_old()
+
+    async def _save(self) -> None:
+        async with self._saving:
+            while self._unsaved:
+                reading = self._unsaved.popleft()
+                # The last reading of a process that has ended may still wait behind this one.
+                running = {self._name(door) for door in self._doors} | {one.process for one in self._unsaved}
+                try:
+                    stored = await self._stored(reading.model)
+                    content = await self._offload(partial(_added, stored, reading, self._now_ms() // DAY_MS, running))
+                    await self._disk.make_directory(FOLDER)
+                    await self._disk.replace(_path(reading.model), content)
+                except IdunnoError as error:
+                    log.warning("profile of a model not saved", extra={"model": reading.model, "error": str(error)})
+
+    async def _stored(self, model: str) -> list[Profile]:
+        try:
+            content = await self._disk.read_all(_path(model), bytes_max=FILE_BYTES_MAX)
+            return await self._offload(lambda: msgspec.msgpack.decode(content, type=list[Profile]))
+        except NotFound:
+            return []
+        except (Corrupt, msgspec.DecodeError) as error:
+            log.warning("profiles of a model are damaged, and begin anew", extra={"model": model, "error": str(error)})
+            return []
+
+    async def _remove_old(self) -> None:
+        try:
+            async with self._saving:
+                for entry in await self._disk.list(FOLDER):
+                    if entry.modified_s * 1000 < self._now_ms() - DAYS_KEPT * DAY_MS:
+                        await self._disk.remove(f"{FOLDER}/{entry.name}")
+        except IdunnoError as error:
+            log.warning("old profiles not removed", extra={"error": str(error)})
+
+
+def _date(day: int) -> str:
+    return iso_time(day * DAY_MS)[:10]
+
+
+def _path(model: str) -> str:
+    return f"{FOLDER}/{model}.msgpack"
+
+
+def _added(stored: list[Profile], reading: _Reading, today: int, running: set[str]) -> bytes:
+    """The file with this reading in place of the process's earlier one."""
+    day, total, rows = sample_of(reading.page)
+    if rows and 0 < total < ROWS_MAX and abs(day - today) <= DAYS_KEPT:  # the process may say anything
+        inputs = [_by_column(row, reading.contract) for row in rows]
+        marks = [mark(row) for row in inputs]
+        new = Profile(
+            day=day,
+            version=reading.version,
+            rules=rules_of(reading.contract),
+            owner=reading.owner,
+            rows=total,
+            marks=least(marks),
+            inputs=columns_of(inputs, marks, total, are_inputs=True),
+            answers=columns_of([row.answers for row in rows], marks, total, are_inputs=False),
+            process=reading.process,
+        )
+        stored = [new, *(one for one in stored if (one.process, one.day) != (reading.process, day))]
+    return msgspec.msgpack.encode(kept(stored, today, running))
+
+
+def _by_column(row: SampledRow, contract: Contract) -> dict[str, Cell]:
+    cells: dict[str, Cell] = {}
+    for name, value in row.inputs.items():
+        if not isinstance(value, list):
+            cells[name] = value
+            continue
+        names = next((port.columns for port in contract.inputs if port.name == name), ())
+        unnamed = [name] if len(value) == 1 else [f"{name}[{at}]" for at in range(len(value))]
+        cells.update(zip(names or unnamed, value, strict=False))
+    return cells

@@ -1,0 +1,35 @@
+# idunno/features/durable/api.py: durable requests (docs/durable-requests.md): the call that
+# makes one, and its answer as it is stored.
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.scheduler.api.calls import JobInfo
+from idunno.wire.calls import Method, Role
+
+
+class DurableRequest(msgspec.Struct, frozen=True):
+    job: str  # a retry finds the job
+    name: str  # of a model or an application
+    input_version: int  # of the file that was put under the job's own name
+    input_kind: str
+    digest: str  # of the input
+
+
+class StoredAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The only line of the job's results, as JSON. It has `output` or `error`."""
+
+    query: int
+    output: list[msgspec.Raw] | None = None  # one for each row
+    version: int = 0
+    variants: list[str] = []
+    note: str = ""
+    default: str = ""  # why the output is an application's default
+    number: int = 0  # how many durable requests came before it
+    error: str = ""
+    code: str = ""
+
+
+SUBMIT_REQUEST: Final = Method("job.submit-request", DurableRequest, JobInfo, Role.USER, known_by="job")

@@ -1,0 +1,47 @@
+# idunno/features/durable/client.py: stores a durable request, and reads its answer. The gateway
+# does that for those who ask over HTTP (docs/durable-requests.md).
+#
+# Rule 1: each step may be repeated with the same id, also at the same time.
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+
+import msgspec
+from blake3 import blake3
+
+from idunno.base.errors import Cancelled, Conflict, IdunnoError, InvalidArgument
+from idunno.client.connection.base import QUESTION_S
+from idunno.client.serving.jobs import Jobs
+from idunno.coordinator.state_machine.schema.names import input_name
+from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest, StoredAnswer
+from idunno.scheduler.api.calls import JobInfo
+from idunno.sdfs.client.file_client import source_of
+
+
+async def submit_request(cluster: Jobs, job: str, name: str, content: bytes, kind: str) -> JobInfo:
+    """Make the job, or find it. Raises Conflict if it has another input."""
+    digest = await asyncio.to_thread(lambda: blake3(content).hexdigest(16))
+    files, version = cluster.file_client, 0
+    try:
+        put = await files.put(source_of(content), input_name(job), size=len(content), system=True, timeout_s=QUESTION_S)
+        version = put.version
+    except Conflict:
+        await cluster.job(job)  # it is submitted already, so its input is closed
+    try:
+        request = DurableRequest(job, name, version, kind, digest)
+        return await cluster.session.call(SUBMIT_REQUEST, request, timeout_s=QUESTION_S)
+    except IdunnoError as error:
+        if version:
+            await cluster._discard(input_name(job), error)
+        raise
+
+
+async def stored_answer(cluster: Jobs, job: JobInfo) -> StoredAnswer:
+    """Wait for it. Raises InvalidArgument for a job that is no durable request."""
+    if not job.is_request:
+        raise InvalidArgument(f"job {job.job} is no durable request: see `idunno results {job.job}`")
+    async with aclosing(cluster.result_lines(job.job)) as lines:
+        answer = msgspec.json.decode(await anext(lines), type=StoredAnswer)
+    # Only the line that stands for a cancelled job has neither.
+    return answer if answer.code or answer.output is not None else msgspec.structs.replace(answer, code=Cancelled.code)

@@ -1,0 +1,98 @@
+# idunno/features/durable/routes.py: requests that are stored before they are answered, and GET /jobs/ID
+# (docs/durable-requests.md).
+#
+# Rule 1: the gateway only stores and waits. If it dies, or the client leaves, the job goes on.
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import uuid
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, from_code
+from idunno.gateway.access.access import Access
+from idunno.gateway.access.clients import Connect, People
+from idunno.gateway.applications.core.runs import LATE, Answer
+from idunno.gateway.http.request import Request
+from idunno.gateway.http.router import Route
+from idunno.gateway.inference.core.request import Body
+from idunno.gateway.protocols.common.models import KEY, HttpPrediction, wants_no_wait
+from idunno.scheduler.api.calls import JOB_ID_CHARS, JobInfo
+
+WAITING_MAX: Final = 256
+"""Each has a connection to the node."""
+
+
+def job_id(user: str, request: Request) -> str:
+    """Raises InvalidArgument."""
+    key = request.headers.get(KEY)
+    if key is None:
+        return uuid.uuid4().hex
+    if not key.strip():  # as from a variable that is not set: all requests would be one
+        raise InvalidArgument("the Idempotency-Key is empty: give each request a text of its own")
+    path = request.target.partition(b"?")[0].rstrip(b"/")
+    return hashlib.blake2b(b"\0".join((user.encode(), path, key.strip())), digest_size=JOB_ID_CHARS // 2).hexdigest()
+
+
+def location(job: str) -> bytes:
+    return b"location: /jobs/%b\r\n" % job.encode()
+
+
+class Durable:
+    def __init__(self, access: Access, connect: Connect) -> None:
+        self._people = People(access, connect, WAITING_MAX)
+        self._begin = self._people.action(self._predict)
+
+    def route(self) -> Route:
+        return Route("GET", "/jobs/{job}", self._people.action(self._show))
+
+    def submit(self, prediction: HttpPrediction) -> None:
+        self._begin(prediction.request, prediction=prediction)
+
+    async def _predict(self, request: Request, prediction: HttpPrediction) -> None:
+        from idunno.features.durable.client import stored_answer, submit_request
+
+        body, person = prediction.content, await self._people.access.person(request)
+        assert isinstance(body, Body)
+        async with self._people.cluster_of(person.name) as cluster:
+            info = await submit_request(
+                cluster, job_id(person.name, request), prediction.model, body.content, body.kind
+            )
+            if wants_no_wait(request):
+                headers = location(info.job) + b"preference-applied: respond-async\r\n"
+                return request.answer(msgspec.json.encode(_state(info)), 202, headers=headers)
+            try:
+                async with asyncio.timeout(prediction.known.deadline_s):
+                    found = await stored_answer(cluster, info)
+            except (TimeoutError, IdunnoError) as error:
+                why = f" ({error})" if str(error) else ""
+                raise DeadlineExceeded(f"there is no answer yet{why}; it goes on: see /jobs/{info.job}") from error
+        if found.output is None:
+            return prediction.failed(from_code(found.code, found.error))
+        values, variants = tuple(map(bytes, found.output)), tuple(found.variants)
+        is_late = LATE in found.default
+        answer = Answer(found.version, values, (), found.note, variants, found.default, is_late, info.job, found.number)
+        return prediction.done(answer)
+
+    async def _show(self, request: Request, job: str) -> None:
+        from idunno.features.durable.client import stored_answer
+
+        async with self._people.cluster(request) as cluster:
+            info = await cluster.job(job)
+            shown = _state(info)
+            if info.finished is None or not info.is_request:
+                shown["reason"] = info.reason
+            elif (found := await stored_answer(cluster, info)).output is None:
+                shown |= {"error": found.error, "code": found.code}
+            else:
+                shown |= {"version": found.version, "outputs": found.output, "variants": found.variants}
+                shown |= {"note": found.note} if found.note else {}
+                shown |= {"default": True, "why": found.default} if found.default else {}
+        request.answer(msgspec.json.encode(shown))
+
+
+def _state(info: JobInfo) -> dict[str, Any]:
+    state = "failed" if info.is_request and info.errors else info.state
+    return {"job": info.job, "model": info.model, "state": state}

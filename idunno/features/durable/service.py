@@ -1,0 +1,144 @@
+# idunno/features/durable/service.py: the scheduler's node has durable requests answered, and
+# stores their answers (docs/durable-requests.md).
+#
+# Rule 1: it asks as any client does, so applications, trials and batches are those of all requests.
+# Rule 2: all that counts is in the ledger. A new leader asks again what has no answer there, and
+#         the ledger takes only the first answer.
+# Rule 3: a model that is away holds up only its own requests.
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+import msgspec
+
+from idunno.base.disk import Buffer
+from idunno.base.errors import DeadlineExceeded, IdunnoError, NotFound, TooLarge
+from idunno.base.ids import Index, NodeId
+from idunno.base.tasks import Tasks
+from idunno.coordinator.applier import Applier
+from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.schema.commands import CompleteTask
+from idunno.coordinator.state_machine.schema.effects import Effect, JobChanged
+from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, JobRecord, Timing
+from idunno.features.durable.api import StoredAnswer
+from idunno.gateway.inference.core.request import DEADLINE_S
+from idunno.scheduler.api.calls import PREDICT, PredictFile
+from idunno.sdfs.client.file_client import FileClient, source_of
+from idunno.wire.calls import BODY_BYTES_MAX, Actor, Caller, Role
+
+log = logging.getLogger("idunno.gateway")
+
+OF_ONE_MAX: Final = 16
+"""Requests of one model or application that are asked at once."""
+ASKED_MAX: Final = 256
+ASKED_BYTES_MAX: Final = 128 * 1024 * 1024
+"""Of their inputs together."""
+ANSWER_BYTES_MAX: Final = 32 * 1024 * 1024
+WAITS_MS: Final = 3_600_000
+"""For a model that is away. Machines restart within that time."""
+AGAIN_S: Final = 0.5
+FINAL: Final = frozenset({"invalid-argument", "malformed", "too-large", "model-failed", "internal"})
+"""The codes of errors that would be the same the next time."""
+
+
+class DurableRequests:
+    """`here`: calls this node's own handlers."""
+
+    def __init__(self, me: NodeId, cluster: Coordination, applier: Applier, here: Caller, files: FileClient) -> None:
+        self._me, self._cluster, self._here, self._files = me, cluster, here, files
+        self._tasks, self._leads, self._is_stopped = Tasks(), False, False
+        self._asked: dict[str, int] = {}  # jobs, and the bytes of their inputs
+        applier.subscribe(self._follow, JobChanged)
+
+    def role_changed(self, is_leader: bool) -> None:
+        self._leads = is_leader and not self._is_stopped
+        if not is_leader:
+            self._tasks.cancel()
+        self._begin_some()
+
+    async def stop(self) -> None:
+        self._leads, self._is_stopped = False, True
+        await self._tasks.end()
+
+    def _follow(self, index: Index, effect: Effect) -> None:
+        self._begin_some()
+
+    def _begin_some(self) -> None:
+        for job in self._cluster.machine.ledger.open_requests(OF_ONE_MAX) if self._leads else ():
+            if len(self._asked) >= ASKED_MAX:
+                return
+            if job.job not in self._asked and sum(self._asked.values()) + job.input_size <= ASKED_BYTES_MAX:
+                self._asked[job.job] = job.input_size
+                self._tasks.begin(self._see_through(job), job.job).add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        # After a mistake the job keeps its place, or it would be begun again without a pause.
+        if task.cancelled() or task.exception() is None:
+            del self._asked[task.get_name()]
+            self._begin_some()
+
+    async def _see_through(self, job: JobRecord) -> None:
+        answer: StoredAnswer | None = None
+        while self._cluster.machine.ledger.find(job.job) is job:  # an answer or a cancel replaces the record
+            try:
+                if answer is None:
+                    answer = await self._answer(job)
+                else:
+                    await self._store(job, answer)
+            except IdunnoError as error:
+                log.debug("durable request waits", extra={"job": job.job, "code": error.code})
+                await asyncio.sleep(AGAIN_S)
+
+    async def _answer(self, job: JobRecord) -> StoredAnswer:
+        """Raises what may pass."""
+        try:
+            return await self._ask(job)
+        except IdunnoError as error:
+            machine = self._cluster.machine
+            if machine.applications.find(job.model) is None and machine.registry.find(job.model) is None:
+                return _refusal(NotFound(f"{job.model} was removed before it had answered"))
+            if error.code in FINAL:
+                return _refusal(error)
+            if job.submitted_ms < machine.since(WAITS_MS, max(machine.now_ms, self._cluster.now_ms())):
+                return _refusal(DeadlineExceeded(f"{job.model} has not answered for an hour: {error}"))
+            raise
+
+    async def _ask(self, job: JobRecord, needs_s: float = 0.0) -> StoredAnswer:
+        lines, request = bytearray(), PredictFile(job.model, 0, job.input_kind, may_wait=not needs_s)
+        async with self._here.open(PREDICT, request, timeout_s=needs_s or DEADLINE_S) as stream:
+
+            async def send(offset: int, piece: Buffer) -> None:
+                view = memoryview(piece)
+                for at in range(0, len(view), BODY_BYTES_MAX):
+                    await stream.send(view[at : at + BODY_BYTES_MAX])
+
+            await self._files.get(job.input_name, send, version=job.input_version, timeout_s=DEADLINE_S)
+            await stream.end()
+            while (item := await stream.receive()) is not None:
+                lines += item.body
+                if len(lines) > ANSWER_BYTES_MAX:
+                    raise TooLarge(f"the answer has more than {ANSWER_BYTES_MAX} bytes: use `idunno infer`")
+            done = await stream.answer()
+        if done.needs_s:
+            return await self._ask(job, done.needs_s)
+        variants = done.variants or ([] if done.default else [f"{done.model}@{done.version}"])
+        rows = [msgspec.Raw(line) for line in bytes(lines).splitlines()]
+        return StoredAnswer(0, rows, done.version, variants, done.note, done.default, job.number)
+
+    async def _store(self, job: JobRecord, answer: StoredAnswer) -> None:
+        content = msgspec.json.encode(answer) + b"\n"
+        put, size, blocks = "", len(content), tuple[Block, ...]()
+        if size > SMALL_BYTES_MAX:
+            name = output_name(job.job, 0)
+            uploaded = await self._files.upload(source_of(content), name, size=size, timeout_s=DEADLINE_S)
+            put, blocks, content = uploaded.put, tuple(uploaded.blocks), b""
+        errors = int(answer.output is None)
+        command = CompleteTask(job.job, 0, self._me, put, size, blocks, content, 1 - errors, errors, Timing())
+        await self._cluster.propose(command, actor=Actor(self._me, Role.NODE), timeout_s=DEADLINE_S)
+
+
+def _refusal(error: IdunnoError) -> StoredAnswer:
+    return StoredAnswer(0, error=str(error), code=error.code)

@@ -1,0 +1,52 @@
+# idunno/features/tracing/core/spans.py: makes the spans of jobs, tasks and requests.
+#
+# Rule 1: an id is a hash of what the span is about. So each node makes its part of a trace alone,
+#         and the parts fit together.
+# Rule 2: the stages of a span are its children, and follow each other without a gap.
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from blake3 import blake3
+
+from idunno.features.doctor.api import Span
+
+_TRACEPARENT: Final = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-[0-9a-f]{2}")
+_TRACE_ID: Final = re.compile(r"[0-9a-f]{32}")
+
+
+class Context(NamedTuple):
+    trace: str
+    parent: str  # the caller's span; "": there is none
+
+
+def parse_traceparent(text: str) -> Context | None:
+    """None for a text that is not a `traceparent` of W3C Trace Context."""
+    match = _TRACEPARENT.fullmatch(text)
+    return Context(match[1], match[2]) if match else None
+
+
+def is_sampled(traceparent: str) -> bool:
+    """Whether the caller records this trace. `traceparent` is valid."""
+    return bool(int(traceparent[-2:], 16) & 1)
+
+
+def context_of(own_id: str, traceparent: str = "") -> Context:
+    """Of a job or request. Without a caller's trace, the id of a job is that of its trace."""
+    trace = own_id if _TRACE_ID.fullmatch(own_id) else blake3(own_id.encode()).hexdigest(length=16)
+    return parse_traceparent(traceparent) or Context(trace, "")
+
+
+def span_id(*about: object) -> str:
+    return blake3("/".join(map(str, about)).encode()).hexdigest(length=8)
+
+
+def with_stages(whole: Span, stages: Iterable[tuple[str, str, float]]) -> list[Span]:
+    """`whole`, and a child for each stage: its name, node and seconds."""
+    spans, start = [whole], whole.start
+    for name, node, seconds in stages:
+        spans.append(Span(span_id(whole.span, name), whole.span, name, node, start, seconds))
+        start += seconds
+    return spans

@@ -1,0 +1,78 @@
+# idunno/features/training/api.py: the calls of clients about trainings. They are promised, as
+# those of api.py are.
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.base.structs import AsDataclass
+from idunno.scheduler.api.calls import FileVersion
+from idunno.wire.calls import Method, Role
+
+PREFIX: Final = "train-"
+"""The id of a training is this and 32 hex digits."""
+ENDED: Final = ("success", "failed", "cancelled")
+FILES_MAX: Final = 1_000
+
+
+class Train(msgspec.Struct, frozen=True):
+    training: str
+    model: str
+    script: str  # the path of one of the files
+    files: list[FileVersion]
+    limit_s: float = 0.0  # 0: none
+
+
+class TrainingInfo(msgspec.Struct, AsDataclass, frozen=True):
+    training: str
+    model: str
+    owner: str
+    state: str  # waiting | running | deploying | success | failed | cancelled
+    submitted: str
+    finished: str | None = None
+    node: str = ""  # the name of its last worker
+    attempt: int = 0  # how often a worker has begun it
+    version: int = 0  # of the model that it has deployed
+    reason: str = ""  # why it failed, or what it waits for
+
+
+class Printed(msgspec.Struct, frozen=True):
+    """A part of what an attempt has printed."""
+
+    attempt: int = 0
+    offset: int = 0
+    text: bytes = b""
+    reason: str = ""  # why it is slow at the moment
+
+
+class GetTraining(msgspec.Struct, frozen=True):
+    """With `wait_s`: wait until it has printed more than `offset` bytes, or has changed."""
+
+    training: str
+    attempt: int = 0
+    offset: int = -1  # -1: nothing of what it has printed is wanted
+    wait_s: float = 0.0
+
+
+class TrainingAnswer(msgspec.Struct, frozen=True):
+    info: TrainingInfo
+    printed: Printed = Printed()
+
+
+class CancelTraining(msgspec.Struct, frozen=True):
+    training: str
+
+
+class ListTrainings(msgspec.Struct, frozen=True):
+    own: bool = False  # also an admin or reader wants only the own ones
+
+
+class Trainings(msgspec.Struct, frozen=True):
+    trainings: list[TrainingInfo]
+
+
+TRAIN: Final = Method("training.submit", Train, TrainingInfo, Role.USER, known_by="training")
+GET_TRAINING: Final = Method("training.get", GetTraining, TrainingAnswer, Role.READER)
+TRAININGS: Final = Method("training.ls", ListTrainings, Trainings, Role.READER)
+CANCEL_TRAINING: Final = Method("training.cancel", CancelTraining, TrainingInfo, Role.USER, known_by="training")

@@ -1,0 +1,117 @@
+# idunno/features/training/cli.py: the commands that train a model on a worker.
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+import click
+
+from idunno.base.errors import Incompatible
+from idunno.cli.common import render
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, command, settings
+from idunno.cli.common.running import note, result, usage, work
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+    from idunno.features.training.api import TrainingInfo
+    from idunno.scheduler.api.calls import JobInfo
+
+
+@command("train", example="idunno train iris --script train.py --requirements requirements.txt --data iris.csv")
+@click.argument("name", type=MODEL)
+@click.argument("more", type=LOCAL, nargs=-1, metavar="")
+@click.option("--script", type=LOCAL, required=True, metavar="F", help="The Python file to run.")
+@click.option("--requirements", type=LOCAL, metavar="F", help="Its packages. [default: the worker's own]")
+@click.option("--data", type=LOCAL, multiple=True, metavar="F...", help="Files and folders to lie beside it.")
+@click.option("--time-limit", type=Duration(), metavar="T", help="End it after so long, as in 2h. [default: never]")
+@click.option("--no-wait", is_flag=True, help="Print the training's id and return.")
+def train(
+    name: str,
+    more: tuple[str, ...],
+    script: str,
+    requirements: str | None,
+    data: tuple[str, ...],
+    time_limit: float | None,
+    no_wait: bool,
+) -> None:
+    """Run a script on a worker, in the sandbox, and deploy the model that it writes as NAME.
+
+    The script writes a file or folder that is called NAME, with any suffix. The training goes on
+    when this command is interrupted.
+    """
+    if more and not data:
+        raise usage(f"{more[0]} belongs to no option: write --data before it")
+
+    async def body(cluster: Cluster) -> TrainingInfo:
+        with render.bar(f"{name}: sending", in_bytes=True) as sent:
+            info = await cluster.train(
+                name,
+                script,
+                requirements=requirements,
+                data=[*data, *more],
+                time_limit_s=time_limit or 0.0,
+                wait=False,
+                sent=sent,
+            )
+        if no_wait:
+            return info
+        note(f"to stop it: idunno cancel {info.training}")
+        return await cluster.follow_training(info.training, lines=_show)
+
+    _say(work(body))
+
+
+@command("trainings", example="idunno trainings")
+@click.argument("training", type=TEXT, required=False)
+def trainings(training: str | None) -> None:
+    """List your trainings. With TRAINING: show what that one prints, until it ends."""
+    if training is not None:
+        _say(work(lambda cluster: cluster.follow_training(training, lines=_show)))
+        return
+    found = work(lambda cluster: cluster.trainings())
+    columns = ["training", "model", "state", "node", "version", "submitted", "reason"]
+    rows = [[getattr(one, column) or None for column in columns] for one in found]
+    result(found, lambda: render.table(columns, rows, spare=["reason", "submitted", "node"], reason="reason"))
+
+
+async def trainings_as_jobs(cluster: Cluster, *, everybody: bool) -> list[JobInfo]:
+    """They have no queries, and only the states that jobs have."""
+    from idunno.scheduler.api.calls import JobInfo, TaskCounts
+
+    try:
+        found = await cluster.trainings(own=not everybody)
+    except Incompatible:  # a node of an older release, which has none
+        return []
+    rows = []
+    for one in found:
+        began = datetime.fromisoformat(one.submitted)
+        seconds = (
+            (datetime.fromisoformat(one.finished) if one.finished else datetime.now(UTC)) - began
+        ).total_seconds()
+        state = one.state if one.finished else "running"
+        reason = one.reason or ("" if one.finished else f"it is {one.state} on {one.node}")
+        counts, times = (0, 0, 0, TaskCounts()), (one.submitted, one.finished, round(max(0.0, seconds), 3))
+        rows.append(JobInfo(one.training, one.owner, one.model, state, *counts, *times, reason))
+    return rows
+
+
+def refuse_training(job: str) -> None:
+    if job.startswith("train-"):
+        raise usage(f"a training has no results, and is forgotten by itself: see `idunno trainings {job}`")
+
+
+def cancel_training(training: str) -> None:
+    info = work(lambda cluster: cluster.cancel_training(training))
+    result(info, lambda: click.echo(f"{info.training}: {info.state}"))
+
+
+def _show(line: str) -> None:
+    click.echo(render.printable(line.expandtabs()), err=settings().json)
+
+
+def _say(info: TrainingInfo) -> None:
+    deployed = f"{info.model} version {info.version} is trained and deployed"
+    result(info, lambda: click.echo(deployed if info.state == "success" else info.training))
+
+
+COMMANDS = (train, trainings)

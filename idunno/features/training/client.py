@@ -1,0 +1,183 @@
+# idunno/features/training/client.py: client methods that have a worker train a model.
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections import Counter
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
+from idunno.base.ids import begun_by, check_label
+from idunno.client.connection.base import TRANSFER_S, new_request
+from idunno.client.serving.model_files import ModelFiles
+from idunno.features.training.api import (
+    CANCEL_TRAINING,
+    ENDED,
+    FILES_MAX,
+    GET_TRAINING,
+    PREFIX,
+    TRAIN,
+    TRAININGS,
+    CancelTraining,
+    GetTraining,
+    ListTrainings,
+    Printed,
+    Train,
+    TrainingInfo,
+)
+from idunno.models import requirements as requirements_txt
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.files import files_in, model_file
+from idunno.models.kinds.interface import ModelFile
+from idunno.scheduler.api.calls import JOB_ID_CHARS
+
+LINE_BYTES_MAX: Final = 10_000
+PATIENCE_S: Final = 300.0
+"""For which the cluster may be silent while somebody follows a training."""
+
+log = logging.getLogger("idunno.client")
+
+
+class Trainings(ModelFiles):
+    async def train(
+        self,
+        model: str,
+        script: str | os.PathLike[str],
+        *,
+        requirements: str | os.PathLike[str] | None = None,
+        data: str | os.PathLike[str] | Iterable[str | os.PathLike[str]] = (),
+        time_limit_s: float = 0.0,
+        wait: bool = True,
+        sent: Callable[[int, int], None] | None = None,
+        lines: Callable[[str], None] | None = None,
+    ) -> TrainingInfo:
+        """Run the local Python `script` on a worker, and deploy what it writes as `model`.
+
+        The files and folders of `data` lie beside the script under their own names. It writes a
+        file or folder that is called as the model is. `sent(done, total)` is called with the bytes
+        that were sent. With `wait`, this goes on as `follow_training` does. Raises InvalidArgument,
+        OSError.
+
+        >>> await cluster.train("iris", "train.py", requirements="needs.txt", data="iris.csv")
+        """
+        deadline = self._deadline(TRANSFER_S)
+        check_label("model", model)
+        paths = [Path(one) for one in ([data] if isinstance(data, str | os.PathLike) else data)]
+        given = await asyncio.to_thread(_given, Path(script), Path(requirements) if requirements else None, paths)
+        training = PREFIX + new_request()
+        files = await self._put_model(model, training, FoundModel("", given), deadline, sent)
+        try:
+            info = await self._ask(TRAIN, Train(training, model, given[0].name, files, time_limit_s), deadline)
+        except IdunnoError as error:
+            await self._discard_model(files, error)
+            raise
+        return await self.follow_training(info.training, lines=lines) if wait else info
+
+    async def follow_training(self, training: str, *, lines: Callable[[str], None] | None = None) -> TrainingInfo:
+        """Wait until the model of a training is deployed.
+
+        `lines` is called with each line that the script prints; by default they go to the log.
+        Raises ModelFailed (with the script's last lines), Cancelled, NotFound, DeadlineExceeded (it
+        goes on).
+
+        >>> (await cluster.follow_training("train-3f0c2a9e", lines=print)).version
+        """
+        training = await self._whole_training(training)
+        deadline, reader = self._deadline(PATIENCE_S), _Lines(lines or log.info)
+        while True:
+            answer = await self._poll(
+                GET_TRAINING, lambda wait_s: GetTraining(training, reader.attempt, reader.offset, wait_s), deadline
+            )
+            if answer is None:
+                raise DeadlineExceeded(f"the training goes on: follow it with `idunno trainings {training}`")
+            deadline.renew_default()
+            info = answer.info
+            reader.heard(info, answer.printed)
+            if info.state == "success":
+                return info
+            if info.state in ENDED:
+                raise (ModelFailed if info.state == "failed" else Cancelled)(
+                    f"{info.model} is not trained: {info.reason}"
+                )
+
+    async def training(self, training: str) -> TrainingInfo:
+        """Tell the state of a training. Raises NotFound.
+
+        >>> (await cluster.training("train-3f0c2a9e")).state
+        """
+        return (await self._ask(GET_TRAINING, GetTraining(await self._whole_training(training)))).info
+
+    async def trainings(self, *, own: bool = False) -> list[TrainingInfo]:
+        """List your trainings, the oldest first. Admins and readers see all, unless `own`.
+
+        >>> [row.model for row in await cluster.trainings() if row.state == "running"]
+        """
+        return (await self._ask(TRAININGS, ListTrainings(own))).trainings
+
+    async def cancel_training(self, training: str) -> TrainingInfo:
+        """Stop a training. Raises NotFound, Conflict (its model is being deployed).
+
+        >>> await cluster.cancel_training("train-3f0c2a9e")
+        """
+        return await self._ask(CANCEL_TRAINING, CancelTraining(await self._whole_training(training)))
+
+    async def _whole_training(self, training: str) -> str:
+        """The id that begins with `training`, because `idunno jobs` shortens ids on a terminal."""
+        if not training.startswith(PREFIX) or len(training) >= len(PREFIX) + JOB_ID_CHARS:
+            return training
+        known = [one.training.removeprefix(PREFIX) for one in await self.trainings()]
+        found = begun_by(training.removeprefix(PREFIX), known, "training")
+        return training if found is None else PREFIX + found
+
+
+class _Lines:
+    """Makes lines of the parts that a training has printed."""
+
+    def __init__(self, tell: Callable[[str], None]) -> None:
+        self.attempt = self.offset = 0
+        self._tell, self._begun, self._waits = tell, b"", 0
+
+    def heard(self, info: TrainingInfo, printed: Printed) -> None:
+        self._waits = self._waits + 1 if info.state == "waiting" else 0
+        if self._waits == 10:  # some seconds
+            self._tell(f"idunno: {info.reason}")
+        if printed.attempt > self.attempt:
+            self.attempt, self.offset, self._begun = printed.attempt, 0, b""
+            if self.attempt > 1:
+                self._tell(f"idunno: the training was begun again (attempt {self.attempt})")
+        if printed.attempt == self.attempt:
+            if printed.offset > self.offset:
+                self._tell(f"idunno: {printed.offset - self.offset:,} bytes are left out")
+            self.offset = printed.offset + len(printed.text)
+            self._begun += printed.text
+        *whole, begun = self._begun.split(b"\n")
+        self._begun = begun[-LINE_BYTES_MAX:]
+        for line in [*whole, *([begun] if begun and info.state in ENDED else [])]:
+            # Of a progress bar only the last state is told.
+            self._tell(line.rstrip(b"\r").rpartition(b"\r")[2].decode("utf-8", "replace"))
+
+
+def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[ModelFile]:
+    """The script first. Raises InvalidArgument, OSError."""
+    if script.is_dir() or script.suffix == ".ipynb":
+        raise InvalidArgument(f"{script} is no Python script: give a .py file")
+    files = [model_file(script, script.name)]
+    if requirements is not None:
+        requirements_txt.read_requirements(requirements.read_bytes())
+        files.append(model_file(requirements, requirements_txt.NAME))
+        wheels = sorted((requirements.parent / requirements_txt.WHEELS).glob("*.whl"))
+        files += [model_file(wheel, requirements_txt.WHEELS + wheel.name) for wheel in wheels]
+    for path in data:
+        name = Path(os.path.abspath(path)).name
+        files += files_in(path, f"{name}/") if path.is_dir() else [model_file(path, name)]
+    # `--data *` names the script and the requirements again.
+    files = list({(file.name, file.path and file.path.resolve()): file for file in files}.values())
+    name, count = Counter(file.name for file in files).most_common(1)[0]
+    if count > 1:
+        raise InvalidArgument(f"{count} files are called {name}: rename one, or give the folders that they are in")
+    if len(files) > FILES_MAX:
+        raise InvalidArgument(f"a training has {FILES_MAX} files at most, not {len(files)}: pack the data into a zip")
+    return files

@@ -1,0 +1,81 @@
+# idunno/features/training/runner/find_model.py: the confined process that finds the model which a script
+# has written, and copies its files into `model/`.
+#
+# Why: the script may have left links, and files made to break whoever reads them. Here they lead
+# nowhere,
+#      and the node reads only what this process has written.
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.columns import listed
+from idunno.models.kinds import FoundModel, find_model, kind
+from idunno.models.kinds.files import model_file
+from idunno.models.kinds.interface import ModelFile
+
+FOLDER: Final = "model"
+KIND: Final = "kind"
+"""The file with the name of the model's kind."""
+
+
+def main() -> None:
+    model, work, given = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
+    try:
+        found = written_model(model, work, given)
+        for file in [*own_modules(found, given, sys.argv[4]), *found.files]:
+            target = Path(FOLDER, file.name)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            if file.path is None:
+                target.write_bytes(file.content)
+            else:
+                shutil.copyfile(file.path, target)
+        Path(KIND).write_text(found.runtime, encoding="utf-8")
+    except (InvalidArgument, OSError) as error:
+        sys.exit(f"ERROR: {str(error).replace(f'{work}/', '')}")
+
+
+def written_model(model: str, work: Path, given: Path) -> FoundModel:
+    """The file or folder below `work` that is called as the model is, with or without a suffix, and
+    that the script has written. Raises InvalidArgument."""
+    written = [path for path in sorted(work.rglob("*")) if _is_written(path, given / path.relative_to(work))]
+    found: dict[Path, FoundModel] = {}
+    refusals = []
+    for path in (path for path in written if model in (path.name, path.stem)):
+        try:
+            found[path] = find_model(path)
+        except InvalidArgument as error:
+            refusals.append(str(error))
+
+    def rank(path: Path) -> tuple[int, bool]:
+        return len(path.parts), path.name != model
+
+    best = [path for path in found if rank(path) == min(map(rank, found))]
+    if len(best) == 1:
+        return found[best[0]]
+    if best:
+        raise InvalidArgument(
+            f"{listed([str(path.relative_to(work)) for path in best])} could each be the model: write only one"
+        )
+    names = listed([str(path.relative_to(work)) for path in written if path.is_file()]) or "nothing"
+    raise InvalidArgument(
+        refusals[0] if refusals else f"it wrote {names}: let it write a file or folder called {model}, with any suffix"
+    )
+
+
+def own_modules(found: FoundModel, given: Path, script: str) -> list[ModelFile]:
+    """The modules that the script was given. A pickle only names the steps that they define."""
+    paths = [path for path in sorted(given.rglob("*.py")) if path != given / script and path.is_file()]
+    return [model_file(path, str(path.relative_to(given))) for path in paths if kind(found.runtime).runs_code]
+
+
+def _is_written(path: Path, original: Path) -> bool:
+    if "__pycache__" in path.parts or not os.path.exists(path):
+        return False
+    if path.is_dir():
+        return not original.exists() or any(_is_written(one, original / one.name) for one in path.iterdir())
+    return not original.exists() or original.stat().st_mtime_ns != path.stat().st_mtime_ns

@@ -1,0 +1,133 @@
+# idunno/features/training/service/attempt.py: one attempt at a training: its packages, its files, its script,
+# and the model that the script has written.
+#
+# Rule 1: the script runs beside the worker's slots, at the lowest priority, with all cores.
+# Rule 2: a model that runs code is served with the packages that it was trained with.
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import Exhausted, ModelFailed
+from idunno.base.os_errors import reason
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.features.training.service import starvation
+from idunno.features.training.service.output import Printout
+from idunno.features.training.service.records import Training
+from idunno.models import requirements
+from idunno.sandbox.host.one_shot import finished
+from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
+from idunno.scheduler.api.calls import FileVersion
+from idunno.scheduler.state.unconfined import runs_code
+from idunno.sdfs.core.environment_names import is_wheel
+from idunno.sdfs.core.training_names import made_folder
+from idunno.worker.environments.environments import Environments, Progress
+from idunno.worker.hosting.process import ending
+from idunno.worker.storage import stored_files
+from idunno.worker.storage.stored_files import Files, on_disk
+
+NICE: Final = 19
+TELL_S: Final = 0.5
+
+
+class Attempts:
+    def __init__(
+        self, sandboxes: Sandboxes, environments: Environments, files: Files, machine: Machine, *, cores: int
+    ) -> None:
+        self._sandboxes, self._environments, self._files, self._machine = sandboxes, environments, files, machine
+        self._threads = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(cores))
+
+    async def run(self, training: Training, printout: Printout) -> tuple[str, list[FileVersion]]:
+        """Returns the kind and the stored files of the model. Raises ModelFailed or InvalidArgument
+        for what another attempt would not mend, and other IdunnoErrors."""
+        files = [self._stored(file) for file in training.files]
+        async with AsyncExitStack() as stack:
+            progress = Progress()
+            telling = asyncio.create_task(_tell(progress, printout))
+            try:
+                environment = await stack.enter_async_context(self._environments.held(files, progress))
+            finally:
+                telling.cancel()
+            sandbox = await self._start(training.script, environment)
+            stack.push_async_callback(sandbox.close)
+            stack.callback(asyncio.create_task(starvation.watch(sandbox.transport.get_pid(), printout)).cancel)
+            for file in files:
+                if not is_wheel(file.path):
+                    await stored_files.fetch(self._files, file, f"{sandbox.given}/{file.path}")
+            await _to_its_end(sandbox, training, printout)
+            return await self._store(sandbox, training, has_packages=bool(environment))
+
+    def _stored(self, file: FileVersion) -> ModelFile:
+        stored = self._machine.namespace.version(file.name, file.version)
+        return ModelFile(file.path, file.name, file.version, stored.size, stored.blocks)
+
+    async def _start(self, script: str, environment: str) -> Sandbox:
+        module = "idunno.features.training.runner.script"
+        try:
+            sandbox = await self._sandboxes.start(module, [script], environment=environment, variables=self._threads)
+        except OSError as error:
+            raise Exhausted(f"no process can be started: {reason(error)}") from error
+        pid = sandbox.transport.get_pid()
+        with suppress(OSError):  # it has ended already, or the kernel does not group processes by session
+            os.setpriority(os.PRIO_PROCESS, pid, NICE)
+            Path(f"/proc/{pid}/autogroup").write_text(str(NICE), encoding="ascii")  # noqa: ASYNC240
+        return sandbox
+
+    async def _store(
+        self, sandbox: Sandbox, training: Training, *, has_packages: bool
+    ) -> tuple[str, list[FileVersion]]:
+        async with finished(
+            self._sandboxes,
+            "idunno.features.training.runner.find_model",
+            [training.model, f"{sandbox.own}/work", sandbox.given, training.script],
+            failure=f"{training.script} left no model",
+            read=[sandbox.own, sandbox.given],
+        ) as own:
+            kind, paths = await on_disk(lambda: _found(Path(own)))
+            made: dict[str, FileVersion] = {}
+            if has_packages and runs_code(kind):
+                made = {one.path: one for one in training.files if one.path == requirements.NAME or is_wheel(one.path)}
+            for path in paths:
+                if path not in made:
+                    name = made_folder(training.model, training.training, training.attempt) + path
+                    made[path] = FileVersion(
+                        path, name, await stored_files.put(self._files, f"{own}/model/{path}", name)
+                    )
+        return kind, list(made.values())
+
+
+async def _to_its_end(sandbox: Sandbox, training: Training, printout: Printout) -> None:
+    """Raises ModelFailed."""
+    stdin, stderr = sandbox.pipes.stdin, sandbox.pipes.stderr
+    assert stdin is not None
+    assert stderr is not None
+    if not stdin.is_closing():
+        stdin.write(b"begin\n")
+        stdin.close()
+    try:
+        async with asyncio.timeout(training.limit_s or None):
+            while piece := await stderr.read(64 * 1024):
+                printout.add(piece)
+            await sandbox.pipes.exited.wait()
+    except TimeoutError:
+        raise ModelFailed(f"{training.script} did not end within its limit of {training.limit_s:g} s") from None
+    if status := sandbox.transport.get_returncode():
+        said = f"; last lines: {lines}" if (lines := printout.last_lines()) else ""
+        raise ModelFailed(f"{training.script} failed: {sandbox.passed or ending(status)}{said}")
+
+
+async def _tell(progress: Progress, printout: Printout) -> None:
+    told = ""
+    while True:
+        await asyncio.sleep(TELL_S)
+        if str(progress) not in ("", told):
+            printout.say(told := str(progress))
+
+
+def _found(own: Path) -> tuple[str, list[str]]:
+    paths = [path for path in sorted((own / "model").rglob("*")) if path.is_file()]
+    return (own / "kind").read_text(encoding="utf-8"), [str(path.relative_to(own / "model")) for path in paths]

@@ -1,0 +1,196 @@
+# idunno/features/training/service/handlers.py: the calls about trainings. Any node answers them from the
+# store, and asks the worker of a running one for what it has printed.
+#
+# Rule 1: as with jobs, a user sees only the own ones, and only the owner or an admin cancels one.
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+from collections.abc import Callable
+from typing import Final
+
+from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, PermissionDenied
+from idunno.base.ids import check_file_name, check_label
+from idunno.base.times import iso_time
+from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.permissions import check_read
+from idunno.features.training.api import (
+    CANCEL_TRAINING,
+    FILES_MAX,
+    GET_TRAINING,
+    PREFIX,
+    TRAIN,
+    TRAININGS,
+    CancelTraining,
+    GetTraining,
+    ListTrainings,
+    Printed,
+    Train,
+    TrainingAnswer,
+    TrainingInfo,
+    Trainings,
+)
+from idunno.features.training.service.output import Printout, rest_of
+from idunno.features.training.service.records import OPEN_MAX, Records, Training
+from idunno.features.training.service.turns import GRACE_MS, worker_of
+from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role, left_s
+
+PRINTED: Final = Method("training.printed", GetTraining, Printed, Role.NODE, provisional=True)
+WAIT_S: Final = 2.0
+"""For more of what a training prints."""
+AGAIN_S: Final = 0.3
+"""The same for one that has no worker at the moment."""
+REASON_S: Final = 0.5
+"""For a worker to say why its training is slow."""
+NO_TEXT: Final = 1 << 62
+"""An offset beyond all that a script prints."""
+WAITS_FOR: Final = (
+    "it waits for a machine that runs no other training, with a worker that is not paused, and has a sandbox "
+    "unless the owner is an admin"
+)
+
+
+class TrainingCalls:
+    """`printout`: of a training that this node runs."""
+
+    def __init__(
+        self,
+        cluster: Coordination,
+        records: Records,
+        peers: Peers,
+        server: Registrar,
+        printout: Callable[[str], Printout | None],
+    ) -> None:
+        self._cluster, self._records, self._peers, self._printout = cluster, records, peers, printout
+        server.register(TRAIN, self._train)
+        server.register(GET_TRAINING, self._get)
+        server.register(TRAININGS, self._list)
+        server.register(CANCEL_TRAINING, self._cancel)
+        server.register(PRINTED, self._printed_here)
+
+    async def _train(self, call: Call[Train]) -> TrainingInfo:
+        request, actor = call.request, call.actor
+        _check(request)
+        machine = await self._cluster.read(left_s(call))
+        others = await self._records.all()
+        if all(one.training != request.training for one in others):
+            if sum(not one.has_ended for one in others) >= OPEN_MAX:
+                raise Exhausted(f"{OPEN_MAX} trainings have not ended, which is the limit: wait, or cancel one")
+            model = machine.registry.find(request.model)
+            if model is not None and model.owner != actor.name and not actor.may(Role.ADMIN):
+                raise PermissionDenied(f"model {model.model} belongs to {model.owner}; choose another name")
+            for file in request.files:
+                check_read(file.name, actor, machine)
+                machine.namespace.version(file.name, file.version)
+        new = Training(
+            training=request.training,
+            model=request.model,
+            owner=actor.name,
+            script=request.script,
+            files=request.files,
+            limit_s=request.limit_s,
+            submitted_ms=self._cluster.now_ms(),
+        )
+        try:
+            return self._info(await self._records.change(new))
+        except Conflict:  # this is a retry
+            return self._info(await self._read(request.training, actor))
+
+    async def _get(self, call: Call[GetTraining]) -> TrainingAnswer:
+        request = call.request
+        training = await self._read(request.training, call.actor)
+        if request.offset < 0:
+            return TrainingAnswer(await self._present_info(training))
+        if training.has_ended:
+            printed = await self._records.printed(training.training)
+            return TrainingAnswer(self._info(training), rest_of(printed, request.attempt, request.offset))
+        heard = await self._ask_worker(training, request, 2 * WAIT_S)
+        if heard is None:  # the record will tell what has become of it
+            await asyncio.sleep(min(AGAIN_S, request.wait_s))
+            heard = Printed(request.attempt, request.offset)
+        return TrainingAnswer(self._info(training, heard.reason), heard)
+
+    async def _present_info(self, training: Training) -> TrainingInfo:
+        heard = await self._ask_worker(training, GetTraining(training.training, training.attempt, NO_TEXT), REASON_S)
+        return self._info(training, heard.reason if heard is not None else "")
+
+    async def _ask_worker(self, training: Training, request: GetTraining, timeout_s: float) -> Printed | None:
+        """None: it has no worker that answers."""
+        worker = worker_of(training, self._cluster.machine.roster, self._cluster.now_ms())
+        try:
+            return await self._peers.to(worker.node).call(PRINTED, request, timeout_s=timeout_s) if worker else None
+        except IdunnoError:
+            return None
+
+    async def _printed_here(self, call: Call[GetTraining]) -> Printed:
+        request = call.request
+        printout = self._printout(request.training)
+        if printout is None:
+            raise NotFound(f"training {request.training} does not run here")
+        return await printout.after(request.attempt, request.offset, min(WAIT_S, request.wait_s))
+
+    async def _list(self, call: Call[ListTrainings]) -> Trainings:
+        await self._cluster.read(left_s(call))
+        seen = [one for one in await self._records.all() if _may_see(call.actor, one)]
+        wanted = [one for one in seen if one.owner == call.actor.name or not call.request.own]
+        return Trainings(list(await asyncio.gather(*map(self._present_info, wanted))))
+
+    async def _cancel(self, call: Call[CancelTraining]) -> TrainingInfo:
+        training = await self._read(call.request.training, call.actor)
+        while not training.has_ended:
+            if training.made:
+                raise Conflict(f"the model is trained, and is being deployed: `idunno rollback {training.model}`")
+            try:
+                why = f"{call.actor.name} has cancelled it"
+                training = await self._records.end(training, "cancelled", self._cluster.now_ms(), reason=why)
+            except Conflict:  # a worker has changed it meanwhile
+                training = await self._records.read(training.training)
+        return self._info(training)
+
+    async def _read(self, training: str, actor: Actor) -> Training:
+        found = await self._records.read(_check_id(training))
+        if not _may_see(actor, found):
+            raise PermissionDenied(f"training {training} belongs to {found.owner}; see your own: `idunno trainings`")
+        return found
+
+    def _info(self, one: Training, reason: str = "") -> TrainingInfo:
+        """`reason`: what its worker says."""
+        roster = self._cluster.machine.roster
+        worker = worker_of(one, roster, self._cluster.now_ms())
+        waits = not one.has_ended and worker is None
+        if worker is not None and worker.presence == "failed":
+            reason = f"{worker.name} has failed: unless it is back within {GRACE_MS // 1000} s, the script begins again"
+        return TrainingInfo(
+            training=one.training,
+            model=one.model,
+            owner=one.owner,
+            state="waiting" if waits else one.state,
+            submitted=iso_time(one.submitted_ms),
+            finished=iso_time(one.finished_ms) if one.has_ended else None,
+            node=roster.name(one.node) if one.node is not None else "",
+            attempt=one.attempt,
+            version=one.model_version,
+            reason="; ".join(filter(None, (one.reason, WAITS_FOR if waits else reason))),
+        )
+
+
+def _may_see(actor: Actor, training: Training) -> bool:
+    return actor.role is not Role.USER or actor.name == training.owner
+
+
+def _check_id(training: str) -> str:
+    if not re.fullmatch(f"{PREFIX}[0-9a-f]{{32}}", training):
+        raise InvalidArgument(f"{training[:60]!r} is not the id of a training: see `idunno trainings`")
+    return training
+
+
+def _check(request: Train) -> None:
+    """Raises InvalidArgument."""
+    _check_id(request.training)
+    check_label("model", request.model)
+    paths = [check_file_name(file.path) for file in request.files]
+    if len(paths) > FILES_MAX or len(set(paths)) < len(paths) or request.script not in paths:
+        raise InvalidArgument(f"a training has 1 to {FILES_MAX} files of different names, and one is its script")
+    if not (math.isfinite(request.limit_s) and request.limit_s >= 0):
+        raise InvalidArgument(f"the time limit is {request.limit_s:g} s: give more than 0, or none")

@@ -1,0 +1,125 @@
+# idunno/features/training/service/records.py: the state of each training, which is a file in the store.
+#
+# Rule 1: every change names the version that it replaces. So of two workers that take a training,
+#         or of its end and a cancel, exactly one counts.
+# Rule 2: a training that has ended never changes again.
+from __future__ import annotations
+
+import logging
+from typing import Final, Protocol
+
+import msgspec
+
+from idunno.base.errors import Corrupt, IdunnoError, NotFound
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.features.training.api import ENDED, Printed
+from idunno.scheduler.api.calls import FileVersion
+from idunno.sdfs.core.api import DeleteAnswer
+from idunno.sdfs.core.training_names import TRAININGS, given_folder, printed_name, record_name
+from idunno.worker.storage import stored_files
+
+log = logging.getLogger("idunno.worker")
+
+OPEN_MAX: Final = 100
+ENDED_MAX: Final = 200
+"""So many trainings that have ended are kept."""
+
+
+class Files(stored_files.Files, Protocol):
+    async def delete(self, name: str, *, timeout_s: float | None = None) -> DeleteAnswer: ...
+
+
+class Training(msgspec.Struct, frozen=True, kw_only=True):
+    training: str
+    model: str
+    owner: str
+    script: str
+    files: list[FileVersion]
+    limit_s: float
+    submitted_ms: int
+    state: str = "waiting"
+    node: NodeId | None = None
+    boot: int = 0
+    attempt: int = 0
+    kind: str = ""
+    made: list[FileVersion] = []  # the files of the model, once they are stored
+    model_version: int = 0
+    finished_ms: int = 0
+    reason: str = ""
+    version: int = 0  # of the file that this was read from
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state in ENDED
+
+
+class Records:
+    """All methods raise IdunnoError."""
+
+    def __init__(self, files: Files, machine: Machine) -> None:
+        self._files, self._machine = files, machine
+        self._known: dict[str, Training] = {}
+
+    async def read(self, training: str) -> Training:
+        try:
+            content, version = await stored_files.read(self._files, record_name(training))
+            return msgspec.structs.replace(msgspec.json.decode(content, type=Training), version=version)
+        except NotFound:
+            raise NotFound(f"there is no training {training}: see `idunno trainings`") from None
+        except msgspec.DecodeError as error:
+            raise Corrupt(f"the record of training {training} cannot be read: {error}") from error
+
+    async def all(self) -> list[Training]:
+        """Those that this node's machine knows, the oldest first."""
+        known: dict[str, Training] = {}
+        for name in self._machine.namespace.below(TRAININGS):
+            current = self._machine.namespace.find(name)
+            if current is None or not name.endswith(".json"):
+                continue
+            found = self._known.get(name)
+            try:
+                if found is None or found.version < current.version:
+                    found = await self.read(name.removeprefix(TRAININGS).removesuffix(".json"))
+            except NotFound:  # it was forgotten a moment ago
+                continue
+            known[name] = found
+        self._known = known
+        return sorted(known.values(), key=lambda one: (one.submitted_ms, one.training))
+
+    async def change(self, old: Training, **changes: object) -> Training:
+        """Raises Conflict if `old` is not the newest."""
+        new = msgspec.structs.replace(old, **changes)
+        content = msgspec.json.encode(new)
+        version = await stored_files.write(self._files, record_name(old.training), content, if_version=old.version)
+        return msgspec.structs.replace(new, version=version)
+
+    async def end(
+        self, old: Training, state: str, now_ms: int, *, reason: str = "", model_version: int = 0
+    ) -> Training:
+        """End it, and remove what it was given. Raises Conflict as `change` does."""
+        ended = await self.change(
+            old, state=state, finished_ms=now_ms, reason=reason, model_version=model_version, files=[], made=[]
+        )
+        names = {file.name for file in old.files} - {file.name for file in old.made}
+        older = [one.training for one in await self.all() if one.has_ended][:-ENDED_MAX]
+        for name in [
+            *sorted(name for name in names if name.startswith(given_folder(old.model, old.training))),
+            *(name for one in older for name in (printed_name(one), record_name(one))),
+        ]:
+            try:
+                if self._machine.namespace.find(name) is not None:
+                    await self._files.delete(name)
+            except IdunnoError as error:  # it goes later, as an orphan or with the next training
+                log.info("file of a training not removed", extra={"file": name, "error": str(error)})
+        return ended
+
+    async def printed(self, training: str) -> Printed:
+        try:
+            content, _ = await stored_files.read(self._files, printed_name(training))
+        except NotFound:
+            return Printed()
+        return msgspec.msgpack.decode(content, type=Printed)
+
+    async def keep_printed(self, training: str, printed: Printed) -> None:
+        await stored_files.write(self._files, printed_name(training), msgspec.msgpack.encode(printed))

@@ -1,0 +1,204 @@
+# idunno/features/training/service/trainer.py: takes trainings for this worker, one at a time, and sees each
+# to its end.
+#
+# Rule 1: a worker takes a training by changing its record (records.py). Workers try in the order of
+#         turns.py, a moment apart, so that they seldom meet.
+# Rule 2: a script that fails ends the training. If its worker fails, another one begins it again,
+#         up to ATTEMPTS_MAX times in all. A model that is stored is not trained again.
+# Rule 3: the model is deployed in the name of the training's owner, with the rights that the owner
+#         has then.
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, Protocol
+
+import msgspec
+
+from idunno.base import tasks
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
+from idunno.base.ids import NodeId
+from idunno.coordinator.ports import Cluster, Coordination
+from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.features.training.service import turns
+from idunno.features.training.service.attempt import Attempts
+from idunno.features.training.service.output import Printout
+from idunno.features.training.service.records import Records, Training
+from idunno.ipc.control import one_line
+from idunno.scheduler.api.calls import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
+from idunno.wire.calls import Caller
+
+log = logging.getLogger("idunno.worker")
+
+ATTEMPTS_MAX: Final = 5
+TURN_S: Final = 0.2
+TURNS_MAX: Final = 10
+LOOK_S: Final = 5.0
+"""While there is a training that has not ended, because pauses and the grace of workers end by the
+clock."""
+CALL_S: Final = 60.0
+POLL_S: Final = 10.0
+FINAL: Final = (ModelFailed, InvalidArgument, PermissionDenied, NotFound)
+"""The errors that no other attempt would mend."""
+
+
+class Coordinator(Cluster, Coordination, Protocol):
+    """What a trainer needs of the coordinator."""
+
+
+class Trainer:
+    """`here`: calls this node. `eligible`: the nodes that work. `takes`: whether this node runs the
+    code of that owner."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        boot: int,
+        cluster: Coordinator,
+        here: Caller,
+        records: Records,
+        attempts: Attempts,
+        *,
+        eligible: Callable[[], Sequence[NodeId]],
+        takes: Callable[[str], bool],
+    ) -> None:
+        self._me, self._boot, self._cluster, self._here = me, boot, cluster, here
+        self._records, self._attempts, self._eligible, self._takes = records, attempts, eligible, takes
+        self._news = asyncio.Event()
+        self._tasks = tasks.Tasks()
+        self._work: asyncio.Task[None] | None = None
+        self._mine: Training | None = None
+        self._printout = Printout(0)
+
+    def start(self) -> None:
+        self._tasks.begin(self._look_for_ever(), "trainings")
+
+    async def stop(self) -> None:
+        await self._tasks.end()
+
+    def wake(self) -> None:
+        """A record or the roster has changed."""
+        self._news.set()
+
+    def printout(self, training: str) -> Printout | None:
+        """Of the training that this worker has, or had last."""
+        return self._printout if self._mine is not None and self._mine.training == training else None
+
+    async def _look_for_ever(self) -> None:
+        while True:
+            self._news.clear()
+            try:
+                is_quiet = await self._look()
+            except IdunnoError as error:
+                log.info("trainings not looked at", extra={"error": str(error)})
+                is_quiet = False
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if is_quiet else LOOK_S):
+                    await self._news.wait()
+
+    async def _look(self) -> bool:
+        """Returns whether all trainings have ended."""
+        unfinished = [one for one in await self._records.all() if not one.has_ended]
+        if self._work is not None and self._mine is not None and not self._work.done():
+            now = await self._records.read(self._mine.training)
+            if now.state == "cancelled" or now.attempt != self._mine.attempt:
+                await tasks.end(self._work)
+                if now.state == "cancelled":
+                    await self._records.keep_printed(now.training, self._printout.whole())
+                self.wake()
+        elif unfinished:
+            await self._cluster.read(CALL_S)
+            await self._take_one()
+        return not unfinished
+
+    async def _take_one(self) -> None:
+        roster, now_ms = self._cluster.machine.roster, self._cluster.now_ms()
+        trainings = [self._as_it_is(one) for one in await self._records.all() if not one.has_ended]
+        for one in trainings:
+            if turns.worker_of(one, roster, now_ms) is not None:
+                continue
+            free = turns.free_workers(one, trainings, self._eligible(), roster, now_ms)
+            if self._me not in free or not self._takes(one.owner):
+                continue
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(free.index(self._me), TURNS_MAX) * TURN_S):
+                    await self._news.wait()
+                    return
+            with suppress(Conflict):  # another worker was faster, or it was cancelled
+                await self._take(one, now_ms)
+            return
+
+    def _as_it_is(self, training: Training) -> Training:
+        """This worker runs nothing now, whatever a record says."""
+        return msgspec.structs.replace(training, state="waiting") if training.node == self._me else training
+
+    async def _take(self, training: Training, now_ms: int) -> None:
+        if training.attempt >= ATTEMPTS_MAX:
+            why = training.reason or "its worker was lost"
+            await self._records.end(
+                training, "failed", now_ms, reason=f"it was begun {ATTEMPTS_MAX} times; at last {why}"
+            )
+            return
+        state, attempt = "deploying" if training.made else "running", training.attempt + 1
+        self._mine = await self._records.change(
+            training, state=state, node=self._me, boot=self._boot, attempt=attempt, reason=""
+        )
+        self._printout = Printout(attempt)
+        self._work = self._tasks.begin(self._see_through(self._mine), f"training {training.training}")
+        self._work.add_done_callback(self._work_ended)
+
+    def _work_ended(self, work: asyncio.Task[None]) -> None:
+        self._printout.wake()
+        self.wake()
+
+    async def _see_through(self, training: Training) -> None:
+        fields = {"training": training.training, "model": training.model, "attempt": training.attempt}
+        log.info("training began", extra=fields)
+        version, failure = 0, None
+        try:
+            try:
+                if not training.made:
+                    kind, made = await self._attempts.run(training, self._printout)
+                    training = await self._records.change(training, state="deploying", kind=kind, made=made)
+                self._printout.say(f"deploying {training.model}")
+                version = await self._deploy(training)
+            except IdunnoError as error:
+                failure = error
+            why = one_line(str(failure or ""), characters_max=1000)
+            await self._records.keep_printed(training.training, self._printout.whole())
+            if failure is None or isinstance(failure, FINAL):
+                state = "success" if failure is None else "failed"
+                await self._records.end(training, state, self._cluster.now_ms(), reason=why, model_version=version)
+            else:
+                await self._records.change(training, state="waiting", reason=why)
+            log.info("training ended", extra={**fields, "version": version, "code": failure.code if failure else ""})
+        except IdunnoError as error:  # it was cancelled or taken over, or it will be taken again
+            log.info("end of a training not written", extra={**fields, "error": str(error)})
+
+    async def _deploy(self, training: Training) -> int:
+        """Returns the version when it serves. It has the settings of the one before."""
+        machine = self._cluster.machine
+        request = DeployModel(training.model, training.kind, training.made, request=training.training)
+        if (old := machine.registry.find(training.model)) is not None:
+            request = msgspec.structs.replace(
+                request,
+                workers=old.workers_wanted,
+                batch_size=old.batch_size,
+                weight=old.weight / 1000,
+                workers_min=old.workers_min,
+                workers_max=old.workers_max,
+            )
+        owner = present_actor(machine.roster, training.owner)
+
+        async def here(timeout_s: float) -> ModelInfo:
+            return await self._here.call(DEPLOY, request, timeout_s=timeout_s, actor=owner)
+
+        info = await self._cluster.ask_leader(DEPLOY, request, here, timeout_s=CALL_S, actor=owner, again=True)
+        version = info.version
+        while info.version == version and info.state not in ("deployed", "failed"):
+            info = await self._here.call(GET_MODEL, GetModel(training.model, POLL_S, info), timeout_s=CALL_S)
+        if info.version == version and info.state == "failed":
+            raise ModelFailed(f"its model is stored as version {version}, which failed: {info.reason}")
+        return version

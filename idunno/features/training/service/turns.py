@@ -1,0 +1,41 @@
+# idunno/features/training/service/turns.py: which worker may take which training. All nodes work it out
+# alike, from the roster and the records.
+#
+# Rule 1: a machine runs one training at a time. Nodes with the same host in their address are one
+#         machine.
+# Rule 2: a training whose worker is lost waits again. A worker that has failed gets GRACE_MS to
+#         come back, because a training may have run for days.
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from typing import Final
+
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.records import NodeRecord, may_work
+from idunno.coordinator.state_machine.state.roster import Roster
+from idunno.features.training.service.records import Training
+
+GRACE_MS: Final = 30_000
+
+
+def worker_of(training: Training, roster: Roster, now_ms: int) -> NodeRecord | None:
+    """The node that works on it; None if it waits or has ended."""
+    node = roster.find(training.node) if training.node is not None else None
+    if node is None or training.has_ended or training.state == "waiting" or node.boot > training.boot:
+        return None
+    may_return = node.presence == "failed" and now_ms < node.since_ms + GRACE_MS
+    return node if node.presence == "present" or may_return else None
+
+
+def free_workers(
+    training: Training, all_trainings: Sequence[Training], eligible: Sequence[NodeId], roster: Roster, now_ms: int
+) -> list[NodeId]:
+    """Those that may take it now, in an order that is another for each attempt."""
+    busy = {_host(node) for one in all_trainings if (node := worker_of(one, roster, now_ms)) is not None}
+    nodes = [node.node for node in map(roster.node, eligible) if may_work(node, now_ms) and _host(node) not in busy]
+    return sorted(nodes, key=lambda node: (node == training.node, zlib.crc32(f"{training.training}{node}".encode())))
+
+
+def _host(node: NodeRecord) -> str:
+    return node.address.rpartition(":")[0]

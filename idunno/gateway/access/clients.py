@@ -1,0 +1,123 @@
+# idunno/gateway/access/clients.py: the way from a route to the cluster: the Python client, acting as
+# the person who asks.
+#
+# Rule 1: the gateway has no rights of its own. It names the person, and the node serves the
+#         connection as it would serve that person's (node/gateway/user_calls.py).
+# Rule 2: a connection lasts for one request, so a revoked key opens no more.
+# Rule 3: the client is loaded when the first request needs it. Most gateways only predict.
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from idunno.base.errors import Exhausted, IdunnoError, InternalError, InvalidArgument, Unavailable
+from idunno.base.ids import check_file_name
+from idunno.base.os_errors import reason
+from idunno.base.tasks import Tasks
+from idunno.gateway.access.access import Access
+from idunno.gateway.http.request import Request
+from idunno.gateway.http.router import Action
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+    from idunno.scheduler.api.calls import ModelInfo
+    from idunno.wire.client_session import Connection
+
+log = logging.getLogger("idunno.gateway")
+
+CONNECTIONS_MAX: Final = 64
+"""At once, of one address."""
+
+
+class Connect(Protocol):
+    async def __call__(self, person: str, timeout_s: float, /) -> Connection:
+        """A connection to the node as that person; "": as a reader without a name."""
+        ...
+
+
+async def no_node(person: str, timeout_s: float) -> Connection:
+    """Implements Connect for a server without a node."""
+    raise Unavailable("this server has no node, so it can only predict")
+
+
+class People:
+    def __init__(self, access: Access, connect: Connect, connections_max: int = CONNECTIONS_MAX) -> None:
+        self.access, self._connections_max = access, connections_max
+        self._connect, self._tasks, self._connections = connect, Tasks(), 0
+
+    def action(self, work: Callable[..., Coroutine[Any, Any, None]]) -> Action:
+        """The action of a route that waits. What `work` raises is the answer."""
+
+        async def answer(request: Request, names: dict[str, str]) -> None:
+            try:
+                await work(request, **names)
+            except IdunnoError as error:
+                request.refuse(error)
+            except Exception:
+                log.exception("request over HTTP failed", extra={"path": request.logged_path})
+                request.refuse(InternalError("this is a mistake in idunno: the node's log has it"))
+
+        def begin(request: Request, **names: str) -> None:
+            self._tasks.begin(answer(request, names), "request")
+
+        return begin
+
+    @asynccontextmanager
+    async def cluster(self, request: Request) -> AsyncIterator[Cluster]:
+        """As the person who asks. Raises Unauthenticated, Exhausted, Unavailable."""
+        async with self.cluster_of((await self.access.person(request)).name) as cluster:
+            yield cluster
+
+    def onlooker(self) -> AbstractAsyncContextManager[Cluster]:
+        """As a reader, for what everybody may see: models, applications, health and figures. A
+        route must not show files, jobs or logs through it."""
+        return self.cluster_of("")
+
+    @asynccontextmanager
+    async def cluster_of(self, person: str) -> AsyncIterator[Cluster]:
+        """As a person whom the caller has identified."""
+        from idunno.client.api import open_cluster
+        from idunno.client.connection.locate import Place, SocketDoor
+
+        if self._connections >= self._connections_max:
+            raise Exhausted(f"{self._connections} requests wait for the cluster at this address: try again later")
+        place = Place("this node", (SocketDoor(Path(), "this node"),), "ask another node")
+        self._connections += 1
+        try:
+            async with await open_cluster(place, lambda _, timeout_s: self._connect(person, timeout_s)) as cluster:
+                yield cluster
+        finally:
+            self._connections -= 1
+
+    async def deploy(self, request: Request, model: str, files: Mapping[str, bytes], **settings: Any) -> ModelInfo:
+        """Deploy one file as it is, or several as a folder, and wait until the model serves.
+        `settings`: as `Cluster.deploy` takes them."""
+        async with self.cluster(request) as cluster, folder_of(files) as folder:
+            return await cluster.deploy(model, folder / next(iter(files)) if len(files) == 1 else folder, **settings)
+
+
+@asynccontextmanager
+async def folder_of(files: Mapping[str, bytes]) -> AsyncIterator[Path]:
+    """A temporary folder with these files. Raises InvalidArgument for a name that leads out of it.
+    Errors of the block do not name the folder, which means nothing to the client."""
+    import tempfile
+
+    def write(folder: Path) -> None:
+        for name, content in files.items():
+            path = folder / check_file_name(name)
+            try:
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(content)
+            except OSError as error:
+                raise InvalidArgument(f"the node cannot hold the file {name[:80]}: {reason(error)}") from error
+
+    with tempfile.TemporaryDirectory(prefix="idunno-upload-") as name:
+        await asyncio.to_thread(write, Path(name))
+        try:
+            yield Path(name)
+        except InvalidArgument as error:
+            raise InvalidArgument(str(error).replace(f"{name}/", "").replace(name, "the upload")) from error

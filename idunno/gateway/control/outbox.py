@@ -1,0 +1,44 @@
+# idunno/gateway/control/outbox.py: answers between a node and its gateway, which must arrive. Their socket
+# has room for three large ones, and the other side may be busy for some milliseconds.
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final, Generic, TypeVar
+
+from idunno.ipc.packets import Bytes
+
+AGAIN_S: Final = 0.005
+WAITING_MAX: Final = 1_000
+"""A side that reads none of so many hangs. Those who asked first have given up by then."""
+Message = TypeVar("Message")
+
+
+class Answers(Generic[Message]):
+    """`send` returns False if there is no room now."""
+
+    def __init__(self, send: Callable[[Message, Sequence[Bytes]], bool]) -> None:
+        self._send = send
+        self._waiting: deque[tuple[Message, Sequence[Bytes]]] = deque(maxlen=WAITING_MAX)
+        self._timer: asyncio.TimerHandle | None = None
+
+    def put(self, message: Message, data: Sequence[Bytes] = ()) -> None:
+        """Send it as soon as there is room. The data must not change meanwhile."""
+        self._waiting.append((message, data))
+        if self._timer is None:
+            self._flush()
+
+    def forget(self) -> None:
+        """The other side has ended."""
+        self._waiting.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _flush(self) -> None:
+        self._timer = None
+        while self._waiting and self._send(*self._waiting[0]):
+            self._waiting.popleft()
+        if self._waiting:
+            self._timer = asyncio.get_running_loop().call_later(AGAIN_S, self._flush)

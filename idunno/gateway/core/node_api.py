@@ -1,8 +1,0 @@
-# idunno/gateway/core/node_api.py: the call of a node that only a route makes.
-from __future__ import annotations
-
-from typing import Final
-
-from idunno.wire.calls import Empty, Method, Role
-
-STOP_NODE: Final = Method("node.stop", Empty, Empty, Role.ADMIN)

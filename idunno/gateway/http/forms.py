@@ -1,0 +1,75 @@
+# idunno/gateway/http/forms.py: the fields of a form, with files (multipart/form-data) or without.
+#
+# Rule 1: all other requests wait while a form is read. So what takes long in large ones is bounded.
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+from urllib.parse import unquote_plus, unquote_to_bytes
+
+from idunno.base.errors import DecodeError
+
+_boundary: Final = re.compile(rb'boundary="?([^";,\s]+)', re.IGNORECASE).search
+_filename: Final = re.compile(rb"^content-disposition:[^\r\n]*;\s*filename", re.IGNORECASE | re.MULTILINE).search
+_file_name: Final = re.compile(
+    rb'^content-disposition:[^\r\n]*;\s*filename=(?:"([^"\r\n]*)"|([^;\r\n]*))', re.IGNORECASE | re.MULTILINE
+).search
+_name: Final = re.compile(rb'^content-disposition:[^\r\n]*;\s*name="?([^";\r\n]*)', re.IGNORECASE | re.MULTILINE).search
+_type: Final = re.compile(rb"^content-type:\s*([^\r\n;]*)", re.IGNORECASE | re.MULTILINE).search
+# Possessive, because what does not fit would be tried at each of its bytes. JSON and web addresses
+# may hold a "=", too: so the first name does not begin as JSON does, and has no "?".
+_pairs: Final = re.compile(rb'(?![\[{"])[^=&?\s]++=[^=&\s]*+(?:&[^=&\s]++=[^=&\s]*+)*+').fullmatch
+
+FIELDS_MAX: Final = 1_000
+PLAIN_BYTES_MAX: Final = 256 * 1024
+"""Of a form without files. Larger bodies are files that curl only calls a form."""
+
+
+class Field(NamedTuple):
+    content: bytes
+    type: bytes
+    """As the client says: curl goes by the file's name. b"": not said."""
+    is_file: bool
+    name: str = ""
+    file_name: str = ""
+
+
+def fields(body: bytes, content_type: bytes) -> list[Field]:
+    """Raises DecodeError."""
+    boundary = _boundary(content_type)
+    if boundary is None:
+        raise DecodeError("the form does not say where its fields end: let the client set Content-Type")
+    _, *parts = (b"\r\n" + body).split(b"\r\n--" + boundary[1], FIELDS_MAX + 2)
+    if len(parts) > FIELDS_MAX + 1:
+        raise DecodeError(f"the form has more than {FIELDS_MAX} fields: send rows as JSON or as a CSV")
+    if not parts or not parts[-1].startswith(b"--"):
+        raise DecodeError("the form is cut off")
+    found = []
+    for part in parts[:-1]:
+        head, _, content = part.partition(b"\r\n\r\n")
+        said = _type(head)
+        name, file_name = _name(head), _file_name(head)
+        found.append(
+            Field(
+                content,
+                said[1].strip().lower() if said else b"",
+                _filename(head) is not None,
+                name[1].decode(errors="replace") if name else "",
+                (file_name[1] or file_name[2] or b"").decode(errors="replace") if file_name else "",
+            )
+        )
+    return found
+
+
+def plain_fields(body: bytes) -> list[Field]:
+    """The fields of a form without files: NAME=VALUE&NAME=VALUE. There are none if the body is
+    something else, which curl calls a form as well."""
+    if (
+        len(body) > PLAIN_BYTES_MAX or not _pairs(body) or (b"&" not in body and body.endswith(b"="))
+    ):  # base64 ends so, too
+        return []
+    pairs = (pair.split(b"=") for pair in body.split(b"&"))
+    return [
+        Field(unquote_to_bytes(value.replace(b"+", b" ")), b"", False, unquote_plus(name.decode("latin-1")))
+        for name, value in pairs
+    ]

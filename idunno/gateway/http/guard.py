@@ -1,0 +1,61 @@
+# idunno/gateway/http/guard.py: keeps web pages of others away.
+#
+# Rule 1: the host that is asked for is an address or a known name. A page whose name was pointed to
+#         this machine would otherwise read answers as if they were its own.
+# Rule 2: a browser says which page sends a POST. Only pages of this server may. Programs say
+#         nothing, and may.
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+from ipaddress import ip_address
+from typing import Final
+
+from idunno.base.errors import PermissionDenied
+from idunno.gateway.http.request import Request
+
+_host: Final = re.compile(r"(\[[0-9a-f:.]+\]|[^:\[\]]+)(:\d+)?").fullmatch
+
+
+class Guard:
+    """`names`: of this server, besides localhost. None: any, because each request needs a key,
+    which no page has."""
+
+    def __init__(self, names: Collection[str] | None) -> None:
+        self._is_any = names is None
+        self._names = {name.lower() for name in names or ()} | {"localhost"}
+
+    def check_host(self, headers: Mapping[bytes, bytes]) -> None:
+        """Raises PermissionDenied."""
+        if self._is_any or b"host" not in headers:  # only HTTP/1.0 may lack it, and no browser speaks that
+            return
+        host = headers[b"host"].decode("latin-1").lower()
+        found = _host(host)
+        name = found[1].strip("[]").rstrip(".") if found else ""
+        if name not in self._names and not _is_address(name):
+            raise PermissionDenied(
+                f"{host[:80]!r} is no name of this server: ask for localhost or its address, or add it to "
+                "`http_names` in node.toml"
+            )
+
+    def check_origin(self, request: Request) -> None:
+        """Raises PermissionDenied."""
+        if request.method not in (b"GET", b"HEAD"):
+            check_page(request.headers)
+
+
+def check_page(headers: Mapping[bytes, bytes]) -> None:
+    """Raises PermissionDenied if a page of another origin has sent the request."""
+    host, origin = headers.get(b"host", b"").lower(), headers.get(b"origin")
+    own = origin is None or origin.lower() in (b"http://" + host, b"https://" + host)
+    if not own or headers.get(b"sec-fetch-site", b"none") not in (b"none", b"same-origin"):
+        page = (origin or b"another server").decode("latin-1")[:80]
+        raise PermissionDenied(f"pages of {page} may not use this server")
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True

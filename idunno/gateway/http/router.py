@@ -1,0 +1,89 @@
+# idunno/gateway/http/router.py: which function answers a request.
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeAlias
+from urllib.parse import unquote
+
+from idunno.gateway.http.encodings import unpacking
+from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
+from idunno.gateway.http.guard import Guard
+from idunno.gateway.http.request import Handler, Request
+from idunno.wire.calls import Role
+
+KNOWN_MAX: Final = 1000
+"""Of requests whose handler is remembered."""
+
+Action: TypeAlias = Callable[..., None]
+"""Takes the request, and the parts of its path that have a name."""
+
+
+class Route(NamedTuple):
+    method: str
+    path: str
+    """Parts in braces have any value: /models/{model}"""
+    action: Action
+    role: Role = Role.READER
+    """The least that a key's user must have."""
+    early: bool = False
+    """It also answers before the node has caught up (starting.py)."""
+
+
+def liveness(path: str, action: Action) -> Route:
+    """A route that says only that this process answers."""
+    return Route("GET", path, action, Role.ANYONE, early=True)
+
+
+class Router:
+    """Called with each request whose head has come. Raises IdunnoError to refuse it."""
+
+    def __init__(self, routes: Iterable[Route], guard: Guard) -> None:
+        self._guard = guard
+        self._known: dict[tuple[bytes, bytes, bytes | None], Handler] = {}
+        self._actions: dict[tuple[str, ...], dict[str, Action]] = {}
+        for route in routes:
+            self._actions.setdefault(tuple(route.path.strip("/").split("/")), {})[route.method] = route.action
+
+    def __call__(self, request: Request) -> Handler:
+        headers = request.headers
+        key = (request.method, request.target, headers.get(b"host"))
+        handler = self._known.get(key)
+        if handler is None:
+            self._guard.check_host(headers)
+            handler = self._find(request)
+            if len(self._known) >= KNOWN_MAX:
+                self._known.clear()
+            self._known[key] = handler
+        if b"origin" in headers or b"sec-fetch-site" in headers:
+            self._guard.check_origin(request)
+        if b"content-encoding" in headers:
+            return unpacking(handler, headers[b"content-encoding"])
+        return handler
+
+    def _find(self, request: Request) -> Handler:
+        path = request.target.partition(b"?")[0].decode(errors="replace")
+        parts = [unquote(part) for part in path.strip("/").split("/")]
+        method = request.method.decode()
+        for pattern, actions in self._actions.items():
+            names = _match(pattern, parts)
+            if names is None:
+                continue
+            action = actions.get("GET" if method == "HEAD" else method)
+            if action is None:
+                raise MethodNotAllowed(method, path[:80], ", ".join(actions))
+            return partial(action, **names)
+        raise NoRoute(f"there is no {path[:80]!r} here: /openapi.json lists what there is")
+
+
+def _match(pattern: tuple[str, ...], parts: list[str]) -> dict[str, Any] | None:
+    """The named parts of a path that fits the pattern."""
+    if len(pattern) != len(parts):
+        return None
+    names = {}
+    for wanted, part in zip(pattern, parts, strict=True):
+        if wanted.startswith("{"):
+            names[wanted[1:-1]] = part
+        elif wanted != part:
+            return None
+    return names

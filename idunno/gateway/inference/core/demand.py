@@ -1,0 +1,58 @@
+# idunno/gateway/inference/core/demand.py: counts what each model computed here and how long its requests
+# waited, for the scheduler, which places models by it.
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final, TypeAlias
+
+from idunno.scheduler.core.common.messages import Demand
+
+BITS: Final = 6
+"""Of a duration that are kept. So it is right to 3 %, and there are few different ones."""
+
+Key: TypeAlias = tuple[str, int]  # model, version
+
+
+class _Counts:
+    __slots__ = ("computed", "passed", "since", "waited_s", "waiting")
+
+    def __init__(self) -> None:
+        self.computed: defaultdict[int, int] = defaultdict(int)  # rows, by the microseconds that each took
+        self.passed = self.waiting = 0
+        self.waited_s = self.since = 0.0
+
+
+class Meter:
+    """Call `take` once a second, until it returns nothing. Times are seconds of one steady
+    clock."""
+
+    def __init__(self) -> None:
+        self._counts: defaultdict[Key, _Counts] = defaultdict(_Counts)
+
+    def computed(self, key: Key, rows: int, took_s: float) -> None:
+        """A process of this node has answered so many rows together."""
+        if rows > 0 and 0 <= took_s < 1e6:  # the process says both, and is not trusted
+            each_us = round(took_s * 1e6 / rows)
+            dropped = max(0, each_us.bit_length() - BITS)
+            self._counts[key].computed[each_us >> dropped << dropped] += rows
+
+    def passed(self, key: Key, rows: int) -> None:
+        """So many rows were given to another node."""
+        self._counts[key].passed += rows
+
+    def waiting(self, key: Key, rows: int, now: float) -> None:
+        """So many rows are in the queue from now on."""
+        counts = self._counts[key]
+        counts.waited_s += counts.waiting * (now - counts.since)
+        counts.waiting, counts.since = rows, now
+
+    def take(self, now: float) -> list[Demand]:
+        """What was counted since the last call."""
+        found = []
+        before, self._counts = self._counts, defaultdict(_Counts)
+        for key, counts in before.items():
+            waited_us = round((counts.waited_s + counts.waiting * (now - counts.since)) * 1e6)
+            found.append(Demand(*key, list(counts.computed.items()), waited_us, counts.waiting, counts.passed))
+            if counts.waiting:
+                self.waiting(key, counts.waiting, now)
+        return found

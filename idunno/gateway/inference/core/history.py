@@ -1,0 +1,160 @@
+# idunno/gateway/inference/core/history.py: the last requests for models at this gateway, and where their time
+# went.
+#
+# Rule 1: a request costs one tuple. Texts and stages are made when somebody looks.
+# Rule 2: requests that failed, and those that are part of a trace, are kept apart, because a busy
+#         gateway answers KEPT others within a few milliseconds.
+# Rule 3: nothing of a request's content is kept here.
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+import msgspec
+
+from idunno.gateway.inference.core.request import Trip
+
+KEPT: Final = 1_000
+"""Of each sort: answered, failed, traced, and those that the node has answered."""
+ERROR_CHARACTERS_MAX: Final = 300
+_traceparent: Final = re.compile(rb"00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}").fullmatch
+
+
+class Stages(msgspec.Struct, frozen=True):
+    """Seconds, in this order. Together they are the time of the request."""
+
+    read: float
+    """From its first byte until its rows were ready to be asked."""
+    wait: float
+    """In the queue."""
+    way: float
+    """To the process and back, with the wait at another node or behind a chunk of a job."""
+    compute: float
+    """Of the whole batch."""
+    answer: float
+    """From the answer of the process until that of this request was on its way."""
+
+
+class PastRequest(msgspec.Struct, frozen=True, kw_only=True):
+    request: str
+    """Its id, as the header X-Request-Id of its answer has it."""
+    number: int
+    """It grows with each request that this gateway ends, also from one gateway to the next."""
+    at: float
+    """When it began, in seconds since 1970."""
+    model: str
+    version: int
+    client: str
+    """The user of its key, or else its address."""
+    node: str
+    """That was asked."""
+    worker: str
+    """The node whose process had it; "" if none had, as for an answer from the cache."""
+    status: int
+    error: str
+    rows: int
+    seconds: float
+    stages: Stages
+    traceparent: str
+    """The header of W3C Trace Context, if a valid one came."""
+
+
+class NodeRequest(msgspec.Struct, frozen=True, kw_only=True, tag="node-request"):
+    """A request that the node has just answered itself, over the cluster's own port. Fields are as
+    those of a PastRequest."""
+
+    request: str
+    model: str
+    is_to_model: bool
+    """Also if an application has this name."""
+    client: str
+    stages: Stages
+    traceparent: str = ""
+    version: int = 0
+    worker: str = ""
+    rows: int = 0
+    status: int = 200
+    code: str = ""
+    error: str = ""
+
+    @property
+    def seconds(self) -> float:
+        return float(sum(msgspec.structs.astuple(self.stages)))
+
+
+Entry: TypeAlias = tuple[int, str, int, str, int, str, int, float, float, Trip | None, float, float]
+"""Number, model, version, client, status, error, rows; when it began and was queued; its trip; when
+its outcome was known, and when that was written."""
+
+
+class History:
+    """`clock`: that of the entries. `salt` tells the ids of this gateway from those of others."""
+
+    def __init__(self, clock: Callable[[], float], wall_time: Callable[[], float], salt: int) -> None:
+        self._clock, self._wall_time = clock, wall_time
+        # No gateway ends a request each microsecond, so the next one begins above these numbers.
+        self.number = int(wall_time() * 1e6)
+        self._id = b"%08x%%x" % (salt & 0xFFFFFFFF)
+        self.header = b"x-request-id: %b\r\n" % self._id  # with a place for the number
+        self.answered: deque[Entry] = deque(maxlen=KEPT)
+        self.failed: deque[Entry] = deque(maxlen=KEPT)
+        self._traced: deque[tuple[Entry, str]] = deque(maxlen=KEPT)
+        self._of_node: deque[tuple[int, float, NodeRequest]] = deque(maxlen=KEPT)  # with number and end
+
+    def add(self, ended: NodeRequest) -> None:
+        self.number += 1
+        if not _traceparent(ended.traceparent.encode()):
+            ended = msgspec.structs.replace(ended, traceparent="")
+        self._of_node.append((self.number, self._wall_time(), ended))
+
+    def trace(self, entry: Entry, traceparent: bytes) -> None:
+        """The request came with this header. By the standard a wrong one is passed over."""
+        if _traceparent(traceparent.strip()):
+            self._traced.append((entry, traceparent.strip().decode()))
+
+    def last(self, node: str, *, after: int = 0, limit: int = KEPT, only_traced: bool = False) -> list[PastRequest]:
+        """Newest first. `after`: the greatest number that the caller knows."""
+        parents = {entry[0]: parent for entry, parent in self._traced}
+        entries = [entry for entry, _ in self._traced]
+        if not only_traced:
+            entries += [*self.answered, *self.failed]
+        new = {entry[0]: entry for entry in entries if entry[0] > after}
+        to_wall_s = self._wall_time() - self._clock()
+        told = {one[0]: one for one in self._of_node if one[0] > after and (one[2].traceparent or not only_traced)}
+        return [
+            self._past(new[number], node, to_wall_s, parents.get(number, ""))
+            if number in new
+            else _past_of_node(*told[number], node)
+            for number in sorted([*new, *told], reverse=True)[:limit]
+        ]
+
+    def _past(self, entry: Entry, node: str, to_wall_s: float, traceparent: str) -> PastRequest:
+        number, model, version, client, status, error, rows, began, queued, trip, known, written = entry
+        left = back = known
+        if trip is not None:
+            left = max(trip.left, queued)  # it may have joined an equal request
+            back = min(trip.back or known, known)
+        compute_s = min(trip.compute_s, back - left) if trip is not None else 0.0
+        return PastRequest(
+            request=(self._id % number).decode(),
+            number=number,
+            at=began + to_wall_s,
+            model=model,
+            version=version,
+            client=client,
+            node=node,
+            worker="" if trip is None else node if trip.worker is None else trip.worker,
+            status=status,
+            error=error,
+            rows=rows,
+            seconds=written - began,
+            stages=Stages(queued - began, left - queued, back - left - compute_s, compute_s, written - back),
+            traceparent=traceparent,
+        )
+
+
+def _past_of_node(number: int, end: float, ended: NodeRequest, node: str) -> PastRequest:
+    same = {name: getattr(ended, name) for name in PastRequest.__struct_fields__ if hasattr(ended, name)}
+    return PastRequest(number=number, at=end - ended.seconds, node=node, **same)

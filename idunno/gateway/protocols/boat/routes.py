@@ -1,0 +1,115 @@
+# idunno/gateway/protocols/boat/routes.py: answers as Boat does (docs/from-boat.md).
+#
+# Rule 1: every prediction is a durable request.
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from idunno.base.aliases import DEFAULT, ECHO
+from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
+from idunno.features.durable.routes import location
+from idunno.gateway.access.clients import People
+from idunno.gateway.applications.core.runs import Answer
+from idunno.gateway.control.node_api import STOP_NODE
+from idunno.gateway.http import request as requests
+from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
+from idunno.gateway.http.request import TEXT, Request
+from idunno.gateway.http.router import Route
+from idunno.gateway.inference.core.request import Body, Outputs
+from idunno.gateway.protocols.common.models import HttpPrediction, Known, Models
+from idunno.wire.calls import Empty, Role
+
+log = logging.getLogger("idunno.gateway")
+
+STOP_S: Final = 5.0
+
+
+class Refused(InvalidArgument):
+    """Boat gives no reason."""
+
+
+class _Query(msgspec.Struct):
+    input: msgspec.Raw
+
+
+class _Control(msgspec.Struct):
+    cmd: str
+
+
+def routes(models: Models, people: People) -> Iterator[Route]:
+    for method in ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"):
+        yield Route(
+            method, "/", lambda request: request.answer(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
+        )
+    yield Route("GET", "/status", people.action(partial(_status, people=people)), early=True)
+    yield Route("POST", "/predict", partial(_predict, models=models), Role.USER)
+    yield Route("POST", "/control", people.action(partial(_control, people=people)), Role.ADMIN, early=True)
+
+
+def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
+    return (400, b"", TEXT) if isinstance(error, (Refused, NoRoute, MethodNotAllowed)) else requests.refusal(error)
+
+
+async def _status(request: Request, people: People) -> None:
+    async with people.onlooker() as cluster:
+        status = await cluster.status()
+    request.answer(msgspec.json.encode({"is_leader": status.scheduler == status.node}))
+
+
+async def _control(request: Request, people: People) -> None:
+    try:
+        command = msgspec.json.decode(request.body, type=_Control).cmd
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise Refused(str(error)) from None
+    if command != "exit":
+        raise Refused("the only command is exit")
+    async with people.cluster(request) as cluster:
+        await cluster.session.call(STOP_NODE, Empty(), timeout_s=STOP_S)
+        request.answer(b"", kind=TEXT)
+
+
+def _predict(request: Request, models: Models) -> None:
+    if not request.body:
+        raise Refused("the request has no body")
+    _Prediction(models, request, _asked(models), _row(request.body)).submit()
+
+
+def _asked(models: Models) -> Known:
+    models.check_alias(DEFAULT, ECHO)
+    for name in (DEFAULT, ECHO):
+        if name in models.applications.plans or name in models.predictions.routes:
+            return models.asked(name)
+    models.check_knows()
+    raise NotReady("no application or model is called default or echo: try `idunno deploy echo example:echo`")
+
+
+def _row(body: bytes) -> Body:
+    """What `input` has; or else the body as a text, or as a file if it is no text."""
+    try:
+        try:
+            return Body(b"[%b]" % bytes(msgspec.json.decode(body, type=_Query).input), "json")
+        except (msgspec.MsgspecError, RecursionError):
+            return Body(msgspec.json.encode([body.decode()]), "json")
+    except UnicodeDecodeError:
+        return Body(body)
+
+
+class _Prediction(HttpPrediction):
+    __slots__ = ()
+
+    def is_durable(self) -> bool:
+        return True
+
+    def answer(self, answer: Outputs) -> None:
+        assert isinstance(answer, Answer)
+        output = answer.values[0] if len(answer.values) == 1 else b"[%b]" % b",".join(answer.values)
+        said = {"query_id": answer.number, "output": msgspec.Raw(output), "default": bool(answer.default)}
+        body = msgspec.json.encode(said)
+        # Boat logs the answer. Here every user may search the log, so it only names the job.
+        log.info("query answered", extra={"query_id": answer.number, "job": answer.job})
+        self.request.answer(body, headers=b"content-" + location(answer.job))

@@ -1,0 +1,105 @@
+# idunno/gateway/protocols/common/bodies.py: the content of a request, for the model's process to read.
+#
+# Rule 1: its first bytes say what it is. Names and types are hints for the rest: curl calls all a
+#         form (application/x-www-form-urlencoded) that it is not told otherwise.
+# Rule 2: for a model of texts a field of a form is one text, whatever it looks like.
+# Rule 3: so is a body as people type it, in one line without an end, unless it is JSON. For a model
+#         of any values that holds only if no cell of the line is a number: else it is a row.
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.gateway.http.forms import PLAIN_BYTES_MAX, Field, fields, plain_fields
+from idunno.gateway.http.request import Request
+from idunno.gateway.inference.core.request import Body
+from idunno.inputs.common.cells import number
+from idunno.inputs.common.detection import HEAD_BYTES, SUFFIXES, is_text
+from idunno.models.signature import TEXT, Contract, row_size
+
+FORM: Final = b"application/x-www-form-urlencoded"
+WHAT_TO_SEND: Final = "send a row or a list of rows as JSON, a CSV, or a picture"
+CELLS_SEEN: Final = 100
+"""Of a line that may be a row. All other requests wait while they are looked at."""
+_file_name: Final = re.compile(
+    rb"[^\n,;]{1,300}(?:%b)" % "|".join(map(re.escape, SUFFIXES)).encode(), re.IGNORECASE
+).fullmatch
+
+
+def body_of(request: Request, contract: Contract | None) -> Body:
+    """Raises InvalidArgument if there is none, and DecodeError for a damaged form."""
+    content, kind = request.body, request.headers.get(b"content-type", b"")
+    found = []
+    if kind.lower().startswith(b"multipart/form-data"):
+        found = fields(content, kind)
+        if not found:
+            raise InvalidArgument(f"the form has no fields: {WHAT_TO_SEND}")
+    elif kind.lower().startswith(FORM):
+        found = plain_fields(content)
+    if found:
+        files = [field for field in found if field.is_file]
+        if len(files) > 1:
+            raise InvalidArgument(f"the form has {len(files)} files: send one with each request")
+        if not files and len(found) > 1:
+            return _record(found)
+        if not files and _takes_a_text(contract):
+            with suppress(UnicodeDecodeError):  # the reader of files says what to do
+                return Body(json.dumps(found[0].content.decode()).encode(), "json")
+        content, kind = (files or found)[0].content, (files or found)[0].type
+    elif not _hint(content, kind.lower()) and (text := _typed_text(content, contract)) is not None:
+        return Body(json.dumps(text).encode(), "json")
+    if not content.strip():
+        raise InvalidArgument(f"the request has no body: {WHAT_TO_SEND}")
+    return Body(content, _hint(content, kind.lower()))
+
+
+def _takes_a_text(contract: Contract | None) -> bool:
+    return contract is not None and [(port.type, row_size(port)) for port in contract.inputs] == [(TEXT, 1)]
+
+
+def _typed_text(content: bytes, contract: Contract | None) -> str | None:
+    """None: the body is something else."""
+    takes_any = contract is not None and contract.inputs[0].meaning in ("values", "arguments")
+    if not (takes_any or _takes_a_text(contract)) or len(content) > PLAIN_BYTES_MAX:
+        return None
+    line = content.decode(errors="surrogateescape")  # what is no UTF-8 is not printable
+    if line.lstrip()[:1] in ("", "[", "{") or not line.isprintable():
+        return None
+    if line.startswith('"'):
+        with suppress(ValueError):
+            return str(json.loads(line))
+    is_row = takes_any and any(number(cell) is not None for cell in re.split("[,;|]", line, maxsplit=CELLS_SEEN))
+    return None if is_row else line
+
+
+def _record(found: list[Field]) -> Body:
+    """The fields of a form as a row with names. Raises InvalidArgument."""
+    names = [field.name for field in found]
+    if len(set(names)) < len(names):
+        raise InvalidArgument(f"the form has several fields of one name: {WHAT_TO_SEND}")
+    return Body(json.dumps({field.name: field.content.decode(errors="replace") for field in found}).encode(), "json")
+
+
+def _hint(content: bytes, kind: bytes) -> str:
+    if content.lstrip()[:1] in (b"[", b"{"):
+        return ""
+    if kind.startswith(b"application/json"):
+        return "json"  # a number or a text alone
+    return "image" if kind.startswith(b"image/") else ""
+
+
+def likely_mistake(request: Request, content: bytes) -> str:
+    """What the user may have done wrong in sending a request whose `content` was refused."""
+    if _file_name(content):
+        return " (this is the name of a file: curl sends the file if @ stands before it)"
+    if content[:2] in (b'"[', b'"{'):
+        return " (this is a JSON text that holds JSON: it was encoded twice)"
+    body, kind = request.body, request.headers.get(b"content-type", b"")
+    if kind != FORM or body[:1] in (b"[", b"{") or b"\n" in body or b"\0" in body:
+        return ""
+    if not is_text(body[:HEAD_BYTES]):
+        return " (curl -d leaves out bytes of a file: use --data-binary)"
+    return " (curl -d joins the lines of a file: use --data-binary)" if b"," in body or b";" in body else ""

@@ -1,0 +1,31 @@
+# idunno/gateway/protocols/common/interface.py: what a module has that answers as another system.
+#
+# Rule 1: such a module keeps no state: it turns requests into predictions and calls of the client
+#         (people.py), and answers back.
+# Rule 2: it is loaded only where an address speaks it. All routes there are its own, and its
+#         errors, too.
+from __future__ import annotations
+
+from collections.abc import Iterable
+from importlib import import_module
+from typing import Protocol, cast
+
+from idunno.base.errors import IdunnoError
+from idunno.gateway.access.clients import People
+from idunno.gateway.http.router import Route
+from idunno.gateway.protocols.common.models import Models
+from idunno.gateway.protocols.registry import DIALECTS, check_dialect
+
+
+class Dialect(Protocol):
+    def routes(self, models: Models, people: People) -> Iterable[Route]: ...
+
+    def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
+        """Status, body and type of the answer to a refused request."""
+        ...
+
+
+def dialect(name: str) -> Dialect:
+    """Raises InvalidArgument."""
+    check_dialect(name)
+    return cast(Dialect, import_module(DIALECTS[name]))

@@ -1,0 +1,102 @@
+# idunno/gateway/protocols/common/metrics.py: the figures of a gateway as Prometheus reads them, in its text
+# format 0.0.4.
+#
+# Rule 1: a label has one of a few values: a model that is deployed, a code of an error. Whoever
+#         asks for what does not exist makes no new one.
+# Rule 2: Triton's names stand beside ours, so that its dashboards work. Its times are in
+#         microseconds.
+# Rule 3: the number of series has a bound, however many models there are.
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from idunno.features.dashboard.api import METRICS_MODELS_MAX, Metric
+from idunno.gateway.inference.core.request import Load
+from idunno.gateway.inference.core.stats import BOUNDS_S, Figures
+
+KIND: Final = b"text/plain; version=0.0.4; charset=utf-8"
+SHOWN_BOUNDS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 30.0)
+"""Each is a series for each model."""
+
+
+class Served(NamedTuple):
+    model: str
+    version: int
+    figures: Figures
+    load: Load
+
+
+class _Family:
+    """The lines of one name."""
+
+    def __init__(self, name: str, kind: str, help_: str) -> None:
+        self._name = name
+        self.lines = [f"# HELP {name} {help_}", f"# TYPE {name} {kind}"]
+
+    def add(self, value: float, labels: Mapping[str, str], suffix: str = "") -> None:
+        inside = ",".join(f'{name}="{_escaped(text)}"' for name, text in labels.items())
+        self.lines.append(f"{self._name}{suffix}{inside and f'{{{inside}}}'} {value}")
+
+
+def written(models: Iterable[Served], of_node: Iterable[Metric] = ()) -> bytes:
+    requests = _Family("idunno_requests_total", "counter", "Requests by the outcome: ok, or the code of the error.")
+    seconds = _Family("idunno_request_seconds", "histogram", "From the whole request to its answer, if it has one.")
+    rows = _Family("idunno_rows_total", "counter", "Rows that were answered.")
+    batches = _Family("idunno_batches_total", "counter", "Questions to processes of the model.")
+    waiting = _Family("idunno_queue_requests", "gauge", "Requests that wait for a process of the model.")
+    success = _Family("nv_inference_request_success", "counter", "Requests that were answered.")
+    failure = _Family("nv_inference_request_failure", "counter", "Requests that failed.")
+    count = _Family("nv_inference_count", "counter", "Rows that were answered.")
+    executions = _Family("nv_inference_exec_count", "counter", "Questions to processes of the model.")
+    pending = _Family("nv_inference_pending_request_count", "gauge", "Requests that wait.")
+    duration = _Family("nv_inference_request_duration_us", "counter", "Time of all answered requests.")
+    queued = _Family("nv_inference_queue_duration_us", "counter", "Time that answered requests have waited.")
+    busiest = sorted(models, key=lambda one: -one.figures.answered - one.figures.failed)
+    left_out = _Family(
+        "idunno_models_left_out", "gauge", "Models that have no series here, because there are too many."
+    )
+    left_out.add(max(0, len(busiest) - METRICS_MODELS_MAX), {})
+    for model, version, figures, load in busiest[:METRICS_MODELS_MAX]:
+        ours, tritons = {"model": model}, {"model": model, "version": str(version)}
+        requests.add(figures.answered, {**ours, "code": "ok"})
+        for code, failed in sorted(figures.failures.items()):
+            requests.add(failed, {**ours, "code": code})
+        for bound, number in zip(BOUNDS_S, accumulate(figures.classes), strict=False):
+            if bound in SHOWN_BOUNDS_S:
+                seconds.add(number, {**ours, "le": str(bound)}, "_bucket")
+        seconds.add(figures.answered, {**ours, "le": "+Inf"}, "_bucket")
+        seconds.add(figures.answered_s, ours, "_sum")
+        seconds.add(figures.answered, ours, "_count")
+        for family, labels, value in (
+            (rows, ours, figures.rows),
+            (batches, ours, load.batches),
+            (waiting, ours, load.waiting),
+            (success, tritons, figures.answered),
+            (failure, tritons, figures.failed),
+            (count, tritons, figures.rows),
+            (executions, tritons, load.batches),
+            (pending, tritons, load.waiting),
+            (duration, tritons, round(figures.answered_s * 1e6)),
+            (queued, tritons, round(figures.waited_s * 1e6)),
+        ):
+            family.add(value, labels)
+    families = (
+        *(requests, seconds, rows, batches, waiting),
+        *(success, failure, count, executions, pending, duration, queued),
+        left_out,
+        *map(_family, of_node),
+    )
+    return "".join(f"{line}\n" for family in families for line in family.lines).encode()
+
+
+def _family(metric: Metric) -> _Family:
+    family = _Family(metric.name, metric.kind, metric.help)
+    for labels, value in metric.samples:
+        family.add(value, labels)
+    return family
+
+
+def _escaped(text: str) -> str:
+    return text.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")

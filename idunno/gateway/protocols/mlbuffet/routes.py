@@ -1,0 +1,310 @@
+# idunno/gateway/protocols/mlbuffet/routes.py: answers as MLBuffet 1 does (docs/from-mlbuffet.md).
+#
+# Rule 1: MLBuffet's texts are kept to the letter. The status of an answer is the code in its body.
+# Rule 2: a model that is uploaded here gets pixels of 0 to 255, as it did there.
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import PurePosixPath
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from idunno.base.aliases import ONNX
+from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed, NotFound
+from idunno.base.ids import check_label
+from idunno.client.serving.descriptions import describe, description
+from idunno.features.dashboard.api import Metric
+from idunno.gateway.access.clients import People, folder_of
+from idunno.gateway.http.errors import NoRoute
+from idunno.gateway.http.forms import Field, fields
+from idunno.gateway.http.request import JSON, REASONS, TEXT, Request
+from idunno.gateway.http.router import Route, liveness
+from idunno.gateway.inference.core.request import Body, Load, Outputs
+from idunno.gateway.protocols.common import metrics
+from idunno.gateway.protocols.common.models import CONTRACT_S, HttpPrediction, Known, Models, when_contract_is_here
+from idunno.runtimes.onnx.files import first_shape
+from idunno.wire.calls import Role
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+
+GREETING: Final = (
+    "Greetings from MLBuffet - Inferrer, the Machine Learning model server. For more information, visit /help"
+)
+HELP: Final = b"""idunno answers here as MLBuffet does.
+
+GET    /api/v1/models                   the names of all models
+GET    /api/v1/models/information       all models with their descriptions
+GET    /api/v1/models/NAME              input, output and description
+PUT    /api/v1/models/NAME              upload a model: -F path=@FILE
+POST   /api/v1/models/NAME              describe it: {"model_description": "..."}
+DELETE /api/v1/models/NAME
+POST   /api/v1/models/NAME/prediction   {"values": [...]}, or a picture: -F path=@FILE
+POST   /api/v1/train/NAME               -F dataset=@FILE -F script=@FILE -F requirements=@FILE
+GET    /api/test, /metrics
+"""
+EXTENSIONS: Final = [".onnx", ".pb"]
+HEARD_S: Final = 2.0
+WHOLE_PIXELS: Final = b"[picture]\nscale = 1\n"
+JSON_BYTES_MAX: Final = 16 * 1024 * 1024
+"""All other requests wait while it is read."""
+TRAINING_FILES: Final = {
+    "script": "No training script provided with name 'script'",
+    "requirements": "No requirements provided with name 'requirements'",
+    "dataset": "No data provided with name 'dataset'",
+}
+COUNTERS: Final = {
+    "model_request_operations_total": "Predictions that were asked at this address.",
+    "test_request_operations_total": "Tests that were asked at this address.",
+    "model_training_operations_total": "Trainings that were begun at this address.",
+}
+
+
+class Refused(InvalidArgument):
+    http_status = 422
+
+
+class WrongExtension(InvalidArgument):
+    http_status = 415
+
+
+class WrongInput(InvalidArgument):
+    http_status = 404
+
+
+def routes(models: Models, people: People) -> Iterator[Route]:
+    inferrer, waits = Inferrer(models, people), people.action
+    yield liveness("/", lambda request: _answer(request, GREETING))
+    yield Route("GET", "/help", lambda request: request.answer(HELP, kind=TEXT), early=True)
+    yield Route("GET", "/api/test", inferrer.test)
+    yield Route("POST", "/api/test/sendtomodelhost", inferrer.test_with_data)
+    yield Route("GET", "/api/v1/updatemodels", _answer)  # every node follows all changes by itself
+    yield Route("GET", "/api/v1/models", inferrer.names)
+    yield Route("GET", "/api/v1/models/information", waits(inferrer.descriptions))
+    yield Route("GET", "/api/v1/models/{name}", inferrer.show)
+    yield Route("PUT", "/api/v1/models/{name}", waits(inferrer.upload), Role.USER)
+    yield Route("POST", "/api/v1/models/{name}", waits(inferrer.describe), Role.USER)
+    yield Route("DELETE", "/api/v1/models/{name}", waits(inferrer.delete), Role.USER)
+    yield Route("POST", "/api/v1/train/{name}", waits(inferrer.train), Role.USER)
+    for method in ("GET", "POST"):
+        yield Route(method, "/api/v1/models/{name}/prediction", inferrer.predict, Role.USER)
+        yield Route(method, "/metrics", inferrer.metrics, early=True)
+
+
+def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
+    status = 500 if isinstance(error, ModelFailed) else error.http_status
+    text = "The requested URL was not found on the server: see /help" if isinstance(error, NoRoute) else str(error)
+    return status, _envelope(status, text), JSON
+
+
+class Inferrer:
+    def __init__(self, models: Models, people: People) -> None:
+        self._models, self._people, self._counts = models, people, Counter[str]()
+
+    def test(self, request: Request) -> None:
+        self._counts["test_request_operations_total"] += 1
+        self._models.check_ready(request)
+        _answer(request)
+
+    def test_with_data(self, request: Request) -> None:
+        data = _value(request, "data", "No json data provided {data:list}", "No test data provided (data:[...])")
+        if not data.startswith(b"["):
+            raise Refused("Test data is not a list enclosed by squared brackets")
+        self.test(request)
+
+    def metrics(self, request: Request) -> None:
+        own = [Metric(name, "counter", text, [({}, self._counts[name])]) for name, text in COUNTERS.items()]
+        percent = min(100.0, 100 * os.getloadavg()[0] / (os.cpu_count() or 1))
+        own.append(Metric("cpu_usage", "gauge", "The last minute's load, in percent of all cores.", [({}, percent)]))
+        counts = self._models.counts()
+        served = [metrics.Served(one.model, one.version, one.figures, Load(one.batches, one.waiting)) for one in counts]
+        request.answer(metrics.written(served, own), kind=metrics.KIND)
+
+    def predict(self, request: Request, name: str) -> None:
+        known = self._models.asked(self._found(name, applications=True))
+        if known.route.contract_comes:
+            return when_contract_is_here(request, lambda request: self.predict(request, name))
+        self._counts["model_request_operations_total"] += 1
+        return _Prediction(self._models, request, known, _input(request)).submit()
+
+    def names(self, request: Request) -> None:
+        self._models.check_knows()
+        _answer(request, model_list=sorted(self._models.predictions.routes))
+
+    async def descriptions(self, request: Request) -> None:
+        self._models.check_knows()
+        async with self._people.onlooker() as cluster:
+            names = [info.model for info in await cluster.models()]
+            found = [{"description": await _description(cluster, name), "model": name} for name in sorted(names)]
+        _answer(request, model_list=found)
+
+    def show(self, request: Request, name: str) -> None:
+        self._people.action(self._show)(request, model=self._found(name))
+
+    async def _show(self, request: Request, model: str) -> None:
+        async with self._people.onlooker() as cluster:
+            contract, said = await cluster.contract(model), await _description(cluster, model)
+        takes, gives = contract.inputs[0], contract.outputs
+        _answer(
+            request,
+            input_name=takes.name,
+            num_inputs=takes.row_shape[0] if takes.row_shape else 1,
+            output_name=gives[0].name if gives else "",
+            description=said,
+            model_type=contract.kind,
+        )
+
+    async def upload(self, request: Request, name: str) -> None:
+        file = _files(request).get("path")
+        if file is None:
+            raise Refused("No file path (named 'path') specified")
+        if PurePosixPath(name).suffix.lower() not in EXTENSIONS:
+            raise WrongExtension(f"Filename extension not allowed. Please use one of these: {EXTENSIONS}")
+        files = {check_label("model", name): file.content}
+        shape = await asyncio.to_thread(first_shape, memoryview(file.content))
+        if len(shape) == 4 and ({shape[1], shape[3]} & {1, 3} or not any(shape[1:])):
+            files[f"{PurePosixPath(name).stem}.toml"] = WHOLE_PIXELS
+        async with self._people.cluster(request) as cluster, folder_of(files) as folder:
+            info = await cluster.deploy(name, folder / name)
+        await self._known_here(name, info.version)
+        _answer(request, status=201)
+
+    async def describe(self, request: Request, name: str) -> None:
+        no_json, no_key = "No json data provided {model_description:string}", "No model_description provided"
+        text = _value(request, "model_description", no_json, no_key)
+        try:
+            said = msgspec.json.decode(text, type=str)
+        except (msgspec.MsgspecError, UnicodeDecodeError):
+            raise Refused("model_description must be a string") from None
+        async with self._people.cluster(request) as cluster:
+            await describe(cluster, self._found(name), said)
+        _answer(request)
+
+    async def delete(self, request: Request, name: str) -> None:
+        if name not in self._models.predictions.routes:  # a name without its extension is another model
+            raise self._missing(name)
+        async with self._people.cluster(request) as cluster:
+            await cluster.undeploy(name)
+        await self._known_here(name, None)
+        request.answer(b"", kind=TEXT)
+
+    async def train(self, request: Request, name: str) -> None:
+        files = _files(request)
+        for field, missing in TRAINING_FILES.items():
+            if field not in files:
+                raise Refused(missing)
+        paths = {field: f"{field}/{_file_name(files[field])}" for field in TRAINING_FILES}
+        uploads = {path: files[field].content for field, path in paths.items()}
+        async with self._people.cluster(request) as cluster, folder_of(uploads) as folder:
+            script, requirements, dataset = (folder / path for path in paths.values())
+            info = await cluster.train(name, script, requirements=requirements, data=dataset, wait=False)
+        self._counts["model_training_operations_total"] += 1
+        _answer(request, "Training container created and running!", training=info.training)
+
+    async def _known_here(self, model: str, version: int | None) -> None:
+        """A script's next line counts on the change, of which this gateway hears a moment later."""
+        routes, ends = self._models.predictions.routes, self._models.clock() + HEARD_S
+        while (routes[model].version if model in routes else None) != version and self._models.clock() < ends:  # noqa: ASYNC110
+            await asyncio.sleep(CONTRACT_S)
+
+    def _found(self, name: str, *, applications: bool = False) -> str:
+        """iris.onnx may have been deployed as iris. Raises NotFound, Conflict."""
+        self._models.check_alias(name, name.removesuffix(ONNX))
+        for one in (name, name.removesuffix(ONNX)):
+            if one in self._models.predictions.routes or (applications and one in self._models.applications.plans):
+                return one
+        raise self._missing(name)
+
+    def _missing(self, name: str) -> NotFound:
+        self._models.check_knows()
+        return NotFound(f"{name[:80]} does not exist. Visit GET /api/v1/models for a list of available models")
+
+
+class _Prediction(HttpPrediction):
+    __slots__ = ()
+
+    def answer(self, answer: Outputs) -> None:
+        values = [_first_output(value, self.known) for value in answer.values]
+        _answer(self.request, "Prediction successful", values=values)
+
+    def failed(self, error: IdunnoError) -> None:
+        if isinstance(error, (InvalidArgument, DecodeError)):
+            error = WrongInput(f"{self.model} does not support this input. {error}. Please, check it and try again.")
+        super().failed(error)
+
+
+def _first_output(value: bytes, known: Known) -> msgspec.Raw:
+    """MLBuffet answers no other one."""
+    contract = known.route.contract
+    if contract is None or len(contract.outputs) < 2 or not value.startswith(b"{"):
+        return msgspec.Raw(value)
+    return msgspec.json.decode(value, type=dict[str, msgspec.Raw]).get(contract.outputs[0].name, msgspec.Raw(value))
+
+
+async def _description(cluster: Cluster, model: str) -> str:
+    said = await description(cluster, model)
+    try:
+        return said if said is not None else (await cluster.contract(model)).description
+    except NotFound:  # no worker has loaded it yet
+        return ""
+
+
+def _input(request: Request) -> Body:
+    """A batch of one."""
+    if files := _files(request):
+        file = files.get("path") or files.get("file")
+        if file is None:
+            raise Refused("The name of the file path must be 'path'")
+        if file.type and not file.type.startswith((b"image/", b"application/octet-stream")):
+            raise Refused(
+                f"Filetype {file.type[:80].decode('latin-1')} is not currently allowed for predictions. "
+                "The model server only supports images so far"
+            )
+        return Body(file.content, "image")
+    no_json, no_key = "No json data {values:[...]} or file provided", "No test observation provided (values:[...])"
+    values = _value(request, "values", no_json, no_key)
+    if not values.startswith(b"["):
+        raise Refused("New observation is not a list enclosed by squared brackets")
+    return Body(b"[%b]" % values, "json")
+
+
+def _value(request: Request, key: str, no_json: str, no_key: str) -> bytes:
+    """A part of the JSON object in the body, as JSON."""
+    if len(request.body) > JSON_BYTES_MAX:
+        raise Refused(f"JSON has at most {JSON_BYTES_MAX} bytes here; POST /models/NAME of idunno takes more")
+    try:
+        found = msgspec.json.decode(request.body, type=dict[str, msgspec.Raw])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        raise Refused(no_json) from None
+    if key not in found:
+        raise Refused(no_key)
+    return bytes(found[key])
+
+
+def _files(request: Request) -> dict[str, Field]:
+    kind = request.headers.get(b"content-type", b"")
+    if not kind.lower().startswith(b"multipart/form-data"):
+        return {}
+    found = [field for field in fields(request.body, kind) if field.is_file]
+    files = {field.name: field for field in found}
+    if len(files) < len(found):
+        raise Refused("The form has several files of one name: send one of each")
+    return files
+
+
+def _file_name(file: Field) -> str:
+    """Some clients send the whole path."""
+    return file.file_name.replace("\\", "/").rpartition("/")[2] or file.name
+
+
+def _answer(request: Request, text: str = "", /, status: int = 200, **more: Any) -> None:
+    request.answer(_envelope(status, text, **more), status)
+
+
+def _envelope(status: int, text: str, /, **more: Any) -> bytes:
+    name = "Unprocessable Entity" if status == 422 else REASONS.get(status, b"").decode()
+    return msgspec.json.encode({"http_status": {"code": status, "description": text or name, "name": name}, **more})

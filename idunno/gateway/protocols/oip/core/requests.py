@@ -1,0 +1,492 @@
+# idunno/gateway/protocols/oip/core/requests.py: requests of the Open Inference Protocol, version 2, as a model gets
+# them.
+#
+# Rule 1: a body is JSON, and after it the tensors that are sent as they lie in memory. How long the
+#         JSON is stands in a header, or there is only JSON.
+# Rule 2: tensors are taken exactly as the model's metadata says. Rows of a fixed number of numbers
+#         are packed; texts and rows of any length go as JSON to the readers of jobs.
+# Rule 3: a model of Python has no signature that clients could have been written for. Tensors with
+#         other names, types or shapes go to these readers, too.
+from __future__ import annotations
+
+import base64
+import json
+import math
+import re
+import struct
+from collections.abc import Iterable, Sequence
+from functools import cache
+from itertools import chain
+from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
+
+import msgspec
+
+from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
+from idunno.gateway.inference.core.packing import CODES
+from idunno.gateway.inference.core.request import ROWS_MAX, Body, Packed, Route
+from idunno.models.signature import BYTES, JSON, TEXT, Contract, Port, row_size, takes_whole
+
+DATATYPES: Final = {
+    "bool": "BOOL",
+    "float16": "FP16",
+    "float32": "FP32",
+    "float64": "FP64",
+    **{f"{sign}int{bits}": f"{sign.upper()}INT{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)},
+}
+"""Every other type is BYTES: texts, and what is no tensor as JSON texts."""
+TYPES: Final = {name: type_ for type_, name in DATATYPES.items()} | {"BYTES": TEXT}
+ITEM_CODES: Final = CODES | {"bool": "?"}
+ITEM_BYTES: Final = {type_: struct.calcsize(f"<{code}") for type_, code in ITEM_CODES.items()}
+OUTPUTS_MAX: Final = 1000
+"""In an answer. The same one may be named again and again."""
+AXES_MAX: Final = 32
+"""As many as numpy has had for long."""
+QUICK_BYTES: Final = 100 * 1024
+"""Of values that are read one by one: a megabyte takes 5 to 100 ms."""
+PARAMETERS: Final = ("timeout", "binary_data_output", "binary_data", "classification")
+"""Those of a request and its outputs that are heeded or refused: a large request loses others."""
+LENGTH: Final = struct.Struct("<I")
+_WORDS: Final = Literal["NaN", "Infinity", "-Infinity"]
+# Possessive, and without a need for the last quote: else a text that does not end is tried from
+# each of its quotes, which takes hours.
+_STRING_OR_WORD: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?+|NaN|-?Infinity')
+
+
+class InputTensor(msgspec.Struct, gc=False):
+    name: str
+    shape: list[int]
+    datatype: str
+    parameters: dict[str, Any] | None = None
+    data: msgspec.Raw = msgspec.Raw(b"")
+
+
+Number = TypeVar("Number")
+
+
+class FlatTensor(msgspec.Struct, Generic[Number], gc=False):
+    """An input as most clients write it, whose values are read in the same step."""
+
+    name: str
+    shape: list[int]
+    datatype: str
+    data: list[Number]
+
+
+class WantedOutput(msgspec.Struct, gc=False):
+    name: str
+    parameters: dict[str, Any] | None = None
+
+
+class InferRequest(msgspec.Struct, gc=False):
+    inputs: list[InputTensor]
+    id: str | None = None
+    parameters: dict[str, Any] | None = None
+    outputs: list[WantedOutput] | None = None
+
+
+class FlatRequest(msgspec.Struct, Generic[Number], gc=False):
+    inputs: list[FlatTensor[Number]]
+    id: str | None = None
+    parameters: dict[str, Any] | None = None
+    outputs: list[WantedOutput] | None = None
+
+
+class Values(msgspec.Struct, gc=False):
+    """An input's values: packed, or one after the other."""
+
+    name: str
+    type: str
+    shape: list[int]
+    packed: memoryview | None
+    items: list[Any]
+
+
+Asked: TypeAlias = InferRequest | FlatRequest[Any]
+
+_decode: Final = msgspec.json.Decoder(InferRequest).decode
+
+
+class Reader:
+    """Reads requests for one version of a model."""
+
+    def __init__(self, route: Route) -> None:
+        self._route = route
+        contract = route.contract
+        self._outputs = frozenset(port.name for port in contract.outputs) if contract is not None else frozenset()
+        self._flat: msgspec.json.Decoder[FlatRequest[Any]] | None = None
+        ports = contract.inputs if contract is not None else ()
+        self._as_sent = set[tuple[str, str, tuple[int | None, ...]]]()  # inputs whose bytes go on as they are
+        if all(port.type in ITEM_CODES and port.batch_axis == 0 and row_size(port) for port in ports):
+            self._as_sent = {(port.name, datatype(port.type), port.row_shape) for port in ports}
+        if len(ports) == 1 and ports[0].type in CODES and ports[0].batch_axis == 0 and row_size(ports[0]):
+            (port,) = ports
+            number = float if port.type.startswith("float") else int
+            self._flat = msgspec.json.Decoder(FlatRequest[number])  # type: ignore[valid-type]
+            self._name, self._datatype, self._row = port.name, datatype(port.type), list(port.shape[1:])
+            self._width, self._code = row_size(port) or 0, CODES[port.type]
+            self._one = struct.Struct(f"<{self._width}{self._code}")
+
+    def is_quick(self, body: bytes, json_size: int | None) -> bool:
+        """Whether a body of more than QUICK_BYTES is read in no time. Raises DecodeError."""
+        if json_size is None or json_size > QUICK_BYTES or not self._as_sent:
+            return False
+        if not json_size:
+            return True
+        return self._as_sent == {
+            (one.name, one.datatype, tuple(one.shape[1:])) for one in read(body, json_size)[0].inputs
+        }
+
+    def read(self, body: bytes, json_size: int | None) -> tuple[Asked, Packed | Body]:
+        """The request, and what the model gets. Raises DecodeError, InvalidArgument, TooLarge."""
+        if json_size is None and self._flat is not None:
+            found = self._read_flat(self._flat, body)
+            if found is not None:
+                return found
+        request, tensors = raw_request(body, self._route) if json_size == 0 else read(body, json_size)
+        if takes_requests(self._route.contract):
+            if tensors:
+                raise InvalidArgument(f"{self._route.model} reads its requests itself, as JSON: send tensors as data")
+            return request, Body(body[:json_size], "json")
+        if request.outputs and self._outputs:
+            for wanted in request.outputs:
+                if wanted.name not in self._outputs:
+                    raise no_output(wanted.name, self._outputs)
+        if len(request.outputs or ()) > OUTPUTS_MAX:
+            raise InvalidArgument(f"{len(request.outputs or ())} outputs are asked for: {OUTPUTS_MAX} are answered")
+        return request, content(request, tensors, self._route)
+
+    def _read_flat(
+        self, decoder: msgspec.json.Decoder[FlatRequest[Any]], body: bytes
+    ) -> tuple[Asked, Packed | Body] | None:
+        """The usual request in a fifth of the time; None if it is any other, or wrong."""
+        try:
+            request = decoder.decode(body)
+            (tensor,) = request.inputs
+            rows = tensor.shape[0]
+            if tensor.name != self._name or tensor.datatype != self._datatype or tensor.shape[1:] != self._row:
+                return None
+            if request.outputs is not None:
+                if len(request.outputs) > OUTPUTS_MAX:
+                    return None
+                for wanted in request.outputs:
+                    if wanted.name not in self._outputs:
+                        return None
+            if rows == 1:
+                packed = self._one.pack(*tensor.data)
+            elif 1 < rows <= ROWS_MAX:
+                packed = struct.pack(f"<{rows * self._width}{self._code}", *tensor.data)
+            else:
+                return None
+        except (msgspec.MsgspecError, UnicodeDecodeError, ValueError, IndexError, struct.error, OverflowError):
+            return None
+        return request, Packed((packed,), rows, self._route.digest)
+
+
+def no_output(name: str, known: Iterable[str]) -> InvalidArgument:
+    return InvalidArgument(f"there is no output {name[:80]!r}: the model has {', '.join(known)}")
+
+
+# -- requests --------------------------------------------------------------------------------------
+
+
+def read(body: bytes, json_size: int | None) -> tuple[InferRequest, memoryview]:
+    """The request, and the tensors after it. Raises DecodeError."""
+    if json_size is not None and not 0 < json_size <= len(body):
+        raise DecodeError(f"Inference-Header-Content-Length is {json_size}, the body has {len(body)} bytes")
+    json_part = body[:json_size]
+    rest = memoryview(body)[len(json_part) :]
+    if b"NaN" in json_part or b"Infinity" in json_part:
+        json_part = _STRING_OR_WORD.sub(_quoted, json_part)
+    try:
+        return _decode(json_part), rest
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise DecodeError(f"this is no inference request: {error}") from error
+
+
+def _quoted(found: re.Match[bytes]) -> bytes:
+    """NaN and Infinity as texts: Python's clients write them, though JSON has no such words."""
+    return found[0] if found[0].startswith(b'"') else b'"%b"' % found[0]
+
+
+def raw_request(body: bytes, route: Route) -> tuple[InferRequest, memoryview]:
+    """A body that is nothing but the tensor for the only input."""
+    ports = route.contract.inputs if route.contract else ()
+    if len(ports) != 1 or ports[0].type not in ITEM_BYTES or not row_size(ports[0]):
+        raise InvalidArgument(f"a tensor alone is not enough for {route.model}: send the request's JSON before it")
+    (port,) = ports
+    rows, rest = divmod(len(body), (row_size(port) or 1) * ITEM_BYTES[port.type])
+    if rest:
+        raise InvalidArgument(f"{len(body)} bytes are no whole number of rows: the model's input is {port}")
+    shape = [rows if axis == port.batch_axis else n or 0 for axis, n in enumerate(port.shape)]
+    tensor = InputTensor(port.name, shape, DATATYPES[port.type], {"binary_data_size": len(body)})
+    return InferRequest([tensor], parameters={"binary_data_output": True}), memoryview(body)
+
+
+def content(request: InferRequest, tensors: memoryview, route: Route) -> Packed | Body:
+    """What the model gets. Raises InvalidArgument."""
+    files = route.contract is not None and route.contract.inputs[0].type == BYTES
+    found = [_values(tensor, part, files) for tensor, part in _with_parts(request.inputs, tensors)]
+    if route.contract is not None and route.contract.kind != "onnx":
+        try:
+            _in_order(found, route.contract.inputs)
+        except InvalidArgument:
+            return Body(json.dumps(_queries(found, route.contract)).encode(), "json")
+    if route.contract is None:
+        ports = tuple(Port(one.name, one.type, (None, *one.shape[1:]), 0) for one in found)
+    else:
+        ports = route.contract.inputs
+        found = _in_order(found, ports)
+    rows = _count(found, ports)
+    if route.contract is not None and all(port.type in ITEM_CODES and port.batch_axis is not None for port in ports):
+        packed = [_rows_first(one, port) for one, port in zip(found, ports, strict=True)]
+        if all(row_size(port) for port in ports):
+            return Packed(tuple(packed), rows, route.digest)
+    return Body("\n".join(map(json.dumps, _objects(found, ports, rows))).encode(), "jsonl")
+
+
+def _queries(found: Sequence[Values], contract: Contract) -> list[Any]:
+    """The rows of any tensors: those of an only one as they are, those of several by name."""
+    if not found or not all(one.shape for one in found):
+        raise InvalidArgument("the request needs inputs with an axis for queries")
+    port = contract.inputs[0]
+    named = len(found) > 1 or (port.meaning == "columns" and found[0].shape[1:] in ([], [1]) and not port.columns)
+    for one in found:
+        if one.shape[1:] == [1] and (named or (one.type == TEXT and takes_whole(contract))):
+            one.shape = one.shape[:1]
+        if one.type == TEXT and port.type == JSON and not named:
+            one.items = list(map(_value_in, one.items))
+    ports = [Port(one.name, one.type, (None, *one.shape[1:]), 0) for one in found]
+    rows = list(_objects(found, ports, _count(found, ports)))
+    return rows if named else [row[found[0].name] for row in rows]
+
+
+def _value_in(text: str) -> Any:
+    """The value that a JSON text holds; any other text is a text."""
+    try:
+        return msgspec.json.decode(text)
+    except (msgspec.MsgspecError, RecursionError):
+        return text
+
+
+def _with_parts(inputs: Iterable[InputTensor], tensors: memoryview) -> Iterable[tuple[InputTensor, memoryview | None]]:
+    """Each input with its part of the tensors after the JSON, or None."""
+    at = 0
+    for tensor in inputs:
+        size = (tensor.parameters or {}).get("binary_data_size")
+        if size is None:
+            yield tensor, None
+            continue
+        if type(size) is not int or not 0 <= size <= len(tensors) - at:
+            raise InvalidArgument(f"{tensor.name}: binary_data_size is {size}, {len(tensors) - at} bytes are left")
+        yield tensor, tensors[at : at + size]
+        at += size
+    if at != len(tensors):
+        raise InvalidArgument(f"{len(tensors) - at} bytes follow the last tensor")
+
+
+def _values(tensor: InputTensor, part: memoryview | None, files: bool) -> Values:
+    name, type_ = tensor.name, TYPES.get(tensor.datatype)
+    if type_ is None:
+        raise InvalidArgument(f"{name}: datatype {tensor.datatype[:20]!r} is not known: {', '.join(TYPES)}")
+    if len(tensor.shape) > AXES_MAX:
+        raise InvalidArgument(f"{name}: the shape has {len(tensor.shape)} axes, and may have {AXES_MAX}")
+    if any(n < 0 for n in tensor.shape):
+        raise InvalidArgument(f"{name}: shape {tensor.shape} has a negative axis")
+    size = math.prod(tensor.shape)
+    if not size and math.prod(filter(None, tensor.shape)) > ROWS_MAX:  # each would become an empty list
+        raise InvalidArgument(f"{name}: shape {tensor.shape} has no values")
+    if part is None:
+        items = _from_json(tensor, type_)
+        if len(items) != size:
+            raise InvalidArgument(f"{name}: shape {tensor.shape} has {size} values, data has {len(items)}")
+        return Values(name, type_, tensor.shape, None, items)
+    if type_ == TEXT:
+        items = _from_lengths(name, bytes(part), files)
+        if len(items) != size:
+            raise InvalidArgument(f"{name}: shape {tensor.shape} has {size} values, the tensor has {len(items)}")
+        return Values(name, type_, tensor.shape, None, items)
+    if len(part) != size * ITEM_BYTES[type_]:
+        raise InvalidArgument(
+            f"{name}: shape {tensor.shape} of {tensor.datatype} has {size * ITEM_BYTES[type_]} bytes, the tensor {len(part)}"
+        )
+    return Values(name, type_, tensor.shape, part, [])
+
+
+@cache
+def _decoder(type_: str, depth: int) -> msgspec.json.Decoder[list[Any]]:
+    value: Any = str if type_ == TEXT else bool if type_ == "bool" else int
+    if type_.startswith("float"):
+        value = float | None | _WORDS  # null: a gap
+    for _ in range(depth):
+        value = list[value]
+    return msgspec.json.Decoder(value)
+
+
+def _from_json(tensor: InputTensor, type_: str) -> list[Any]:
+    """The values of `data`, which may be nested as the shape is, or flat."""
+    data = bytes(tensor.data)
+    if not data:
+        raise InvalidArgument(f"{tensor.name} has neither data nor binary_data_size")
+    problem: Exception | None = None
+    depths = dict.fromkeys((1, len(tensor.shape) or 1))
+    for depth in depths if not data.startswith(b"[[") else reversed(depths):
+        try:
+            items = _decoder(type_, depth).decode(data)
+        except msgspec.ValidationError as error:
+            problem = problem or error  # the first one reads the data as deep as it is
+            continue
+        for _ in range(depth - 1):
+            items = list(chain.from_iterable(items))
+        return [math.nan if item is None else float(item) for item in items] if type_.startswith("float") else items
+    raise InvalidArgument(f"{tensor.name}: data is no {tensor.datatype} of shape {tensor.shape}: {problem}")
+
+
+def _from_lengths(name: str, part: bytes, files: bool) -> list[Any]:
+    """Texts or `files`, each behind its length."""
+    found: list[Any] = []
+    at = 0
+    try:
+        while at < len(part):
+            (size,) = LENGTH.unpack_from(part, at)
+            at += LENGTH.size + size
+            if at > len(part):
+                raise InvalidArgument(f"{name}: the tensor ends within a text")
+            item = part[at - size : at]
+            found.append({"b64": base64.b64encode(item).decode()} if files else item.decode())
+    except struct.error:
+        raise InvalidArgument(f"{name}: the tensor ends within a length") from None
+    except UnicodeDecodeError as error:
+        raise InvalidArgument(f"{name}: text {len(found)} is not UTF-8") from error
+    return found
+
+
+def _in_order(found: list[Values], ports: Sequence[Port]) -> list[Values]:
+    """The inputs as the model has them."""
+    by_name = {one.name: one for one in found}
+    names = [port.name for port in ports]
+    if len(by_name) != len(found) or by_name.keys() != set(names):
+        raise InvalidArgument(
+            f"the request has the inputs {', '.join(one.name for one in found) or 'none'}; the model takes {', '.join(names)}"
+        )
+    for port in ports:
+        one = by_name[port.name]
+        fits = len(one.shape) == len(port.shape) and all(
+            n is None or n == m or axis == port.batch_axis
+            for axis, (n, m) in enumerate(zip(port.shape, one.shape, strict=True))
+        )
+        if one.type != port.type or not fits:
+            raise InvalidArgument(
+                f"{port.name} is {datatype(port.type)} of shape {shape_of(port)}, the request has "
+                f"{datatype(one.type)} of shape {one.shape}"
+            )
+    return [by_name[name] for name in names]
+
+
+def _count(found: Sequence[Values], ports: Sequence[Port]) -> int:
+    counts = {one.shape[port.batch_axis] for one, port in zip(found, ports, strict=True) if port.batch_axis is not None}
+    rows = counts.pop() if len(counts) == 1 else 0 if counts else 1
+    if rows > ROWS_MAX:
+        raise TooLarge(f"the request has {rows} rows: {ROWS_MAX} are taken at once; use `idunno infer` for more")
+    if not rows:
+        raise InvalidArgument("the inputs have no rows, or different numbers of them")
+    return rows
+
+
+def _rows_first(one: Values, port: Port) -> bytes | memoryview:
+    """The values in the model's type, row by row."""
+    packed: bytes | memoryview | None = one.packed
+    if packed is None:
+        try:
+            packed = struct.pack(f"<{len(one.items)}{ITEM_CODES[one.type]}", *one.items)
+        except (struct.error, OverflowError) as error:
+            raise InvalidArgument(f"{one.name} has a value that {datatype(one.type)} cannot hold: {error}") from error
+    axis = port.batch_axis or 0
+    if not axis:
+        return packed
+    size = ITEM_BYTES[one.type] * math.prod(one.shape[axis + 1 :])
+    return b"".join(swapped(packed, math.prod(one.shape[:axis]), one.shape[axis], size))
+
+
+def swapped(data: Any, first: int, second: int, size: int) -> Iterable[Any]:
+    """The parts of an array (first, second, size) in the order of (second, first, size)."""
+    return (data[at : at + size] for b in range(second) for at in range(b * size, first * second * size, second * size))
+
+
+def _objects(found: Sequence[Values], ports: Sequence[Port], rows: int) -> Iterable[dict[str, Any]]:
+    """Each query as a JSON object, by the inputs' names."""
+    columns = []
+    for one, port in zip(found, ports, strict=True):
+        items = one.items
+        if one.packed is not None:
+            items = list(struct.unpack(f"<{math.prod(one.shape)}{ITEM_CODES[one.type]}", one.packed))
+        axis, shape = port.batch_axis, one.shape
+        if not items and len(shape) > 1:  # lists would lose its other axes
+            raise InvalidArgument(f"{one.name}: shape {shape} has an axis of length 0, which is not taken")
+        if axis is None:
+            columns.append([_nested(items, shape)] * rows)
+            continue
+        inner = math.prod(shape[axis + 1 :])
+        items = list(chain.from_iterable(swapped(items, math.prod(shape[:axis]), rows, inner)))
+        size = len(items) // rows
+        shape = shape[:axis] + shape[axis + 1 :]
+        columns.append([_nested(items[at * size : (at + 1) * size], shape) for at in range(rows)])
+    names = [port.name for port in ports]
+    for row in zip(*columns, strict=True):
+        yield dict(zip(names, row, strict=True))
+
+
+def _nested(items: list[Any], shape: Sequence[int]) -> Any:
+    if not shape:
+        return items[0]
+    for n in reversed(shape[1:]):
+        items = [items[at : at + n] for at in range(0, len(items), n)]
+    return items
+
+
+# -- models ----------------------------------------------------------------------------------------
+
+
+def datatype(type_: str) -> str:
+    return DATATYPES.get(type_, "BYTES")
+
+
+def takes_requests(contract: Contract | None) -> bool:
+    """Whether a whole request is one query of the model, and its answer a whole response."""
+    return contract is not None and contract.inputs[0].meaning == "request"
+
+
+def answers_one(contract: Contract) -> bool:
+    """Whether a run answers one query, so that nothing has an axis for queries."""
+    return all(port.batch_axis is None for port in contract.inputs)
+
+
+def shape_of(port: Port) -> list[int]:
+    """-1: any length."""
+    return [-1 if n is None or axis == port.batch_axis else n for axis, n in enumerate(port.shape)]
+
+
+def metadata(route: Route) -> dict[str, Any]:
+    """Raises NotReady where the contract is not known."""
+    contract = route.contract
+    if contract is None:
+        raise NotReady(
+            f"only nodes that hold model {route.model} say what it takes: ask one that `idunno models` names. Predictions "
+            "are answered here, too"
+        )
+    one = answers_one(contract)
+    return {
+        "name": route.model,
+        "versions": [str(route.version)],
+        "platform": "onnx_onnxv1" if contract.kind == "onnx" else contract.kind,
+        **{
+            side: [
+                {"name": port.name, "datatype": datatype(port.type), "shape": [*repeated, *shape_of(port)]}
+                for port, repeated in listed
+            ]
+            for side, listed in (
+                ("inputs", [(port, ()) for port in contract.inputs]),
+                # What belongs to the whole run is answered with each query.
+                ("outputs", [(p, () if one or p.batch_axis is not None else (-1,)) for p in contract.outputs]),
+            )
+        },
+    }

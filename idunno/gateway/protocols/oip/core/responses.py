@@ -1,0 +1,132 @@
+# idunno/gateway/protocols/oip/core/responses.py: a model's outputs as the Open Inference Protocol, version 2,
+# writes them.
+#
+# Rule 1: a tensor is a list in JSON, or follows the JSON as it lies in memory. The client chooses
+#         for each output, or for all.
+from __future__ import annotations
+
+import math
+import struct
+from collections.abc import Callable, Sequence
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.gateway.inference.core.request import Outputs, Route, Tensor
+from idunno.gateway.protocols.oip.core.requests import (
+    ITEM_BYTES,
+    ITEM_CODES,
+    LENGTH,
+    Asked,
+    WantedOutput,
+    answers_one,
+    datatype,
+    no_output,
+    swapped,
+    takes_requests,
+)
+from idunno.models.signature import TEXT, call_timeout_s
+from idunno.models.timeouts import how_to_raise
+
+NO_CLASSES: Final = (
+    "the parameter classification (class_count) is not supported: leave it out, or ask /models/NAME, which answers "
+    "the best labels of a model that has top_k in its .toml"
+)
+_HEADS_MAX: Final = 1000
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class Writer:
+    """Writes the answers of one version of a model."""
+
+    def __init__(self, route: Route) -> None:
+        outputs = route.contract.outputs if route.contract is not None else ()
+        self._axes = {port.name: port.batch_axis for port in outputs if port.batch_axis}
+        self._one = route.contract is not None and answers_one(route.contract)
+        self._whole_of = route.model if takes_requests(route.contract) else ""
+        self._start = b'{"model_name":%b,"model_version":"' % _encode(route.model)
+        call_s = call_timeout_s(route.contract)
+        self._call_us = math.inf if route.contract is None else call_s * 1e6
+        warning = f"a call of this model is ended after {call_s:g} s, before this request's timeout; {how_to_raise('timeout')}"
+        self._warning = b'"parameters":%b,' % _encode({"warning": warning})
+        self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
+
+    def write(self, request: Asked, outputs: Outputs) -> tuple[bytes, int | None]:
+        """The body, and how much of it is JSON if tensors follow. Raises InvalidArgument."""
+        if self._whole_of:
+            return _response(self._whole_of, outputs), None
+        every = request.parameters is not None and request.parameters.get("binary_data_output") is True
+        listed, parts = [], []
+        for wanted in request.outputs or outputs.tensors:
+            for tensor in outputs.tensors:
+                if tensor.name == wanted.name:
+                    break
+            else:
+                raise no_output(wanted.name, [tensor.name for tensor in outputs.tensors])
+            is_binary = every
+            if type(wanted) is WantedOutput and wanted.parameters is not None:
+                if wanted.parameters.get("classification"):  # its client would take the numbers for classes
+                    raise InvalidArgument(NO_CLASSES)
+                is_binary = wanted.parameters.get("binary_data", every) is True  # it overrules what is said of all
+            if self._one:
+                tensor = Tensor(tensor.name, tensor.type, tensor.shape[1:], tensor.data)
+            elif self._axes:
+                tensor = _as_in_model(tensor, self._axes.get(tensor.name, 0))
+            head, items = self._heads.get((tensor.name, tensor.type, tensor.shape)) or self._head(tensor)
+            if is_binary:
+                parts.append(_binary(tensor))
+                listed.append(b'%b"parameters":{"binary_data_size":%d}}' % (head, len(parts[-1])))
+            else:
+                listed.append(b'%b"data":%b}' % (head, _encode(items(tensor.data))))
+        id_ = b"" if request.id is None else b'"id":%b,' % _encode(request.id)
+        timeout_us = request.parameters.get("timeout") if request.parameters else None
+        if isinstance(timeout_us, int) and timeout_us > self._call_us:
+            id_ += self._warning
+        json = b'%b%d",%b"outputs":[%b]}' % (self._start, outputs.version, id_, b",".join(listed))
+        return (b"".join([json, *parts]), len(json)) if parts else (json, None)
+
+    def _head(self, tensor: Tensor) -> tuple[bytes, Callable[[bytes], object]]:
+        """The tensor without its values, and what reads these. Most answers have the same few."""
+        said = {"name": tensor.name, "datatype": datatype(tensor.type), "shape": tensor.shape}
+        if len(self._heads) >= _HEADS_MAX:
+            self._heads.clear()
+        made = self._heads[tensor.name, tensor.type, tensor.shape] = _encode(said)[:-1] + b",", _reader(tensor)
+        return made
+
+
+def _response(model: str, outputs: Outputs) -> bytes:
+    """The response that a model has written itself. Raises ModelFailed."""
+    try:
+        (response,) = msgspec.json.decode(outputs.tensors[0].data, type=list[dict[str, Any]])
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise ModelFailed(f"{model} did not answer with a response: {error}") from error
+    return _encode(response | {"model_name": model, "model_version": str(outputs.version)})
+
+
+def _as_in_model(tensor: Tensor, axis: int) -> Tensor:
+    """The output with its rows on the axis where the model has them."""
+    if not axis or tensor.type not in ITEM_BYTES:
+        return tensor
+    rows, *rest = tensor.shape
+    size = ITEM_BYTES[tensor.type] * math.prod(rest[axis:])
+    data = b"".join(swapped(tensor.data, rows, math.prod(rest[:axis]), size))
+    return Tensor(tensor.name, tensor.type, (*rest[:axis], rows, *rest[axis:]), data)
+
+
+def _reader(tensor: Tensor) -> Callable[[bytes], Sequence[Any]]:
+    """For the values of such a tensor, one after the other. JSON has no NaN and no infinities: they
+    become null."""
+    if tensor.type in ITEM_CODES:
+        return struct.Struct(f"<{len(tensor.data) // ITEM_BYTES[tensor.type]}{ITEM_CODES[tensor.type]}").unpack
+    if tensor.type == TEXT:
+        return msgspec.json.decode
+    return lambda data: [_encode(item).decode() for item in msgspec.json.decode(data)]
+
+
+def _binary(tensor: Tensor) -> bytes:
+    if tensor.type in ITEM_CODES:
+        return tensor.data
+    texts = [str(item).encode() for item in _reader(tensor)(tensor.data)]
+    return b"".join(chain.from_iterable((LENGTH.pack(len(text)), text) for text in texts))

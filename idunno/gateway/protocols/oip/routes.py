@@ -1,0 +1,216 @@
+# idunno/gateway/protocols/oip/routes.py: the Open Inference Protocol, version 2, over HTTP.
+#
+# Rule 1: what clients send decides, not what they say of it: some call all bodies octet-stream, and
+#         others name no type. Only Inference-Header-Content-Length tells JSON from tensors.
+# Rule 2: each success is 200 with a body of JSON. Some clients cannot read an empty one, others
+#         take 204 for a failure.
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, TooLarge
+from idunno.base.tasks import Tasks
+from idunno.base.version import VERSION
+from idunno.gateway.http import encodings
+from idunno.gateway.http.errors import NotImplementedYet
+from idunno.gateway.http.request import JSON, Request
+from idunno.gateway.http.router import Route, liveness
+from idunno.gateway.inference.core import request as prediction
+from idunno.gateway.inference.core.request import Body, Outputs, Packed, parts_of
+from idunno.gateway.protocols.common.models import HttpPrediction, Known, Models, check_serves, when_contract_is_here
+from idunno.gateway.protocols.oip.core import requests as oip
+from idunno.wire.calls import Role
+
+EXTENSIONS: Final = ["binary_tensor_data", "model_repository", "parameters", "statistics"]
+JSON_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Numbers in JSON take up to twenty times their size while they are read."""
+_JSON_SIZE: Final = b"inference-header-content-length"
+_NS: Final = 1_000_000_000
+_UNREAD: Final = Body(b"")
+
+
+class Oip:
+    def __init__(self, models: Models) -> None:
+        self._models, self._tasks = models, Tasks()
+
+    def routes(self) -> Iterator[Route]:
+        yield Route("GET", "/v2", self.server, early=True)
+        yield liveness("/v2/health/live", self.live)
+        yield Route("GET", "/v2/health/ready", self.ready)
+        yield Route("GET", "/v2/models", self.models)
+        yield Route("GET", "/v2/models/stats", self.all_statistics)
+        for model in ("/v2/models/{model}", "/v2/models/{model}/versions/{version}"):
+            yield Route("GET", model, self.model)
+            yield Route("GET", f"{model}/ready", self.model_ready)
+            yield Route("POST", f"{model}/infer", self.infer, Role.USER)
+            yield Route("GET", f"{model}/stats", self.statistics)
+            yield Route("GET", f"{model}/config", self.config)
+        yield Route("POST", "/v2/repository/index", self.index)
+
+    # -- the server --------------------------------------------------------------------------------
+
+    def server(self, request: Request) -> None:
+        _answer(request, {"name": "idunno", "version": VERSION, "extensions": EXTENSIONS})
+
+    def live(self, request: Request) -> None:
+        _answer(request, {"live": True})
+
+    def ready(self, request: Request) -> None:
+        self._models.check_ready(request)
+        _answer(request, {"ready": True, "live": True})
+
+    def models(self, request: Request) -> None:
+        _answer(request, {"models": sorted(self._models.predictions.routes)})
+
+    # -- a model -----------------------------------------------------------------------------------
+
+    def model(self, request: Request, model: str, version: str = "") -> None:
+        route = self._serving(model, version)
+        if route.contract_comes:
+            return when_contract_is_here(request, lambda request: self.model(request, model, version))
+        return _answer(request, oip.metadata(route))
+
+    def model_ready(self, request: Request, model: str, version: str = "") -> None:
+        check_serves(self._serving(model, version))
+        _answer(request, {"name": model, "ready": True})
+
+    def config(self, request: Request, model: str, version: str = "") -> None:
+        raise NotImplementedYet("there is no configuration of Triton's form: see the model's metadata, without /config")
+
+    def infer(self, request: Request, model: str, version: str = "") -> None:
+        number = _version(model, version) if version else 0
+        known = self._models.known(model, number)
+        if known.route.contract_comes:
+            return when_contract_is_here(request, lambda request: self.infer(request, model, version))
+        tensors = _Tensors(self._models, request, known, _UNREAD, version=number, values=False)
+        try:
+            content = tensors.packed_anew(known)
+        except IdunnoError as error:
+            return tensors.failed(error)
+        if content is None:
+            request.left = self._tasks.begin(tensors.submit_when_read(), "large request").cancel
+            return None
+        tensors.content = content
+        return tensors.submit()
+
+    def _serving(self, model: str, version: str) -> prediction.Route:
+        """Raises NotFound for a version that does not serve."""
+        return self._models.known(model, _version(model, version) if version else 0).route
+
+    # -- statistics and repository -----------------------------------------------------------------
+
+    def statistics(self, request: Request, model: str, version: str = "") -> None:
+        _answer(request, {"model_stats": [self._statistics(self._serving(model, version))]})
+
+    def all_statistics(self, request: Request) -> None:
+        routes = self._models.predictions.routes.values()
+        _answer(request, {"model_stats": [self._statistics(route) for route in routes]})
+
+    def _statistics(self, route: prediction.Route) -> dict[str, Any]:
+        found = self._models.known(route.model).figures
+        return {
+            "name": route.model,
+            "version": str(route.version),
+            "last_inference": int((time.time() - self._models.clock() + found.last) * 1000) if found.answered else 0,
+            "inference_count": found.rows,
+            "execution_count": self._models.predictions.load(route.model).batches,
+            "inference_stats": {
+                "success": {"count": found.answered, "ns": int(found.answered_s * _NS)},
+                "fail": {"count": found.failed, "ns": int(found.failed_s * _NS)},
+                "queue": {"count": found.answered, "ns": int(found.waited_s * _NS)},
+                "compute_infer": {"count": found.answered, "ns": int(found.computed_s * _NS)},
+            },
+        }
+
+    def index(self, request: Request) -> None:
+        only_ready = False
+        if request.body.strip():
+            try:
+                only_ready = msgspec.json.decode(request.body, type=_Wanted).ready is True
+            except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+                raise InvalidArgument(f"the body is no JSON object: {error}") from error
+        routes = sorted(self._models.predictions.routes.items())
+        _answer(request, [_listed(route) for _, route in routes if route.state == "deployed" or not only_ready])
+
+
+class _Wanted(msgspec.Struct):
+    """The models that an index should have. What else a client says is passed over."""
+
+    ready: object = False
+
+
+class _Tensors(HttpPrediction):
+    __slots__ = ("_asked", "_json_size")
+
+    def packed_anew(self, known: Known) -> Packed | Body | None:
+        """None: the request is too large to be read while others wait."""
+        body, headers = self.request.body, self.request.headers
+        json_size = self._json_size = _size(headers[_JSON_SIZE]) if _JSON_SIZE in headers else None
+        if len(body) > oip.QUICK_BYTES:
+            if (len(body) if json_size is None else json_size) > JSON_BYTES_MAX:
+                raise TooLarge(
+                    f"more than {JSON_BYTES_MAX >> 20} MiB of JSON are not read at once: send tensors as binary data"
+                )
+            if not known.reader.is_quick(body, json_size):
+                return None if self.content is _UNREAD else super().packed_anew(known)
+        self._asked, content = known.reader.read(body, json_size)
+        if self._asked.parameters is not None:
+            self._take_timeout(self._asked.parameters)
+        return content
+
+    async def submit_when_read(self) -> None:
+        request = self.request
+        try:
+            self._asked, self.content = await self._models.read_large(self.known.route, request.body, self._json_size)
+        except IdunnoError as error:
+            return self.failed(error)
+        request.connection.hold(request, sum(map(len, parts_of(self.content))))
+        self._take_timeout(self._asked.parameters or {})
+        return request.handle(lambda _: self.submit())
+
+    def _take_timeout(self, parameters: dict[str, Any]) -> None:
+        timeout_us = parameters.get("timeout")
+        if isinstance(timeout_us, int) and timeout_us > 0:
+            self.deadline = self._started + min(timeout_us, prediction.DEADLINE_MAX_S * 1e6) / 1e6
+
+    def answer(self, answer: Outputs) -> None:
+        try:
+            known = self.known
+            if answer.version != known.route.version:  # it has rolled meanwhile, or is on trial
+                serving = self._models.known(self.model)
+                known = serving.others.get(answer.version, serving)
+            body, json_size = known.writer.write(self._asked, answer)
+        except IdunnoError as error:
+            return self.request.refuse(error)
+        if json_size is None:
+            if len(body) < encodings.PACKED_BYTES_MIN:
+                return self.request.answer(body)
+            return encodings.answer(self.request, body, JSON)
+        header = b"%b: %d\r\n" % (_JSON_SIZE, json_size)
+        return encodings.answer(self.request, body, b"application/octet-stream", header)
+
+
+def _version(model: str, version: str) -> int:
+    """Raises NotFound."""
+    if not (version.isascii() and version.isdecimal() and len(version) < 10 and int(version)):
+        raise NotFound(f"model {model} has no version {version[:20]!r}: versions are numbers")
+    return int(version)
+
+
+def _size(header: bytes) -> int:
+    if not header.isdigit() or len(header) > 12:
+        raise InvalidArgument(f"Inference-Header-Content-Length is no number: {header[:40].decode(errors='replace')!r}")
+    return int(header)
+
+
+def _listed(route: prediction.Route) -> dict[str, str]:
+    state = "READY" if route.state == "deployed" else "UNAVAILABLE"
+    return {"name": route.model, "version": str(route.version), "state": state, "reason": route.reason}
+
+
+def _answer(request: Request, value: object) -> None:
+    request.answer(msgspec.json.encode(value))

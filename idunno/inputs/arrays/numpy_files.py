@@ -1,0 +1,195 @@
+# idunno/inputs/arrays/numpy_files.py: numpy's .npy and .npz.
+#
+# Rule 1: objects are never unpickled: that would run the sender's code.
+from __future__ import annotations
+
+import io
+import sys
+import zipfile
+import zlib
+from collections.abc import Mapping, Sequence
+from tokenize import TokenError
+from typing import IO, Final
+
+import numpy as np
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, whole
+from idunno.inputs.common.rows import ROWS_MAX, Array, Budget, Chunk
+from idunno.inputs.common.shapes import fitted, is_one
+from idunno.inputs.common.wanted_columns import plain
+from idunno.inputs.tables.objects import Objects
+from idunno.models.columns import listed
+from idunno.models.signature import Contract, Port
+
+_ERRORS: Final = (
+    *(ValueError, OSError, EOFError, SyntaxError, TypeError, OverflowError, RecursionError, KeyError, MemoryError),
+    *(TokenError, zipfile.BadZipFile, zlib.error, NotImplementedError),
+)
+"""What numpy raises for files that are cut off or forged."""
+
+
+class Arrays:
+    """Queries along the first axis of one array, or of one for each input."""
+
+    def __init__(self, arrays: dict[str, Array], contract: Contract) -> None:
+        self.note = ""
+        self._objects: Objects | None = None
+        for name, array in arrays.items():
+            _check(name, array)
+        if len(contract.inputs) == len(arrays) > 1:
+            arrays = _queries_first(arrays, contract.inputs)
+        elif len(contract.inputs) == 1:
+            port = contract.inputs[0]
+            (array,) = arrays.values()
+            if array.dtype.names is None and is_one(array.shape, port.row_shape):
+                arrays = {"": array[np.newaxis]}
+            elif not array.ndim:
+                raise InvalidArgument(f"the array has a single value, the model's input is {port}")
+            else:
+                arrays = _queries_first(arrays, contract.inputs)
+                if port.batch_axis and arrays[""] is array and is_one(array.shape, port.shape):
+                    self.note = f"the first axis of the array was taken for the queries, the model's input is {port}"
+            # Rows of a table are told one by one that they do not fit, as for any other model.
+            are_pictures = port.meaning == "picture" and array.ndim > 2
+            if are_pictures and fitted(arrays[""].shape[1:], port.row_shape) is None:
+                raise InvalidArgument(
+                    f"the array has shape {list(array.shape)}, the model's input is {port}: arrays are taken as they are, so "
+                    "give the pictures themselves"
+                )
+            if array.dtype.kind in "iu" and port.type.startswith("float") and port.meaning == "picture":
+                self.note = "the array's whole numbers were given to the model as they are, not divided by 255"
+        lengths = _lengths(arrays)
+        if len(set(lengths.values())) > 1:
+            raise InvalidArgument(f"the arrays have different numbers of rows: {lengths}")
+        self._arrays, self._count = arrays, min(lengths.values())
+        if not 0 < self._count <= ROWS_MAX:
+            raise InvalidArgument(f"the array has {self._count} rows: 1 to {ROWS_MAX} are read")
+        names = next(iter(arrays.values())).dtype.names
+        if names is not None:
+            self._objects = Objects(_records(next(iter(arrays.values()))[:1]), contract)
+            self.note = self._objects.note
+
+    def count(self) -> int:
+        return self._count
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        ids: list[int | str] = list(range(first, min(last, self._count)))
+        parts = {name: np.asarray(array[first:last]) for name, array in self._arrays.items()}
+        if any(not _is_text(part) for part in parts.values() if part.dtype.kind == "U"):
+            raise InvalidArgument("the array holds characters that do not exist: it is damaged")
+        if self._objects is not None:
+            (part,) = parts.values()
+            return Chunk(ids, [self._objects.query(record) for record in _records(part)])
+        if len(parts) == 1:
+            return Chunk(ids, next(iter(parts.values())))
+        return Chunk(ids, [dict(zip(parts, row, strict=True)) for row in zip(*parts.values(), strict=True)])
+
+    def close(self) -> None:
+        self._arrays = {}
+
+
+def _lengths(arrays: Mapping[str, Array]) -> dict[str, int]:
+    return {name: len(array) if array.ndim else 0 for name, array in arrays.items()}
+
+
+def _queries_first(arrays: dict[str, Array], ports: Sequence[Port]) -> dict[str, Array]:
+    """The arrays with the queries on their first axis. A model may have them on another one, and
+    programs save what they give to it. Raises InvalidArgument if it could be either."""
+    moved = dict(arrays)
+    for port, (name, array) in zip(ports, arrays.items(), strict=True):
+        if port.batch_axis and array.ndim == len(port.shape):
+            moved[name] = np.moveaxis(array, port.batch_axis, 0)
+
+    def fit(some: Mapping[str, Array]) -> bool:
+        rows = (fitted(array.shape[1:], port.row_shape) for port, array in zip(ports, some.values(), strict=True))
+        return len(set(_lengths(some).values())) == 1 and None not in rows
+
+    if all(moved[name] is array for name, array in arrays.items()) or not fit(moved):
+        return arrays
+    if not fit(arrays):
+        return moved
+    if len(ports) > 1:
+        raise InvalidArgument(
+            f"the queries may be on the first axis of each array, or where the model has them: "
+            f"{', '.join(map(str, ports))}. Write one object a query, as .jsonl"
+        )
+    return arrays
+
+
+def _check(name: str, array: Array) -> None:
+    what = f"the array {name}" if name else "the array"
+    kinds = [array.dtype[field].base for field in array.dtype.names] if array.dtype.names else [array.dtype]
+    if any(kind.kind not in "biufUS" for kind in kinds):
+        raise InvalidArgument(f"{what} is of {array.dtype}: only numbers and text are read")
+
+
+def _is_text(array: Array) -> bool:
+    """Whether an array of text has only characters that exist: Python ends at others."""
+    if not array.size or not array.dtype.itemsize:
+        return True
+    codes = np.ascontiguousarray(array).view(np.dtype("u4").newbyteorder(array.dtype.byteorder))
+    return bool(codes.max() <= sys.maxunicode)
+
+
+def _records(array: Array) -> list[object]:
+    """The rows of an array with named fields."""
+    names = array.dtype.names or ()
+    return [dict(zip(names, row, strict=True)) for row in array.reshape(-1).tolist()]
+
+
+def npy(path: str | None, file: IO[bytes], contract: Contract) -> Arrays:
+    """`path`: the array lies in a file of its own, and only what is read gets into memory."""
+    try:
+        if path is None:
+            array = np.load(io.BytesIO(whole(file, "array", "store it unpacked")), allow_pickle=False)
+        else:
+            array = np.load(path, mmap_mode="r", allow_pickle=False)
+    except _ERRORS as error:
+        raise InvalidArgument(f"the input is no .npy array that can be read: {_reason(error)}") from error
+    finally:
+        file.close()
+    return Arrays({"": array}, contract)
+
+
+def npz(file: IO[bytes], contract: Contract) -> Arrays:
+    try:
+        with zipfile.ZipFile(file) as archive:
+            if sum(member.file_size for member in archive.infolist()) > DOCUMENT_BYTES_MAX:
+                raise InvalidArgument(f"the .npz file has more than {DOCUMENT_BYTES_MAX >> 20} MiB: use .npy")
+        file.seek(0)
+        with np.load(file, allow_pickle=False) as content:
+            found = {name: content[name] for name in content.files}
+        if not all(isinstance(array, np.ndarray) for array in found.values()):
+            raise InvalidArgument("the .npz file holds something else than arrays")
+        return Arrays(_chosen(found, contract), contract)
+    except _ERRORS as error:
+        if isinstance(error, InvalidArgument):
+            raise
+        raise InvalidArgument(f"the input is no .npz file that can be read: {_reason(error)}") from error
+    finally:
+        file.close()
+
+
+def _reason(error: Exception) -> str:
+    if "allow_pickle" in str(error) or "Python objects" in str(error):
+        return "it holds Python objects: save numbers (astype(float)) or text (astype(str))"
+    return str(error)
+
+
+def _chosen(arrays: dict[str, Array], contract: Contract) -> dict[str, Array]:
+    """The arrays by the inputs' names, or the only one."""
+    names = [port.name for port in contract.inputs]
+    if len(names) == len(arrays) == 1:
+        return {"": next(iter(arrays.values()))}
+    alike = {plain(name): name for name in arrays}
+    found = {
+        name: arrays[name if name in arrays else alike.get(plain(name), "")]
+        for name in names
+        if name in arrays or plain(name) in alike
+    }
+    if len(found) < len(names):
+        raise InvalidArgument(
+            f"the .npz file has the arrays {listed(list(arrays))}, the model's inputs are {listed(names)}"
+        )
+    return found

@@ -1,0 +1,123 @@
+# idunno/inputs/common/decompression.py: files that are packed, or in another encoding, as UTF-8.
+#
+# Rule 1: what has to be converted is converted while it is read. To go back in it, it is read from
+#         its start again.
+from __future__ import annotations
+
+import codecs
+import io
+import zipfile
+import zlib
+from collections.abc import Callable
+from gzip import BadGzipFile
+from typing import IO, Final, TypeAlias, cast
+
+from idunno.base.errors import InvalidArgument
+
+DOCUMENT_BYTES_MAX: Final = 256 * 1024 * 1024
+"""For a file that must be in memory as a whole."""
+_BOMS: Final = (
+    (codecs.BOM_UTF8, ""),
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # it begins as that of UTF-16
+    (codecs.BOM_UTF32_BE, "utf-32-be"),
+    (codecs.BOM_UTF16_LE, "utf-16-le"),
+    (codecs.BOM_UTF16_BE, "utf-16-be"),
+)
+DAMAGED: Final = (BadGzipFile, zlib.error, EOFError, zipfile.BadZipFile, NotImplementedError)
+"""What packed files raise that are cut off or damaged, also in their middle."""
+_SAMPLE: Final = 64 * 1024
+
+Converter: TypeAlias = Callable[[bytes, bool], bytes]
+"""Converts a piece; the flag says that it is the last one."""
+
+
+def whole(file: IO[bytes], what: str, instead: str) -> bytes:
+    """The rest of a file. Raises InvalidArgument if it is too large."""
+    content = file.read(DOCUMENT_BYTES_MAX + 1)
+    if len(content) > DOCUMENT_BYTES_MAX:
+        raise InvalidArgument(f"the {what} has more than {DOCUMENT_BYTES_MAX >> 20} MiB: {instead}")
+    return content
+
+
+def text(file: IO[bytes]) -> IO[bytes]:
+    """`file` as UTF-8 with lines that end in "\\n", at its first character."""
+    start = file.tell()
+    sample = file.read(_SAMPLE)
+    for bom, encoding in _BOMS:
+        if sample.startswith(bom):
+            file.seek(start + len(bom))
+            return _recoded(file, encoding) if encoding else file
+    file.seek(start)
+    pairs = len(sample) // 2
+    for odd, encoding in ((1, "utf-16-le"), (0, "utf-16-be")):
+        if pairs and sample[odd::2].count(0) * 2 > pairs and not sample[1 - odd :: 2].count(0):
+            return _recoded(file, encoding)
+    if b"\r" in sample and b"\n" not in sample:
+        return _converted(file, lambda: lambda piece, last: piece.replace(b"\r", b"\n"))
+    return file
+
+
+def _recoded(file: IO[bytes], encoding: str) -> IO[bytes]:
+    def make() -> Converter:
+        decoder = codecs.getincrementaldecoder(encoding)()
+
+        def convert(piece: bytes, last: bool) -> bytes:
+            try:
+                return decoder.decode(piece, last).encode()
+            except UnicodeError as error:
+                raise InvalidArgument(f"the input is no text in {encoding.upper()}: {error}") from error
+
+        return convert
+
+    return _converted(file, make)
+
+
+def _converted(file: IO[bytes], make: Callable[[], Converter]) -> IO[bytes]:
+    return cast(IO[bytes], io.BufferedReader(_Converted(file, make), _SAMPLE))
+
+
+class _Converted(io.RawIOBase):
+    def __init__(self, file: IO[bytes], make: Callable[[], Converter]) -> None:
+        self._file, self._start, self._make = file, file.tell(), make
+        self._restart()
+
+    def _restart(self) -> None:
+        self._file.seek(self._start)
+        self._convert = self._make()
+        self._at, self._rest, self._ended = 0, b"", False
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: object) -> int:
+        view = memoryview(buffer)  # type: ignore[arg-type]
+        while not self._rest and not self._ended:
+            piece = self._file.read(_SAMPLE)
+            self._ended = not piece
+            self._rest = self._convert(piece, self._ended)
+        size = min(len(view), len(self._rest))
+        view[:size] = self._rest[:size]
+        self._rest = self._rest[size:]
+        self._at += size
+        return size
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        if whence == io.SEEK_CUR:
+            offset += self._at
+        elif whence != io.SEEK_SET:
+            raise io.UnsupportedOperation("a converted file has no known end")
+        if offset < self._at:
+            self._restart()
+        while self._at < offset and self.read(min(_SAMPLE, offset - self._at)):
+            pass
+        return self._at
+
+    def tell(self) -> int:
+        return self._at
+
+    def close(self) -> None:
+        self._file.close()
+        super().close()

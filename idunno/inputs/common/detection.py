@@ -1,0 +1,79 @@
+# idunno/inputs/common/detection.py: the kind of a job's input, by its name or by its first bytes. Clients
+# name the kind, and workers look again.
+from __future__ import annotations
+
+import re
+from typing import Final
+
+SUFFIXES: Final = {
+    ".zip": "zip",
+    ".tar": "tar",
+    ".tar.gz": "tar",
+    ".tgz": "tar",
+    ".npy": "npy",
+    ".npz": "npz",
+    ".jsonl": "jsonl",
+    ".ndjson": "jsonl",
+    ".json": "json",
+    ".csv": "csv",
+    ".tsv": "csv",
+    ".txt": "csv",  # a table, or a text a line
+    ".xlsx": "sheet",
+    ".xls": "sheet",
+    ".ods": "sheet",
+    ".parquet": "parquet",
+    ".feather": "arrow",
+    ".arrow": "arrow",
+    **dict.fromkeys((".png", ".jpg", ".jpeg", ".bmp", ".gif", ".webp", ".tif", ".tiff", ".heic", ".avif"), "image"),
+}
+PACKED: Final = ".gz"
+"""May follow the suffix of a table."""
+HEAD_BYTES: Final = 512
+"""So many first bytes tell the kind: a tar archive says what it is at byte 257."""
+ARROW_STREAM: Final = b"\xff\xff\xff\xff"
+"""So streams of Arrow begin, which have no index. Hugging Face's datasets are stored so."""
+
+_MAGIC: Final = (
+    (b"PK\x03\x04", "zip"),
+    (b"PK\x05\x06", "zip"),  # an empty zip
+    (b"\x93NUMPY", "npy"),
+    (b"PAR1", "parquet"),
+    (b"ARROW1", "arrow"),
+    (ARROW_STREAM, "arrow"),
+    (b"\xd0\xcf\x11\xe0", "sheet"),  # .xls
+    (b"\x89PNG", "image"),
+    (b"\xff\xd8\xff", "image"),
+    (b"BM", "image"),
+    (b"GIF8", "image"),
+    (b"II*\0", "image"),
+    (b"MM\0*", "image"),
+)
+_CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
+"""Bytes that no text has. The logs of terminals have escapes."""
+
+
+def kind_of_name(name: str) -> str | None:
+    """The kind that the suffix of `name` stands for; None if it is not known."""
+    lower = name.lower()
+    plain = lower.removesuffix(PACKED)
+    kind = next((kind for suffix, kind in SUFFIXES.items() if plain.endswith(suffix)), None)
+    return None if kind == "image" and plain != lower else kind
+
+
+def is_text(head: bytes) -> bool:
+    """Whether a file with these first bytes is text. Many formats are known by a few letters,
+    which texts have too: a table may begin with BMI or PAR1."""
+    return head[:1].isascii() and _CONTROL.search(head) is None
+
+
+def kind_of_bytes(head: bytes) -> str | None:
+    """The kind of a file that begins with these HEAD_BYTES; None if they do not tell."""
+    if is_text(head):
+        return None
+    if head[257:263] == b"ustar\0" or head[257:265] == b"ustar  \0":
+        return "tar"
+    if head[:4] == b"RIFF" and head[8:12] == b"WEBP":
+        return "image"
+    if head[4:8] == b"ftyp" and head[8:12] in (b"heic", b"heix", b"mif1", b"avif"):
+        return "image"
+    return next((kind for magic, kind in _MAGIC if head.startswith(magic)), None)

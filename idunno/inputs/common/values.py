@@ -1,0 +1,177 @@
+# idunno/inputs/common/values.py: numbers and text in the type and shape of a model's input.
+#
+# Rule 1: the input's type decides how a value is read: "007" is text for an input of text, and 7
+#         for one of numbers.
+# Rule 2: numbers are cast, never scaled. A value that the type cannot hold is refused.
+# Rule 3: many rows are read at once. Only if that fails each value is looked at.
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from datetime import date, time, timedelta
+from itertools import chain
+from typing import Any, Final
+
+import numpy as np
+
+from idunno.inputs.common.cells import number
+from idunno.inputs.common.rows import Array
+from idunno.inputs.common.shapes import fitted
+from idunno.models.signature import BYTES, JSON, TEXT, Port
+
+_EXACT: Final = 2**53
+"""Above it a float no longer tells one whole number from the next."""
+
+
+class RowError(Exception):
+    """This row cannot be used; the others can."""
+
+
+def type_of(port: Port) -> np.dtype[Any]:
+    """The type of the arrays for an input."""
+    return np.dtype(object if port.type in (TEXT, JSON, BYTES) else port.type)
+
+
+def fit(shape: tuple[int, ...], port: Port) -> tuple[int, ...]:
+    """The shape that a query's part of `shape` takes in the input. Raises RowError."""
+    found = fitted(shape, port.row_shape)
+    if found is None and port.loose:
+        return shape
+    if found is None:
+        raise RowError(f"has shape {list(shape)}, the model's input is {port}")
+    return found
+
+
+def row(value: object, port: Port) -> Array:
+    """One query's part of an input. Raises RowError."""
+    array = read(value, port)
+    return array.reshape(fit(array.shape, port))
+
+
+def read(value: object, port: Port) -> Array:
+    """`value` (an array, lists, numbers, text) in the input's type. Raises RowError."""
+    try:
+        array: Array = np.asarray(value)
+        if array.dtype.kind in "biuf" and port.type != TEXT:
+            done = cast(array, type_of(port))
+            if done is not None:
+                return done
+        array = np.asarray(value, dtype=object)
+    except (ValueError, TypeError, OverflowError):
+        raise RowError("is a list whose parts have different lengths") from None
+    items = array.reshape(-1).tolist()
+    if port.type != TEXT:
+        return _numbers(items, port).reshape(array.shape)
+    texts = np.empty(len(items), object)
+    texts[:] = [_text(item, port) for item in items]
+    return texts.reshape(array.shape)
+
+
+def cast(array: Array, target: np.dtype[Any]) -> Array | None:
+    """Numbers in another type; None if a value would change by more than rounding."""
+    if array.dtype == target:
+        return array
+    if target.kind == "f":
+        try:
+            with np.errstate(over="raise"):
+                return array.astype(target)
+        except FloatingPointError:
+            return None
+    if not array.size:
+        return array.astype(target)
+    low, high = (0, 1) if target.kind == "b" else (np.iinfo(target).min, np.iinfo(target).max)
+    if array.dtype.kind == "f":
+        low, high = max(low, -_EXACT), min(high, _EXACT)
+        if not np.array_equal(array, np.rint(array)):  # NaN is not equal to itself
+            return None
+    return array.astype(target) if low <= array.min().item() and array.max().item() <= high else None
+
+
+def table(rows: Sequence[Sequence[object]], port: Port, *, written: bool) -> Array | None:
+    """Rows of one length as an array of two axes; None if it takes a look at each value.
+
+    `written`: all cells are text.
+    """
+    target, width = type_of(port), len(rows[0])
+    if target.kind == "O":
+        if not written and not all(type(cell) is str for cell in chain.from_iterable(rows)):
+            return None
+        array = np.empty((len(rows), width), object)
+        array[:] = rows
+        return array
+    try:
+        if not written:
+            array = np.asarray(rows)
+            return cast(array, target) if array.dtype.kind in "biuf" else None
+        if any("_" in cell for cells in rows for cell in cells):  # type: ignore[operator]
+            return None  # only Python takes 1_000 for a number
+        kind: Any = float if target.kind == "f" else int
+        cells = map(kind, chain.from_iterable(rows))
+        array = np.fromiter(cells, np.float64 if kind is float else np.int64, len(rows) * width)
+    except (ValueError, TypeError, OverflowError):
+        return None
+    return cast(array.reshape(-1, width), target)
+
+
+def _text(item: object, port: Port) -> str:
+    """A value as text. Numbers are written as JSON writes them."""
+    if isinstance(item, str):
+        return str(item)  # numpy's own strings are a subclass
+    if item is None:
+        return ""
+    if port.truths and isinstance(item, bool):
+        return port.truths[item]
+    if isinstance(item, int) and not isinstance(item, bool):
+        return str(item)
+    if port.numbers and isinstance(item, float) and item.is_integer():
+        return str(int(item))
+    raise RowError(f"holds {_what(item)}, the model's input is {port}")
+
+
+def _numbers(items: list[object], port: Port) -> Array:
+    """Values of any kind as numbers that the input's type can hold."""
+    target = type_of(port)
+    found = [_number(item, port) for item in items]
+    if target.kind != "f":
+        found = [int(n) if isinstance(n, float) and n.is_integer() and abs(n) <= _EXACT else n for n in found]
+    done = _exactly(found, target)
+    if done is not None:
+        return done
+    for one in found:
+        if _exactly([one], target) is None:
+            what = "an empty value" if one != one else str(one)[:40]
+            raise RowError(f"holds {what}, which {port.type} cannot hold: the model's input is {port}")
+    raise AssertionError("each value fits, and all together do not")
+
+
+def _exactly(numbers: list[int | float], target: np.dtype[Any]) -> Array | None:
+    """As `cast`. A list with one float and large whole numbers must not become floats."""
+    whole = all(isinstance(number, int) for number in numbers)
+    if whole and numbers and target.kind in "iu":  # numpy makes floats of a list of 0 and 2**63
+        low, high = np.iinfo(target).min, np.iinfo(target).max
+        return np.array(numbers, target) if low <= min(numbers) and max(numbers) <= high else None
+    try:
+        array = np.asarray(numbers, np.float64 if target.kind == "f" or not whole else None)
+    except OverflowError:
+        return None
+    return cast(array, target) if array.dtype.kind in "biuf" else None
+
+
+def _number(item: object, port: Port) -> int | float:
+    found = number(item) if isinstance(item, str) else math.nan if item is None else item
+    if isinstance(found, int | float):
+        return found
+    if port.meaning == "picture" and isinstance(item, str):
+        raise RowError(f"holds {_what(item)}, the model takes pictures: give the pictures, not their names")
+    raise RowError(f"holds {_what(item)}, the model's input is {port}")
+
+
+def _what(item: object) -> str:
+    """A value in an error."""
+    if isinstance(item, str):
+        return f"the text {item[:40]!r}"
+    if isinstance(item, date | time | timedelta):
+        return f"the date or time {item}"
+    if isinstance(item, list):
+        return "lists of different lengths"
+    return f"an object with {', '.join(map(str, item))[:80]}" if isinstance(item, dict) else f"{item}"[:40]

@@ -1,0 +1,206 @@
+# idunno/inputs/common/wanted_columns.py: which columns a model wants of a table.
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+from unicodedata import normalize
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.cells import is_number
+from idunno.models.columns import by_place, listed
+from idunno.models.signature import TEXT, TOKENS, Contract, row_size
+
+USUAL: Final = frozenset(
+    (
+        *("text", "texts", "sentence", "sentences", "review", "reviews", "comment", "comments", "message", "messages"),
+        *("content", "title", "question", "tweet", "query", "prompt", "body", "headline", "document", "abstract"),
+        *("summary", "description", "input", "utterance", "feedback", "selftext", "fulltext"),
+    )
+)
+"""Usual names of a column of text."""
+_COUNTS: Final = frozenset(("num", "number", "no", "nr", "n", "count", "total"))
+"""Before such a name they say that it is none: num_comments."""
+_BRACKETS: Final = re.compile(r"\s*[(\[][^)\]]*[)\]]\s*$")
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """The cells of one query, in the order of the model's inputs."""
+
+    model: str  # the inputs, for errors
+    inputs: tuple[str, ...]
+    width: int | None  # how many; None: any number
+    texts: tuple[bool, ...]  # whether each is text; a single one holds for all
+    names: tuple[str, ...] = ()  # (): the columns count by their place
+    unclear: bool = False  # cells in a line do not say where they belong, as with sequences of rows
+
+    @property
+    def one_text(self) -> bool:
+        return self.width in (1, None) and self.texts == (True,) and not self.names
+
+    def is_text(self, place: int) -> bool:
+        return self.texts[0] if len(self.texts) == 1 else self.texts[place]
+
+
+def wanted(contract: Contract) -> Wanted:
+    ports = contract.inputs
+    sizes = [row_size(port) for port in ports]
+    width = None if None in sizes else sum(size or 0 for size in sizes)
+    kinds = {port.type == TEXT for port in ports}
+    texts = tuple(kinds)
+    if len(kinds) > 1:
+        texts = tuple(port.type == TEXT for port, size in zip(ports, sizes, strict=True) for _ in range(size or 1))
+    names: tuple[str, ...] = ()
+    if all(port.columns or (size == 1 and len(ports) > 1) for port, size in zip(ports, sizes, strict=True)):
+        names = tuple(name for port in ports for name in port.columns or (port.name,))
+    model = ", ".join(map(str, ports))
+    unclear = sizes.count(None) > 1 or any(None in port.row_shape and len(port.row_shape) > 1 for port in ports)
+    return Wanted(model, tuple(port.name for port in ports), width, texts, names, unclear)
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """Which columns are read, in the order of the model's inputs, and what the user must hear."""
+
+    places: tuple[int, ...]
+    note: str = ""
+
+
+def find(header: Sequence[str], want: Wanted) -> Found:
+    """The wanted columns among those of a table with names. Raises InvalidArgument."""
+    if want.unclear:
+        check_tokens(header, want.inputs)
+        raise InvalidArgument(
+            f"a table does not say how its cells lie in the model's input: use .jsonl for {want.model}"
+        )
+    if want.names:
+        return Found(_by_name(header, want))
+    if want.width == len(want.inputs) == 1 and len(header) > 1:
+        named = _places(header, spelled).get(spelled(want.inputs[0]), [])
+        if len(named) == 1:
+            others = any(name for name in header if name != header[named[0]])
+            return Found((named[0],), f"the model wants one column: {header[named[0]]} was taken" if others else "")
+    if want.one_text and len(header) > 1:
+        return _text_column(header)
+    if len(header) == want.width and len(header) > 1 and is_index(header[0]) and all(header[1:]):
+        raise InvalidArgument(
+            f"the first column has no name, as an index has none, and the input has {len(header) - 1} others "
+            f"({listed(header[1:])}); the model wants {want.width}: {want.model}. Name that column if the model wants it"
+        )
+    places = tuple(range(len(header)))
+    while len(places) > (want.width or 1) and is_index(header[places[0]]):
+        places = places[1:]
+        if want.width is None:
+            note = "the first column has no name and was passed by"
+            return Found(places, "; ".join(filter(None, (note, by_place(header[1:])))))
+    if want.width not in (None, len(places)):
+        raise InvalidArgument(
+            f"the input has {len(places)} columns ({listed(header)}), the model wants {want.width}: {want.model}. "
+            "Leave the others out, or name the wanted ones in the model's .toml: columns = [...]"
+        )
+    return Found(places, by_place([header[place] for place in places]) if len(places) > 1 else "")
+
+
+def check_tokens(names: Sequence[str], inputs: Sequence[str]) -> None:
+    """Raises InvalidArgument for texts where the model takes what its tokenizer makes of them."""
+    if TOKENS in inputs and TOKENS not in names:
+        has = f"the input has {listed(names)}; " if any(names) else ""
+        raise InvalidArgument(
+            f"{has}the model takes {listed(inputs)}, the numbers that its tokenizer makes of a text: tokenize the texts "
+            "first, and give what the tokenizer returns, as .jsonl"
+        )
+
+
+def is_index(name: str) -> bool:
+    """Whether a first column of this name is one that pandas or R added."""
+    return re.fullmatch(r"(Unnamed: 0(\.\d+)?)?", name.strip()) is not None
+
+
+def plain(name: str) -> str:
+    """A name by its letters and digits alone, without a unit in brackets."""
+    return "".join(filter(str.isalnum, _composed(_BRACKETS.sub("", name) or name)))
+
+
+def spelled(name: str) -> str:
+    """A name with all that it says, however its words are set apart."""
+    return re.sub(r"[\s_.()\[\]-]", "", _composed(name))
+
+
+def _exported(name: str) -> str:
+    """The name that skl2onnx gives to the input for a column: "rate %" is rate__."""
+    return re.sub(r"^(?=\d)|[^\w+]", "_", name)
+
+
+def _composed(name: str) -> str:
+    """In small letters, each of one character: macOS writes an umlaut as a vowel and two points."""
+    return name.casefold() if name.isascii() else normalize("NFC", name.casefold())
+
+
+def _by_name(header: Sequence[str], want: Wanted) -> tuple[int, ...]:
+    """Exactly, or by all that the names say, or without the unit that only one side has."""
+    exact, exported, whole, bare = (_places(header, key) for key in (str, _exported, spelled, plain))
+    asked, asked_bare = (Counter(map(key, want.names)) for key in (spelled, plain))
+    places: list[int] = []
+    lacking: list[str] = []
+    for name in want.names:
+        found = (
+            exact.get(name) or exported.get(name) or (whole.get(spelled(name)) if asked[spelled(name)] == 1 else None)
+        )
+        if not found and asked_bare[plain(name)] == 1:
+            has_unit = _BRACKETS.search(name) is not None
+            found = [at for at in bare.get(plain(name), ()) if not (has_unit and _BRACKETS.search(header[at]))]
+        if not found:
+            lacking.append(name)
+        elif len(found) > 1:
+            raise InvalidArgument(f"the input has several columns that could be {name}: {listed(header)}")
+        else:
+            places.append(found[0])
+    if lacking:
+        raise InvalidArgument(
+            f"the input has no column {listed(lacking)}: it has {listed(header)}; the model wants {listed(want.names, 9)}"
+        )
+    return tuple(places)
+
+
+def _places(header: Sequence[str], key: Callable[[str], str]) -> dict[str, list[int]]:
+    """The columns by what `key` makes of their names."""
+    found: dict[str, list[int]] = {}
+    for place, name in enumerate(header):
+        if key(name):
+            found.setdefault(key(name), []).append(place)
+    return found
+
+
+def names_some(names: Sequence[str], want: Wanted) -> bool:
+    """Whether a record has names that the model wants, so that it is a header."""
+    wanted = set(map(plain, want.names))
+    return any(plain(name) in wanted and not is_number(name) for name in names if plain(name))
+
+
+def is_usual(name: str) -> bool:
+    """Whether a column of this name is one of text."""
+    words = re.sub(r"(?<=[a-z])(?=[A-Z])|[_.-]", " ", name.strip()).casefold().split()
+    return 0 < len(words) < 3 and words[-1] in USUAL and words[0] not in _COUNTS
+
+
+def names_text(word: str, want: Wanted) -> bool:
+    """Whether the first line of texts is the name of their column. "Great content" may be a
+    text."""
+    word = word.strip()
+    return word in want.inputs or (is_usual(word) and len(word.split()) == 1 and word[-1].isalnum())
+
+
+def _text_column(header: Sequence[str]) -> Found:
+    usual = [place for place, name in enumerate(header) if plain(name) == "text"] or [
+        place for place, name in enumerate(header) if is_usual(name)
+    ]
+    if len(usual) != 1:
+        which = "none of them has" if not usual else f"{listed([header[place] for place in usual])} have"
+        raise InvalidArgument(
+            f"the model wants one text, the input has the columns {listed(header)}, and {which} a usual name for it: "
+            "name that column text"
+        )
+    return Found((usual[0],), f"the model wants one text: it was taken from the column {header[usual[0]]!r}")

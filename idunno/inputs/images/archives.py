@@ -1,0 +1,249 @@
+# idunno/inputs/images/archives.py: a single picture, and archives of pictures.
+#
+# Rule 1: pictures come one at a time: memory holds one member, not the archive.
+# Rule 2: jobs of the first release's rules have a query for every member that is not hidden. Others
+#         have one for what was meant as a query (`meant`), with a name that people can read.
+from __future__ import annotations
+
+import struct
+import tarfile
+import zipfile
+import zlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from gzip import BadGzipFile, GzipFile
+from typing import IO, Final, cast
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.archive_names import NUMBERED, PATHS_IN_COMMENTS, wanted
+from idunno.inputs.common.rows import MEMBER_BYTES_MAX, Bad, Budget, Chunk, Picture, QueryId
+from idunno.inputs.images.members import choose, from_tar, from_zip, is_meant, is_table, valid
+
+MEMBERS_MAX: Final = 1_000_000
+"""In an archive: their index takes about 150 MB in the child."""
+TAR_GZ_BYTES_MAX: Final = 8 * 1024**3
+"""A .tar.gz after decompression: it has no index and is read from its start."""
+INDEX_BYTES_MAX: Final = 64 * 1024 * 1024
+"""For a zip's own index, which is read at once: MEMBERS_MAX members with names of 20 bytes."""
+
+_UTF8: Final = 0x800  # the flag of a zip member whose name is UTF-8
+_METHODS: Final = {9: "deflate64", 12: "bzip2", 14: "LZMA", 93: "zstd", 95: "XZ"}
+
+
+class OnePicture:
+    """kind "image": one file, one query."""
+
+    note = ""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+
+    def count(self) -> int:
+        return 1
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        with open(self._path, "rb") as file:
+            content = file.read(MEMBER_BYTES_MAX + 1)
+        if len(content) > MEMBER_BYTES_MAX:
+            return Chunk([0], [Bad(f"has more than {MEMBER_BYTES_MAX} bytes")])
+        return Chunk([0], [Picture(content)])
+
+    def close(self) -> None:
+        return
+
+
+class _BoundedReader:
+    """A file for zipfile and tarfile, with a limit on each read.
+
+    Both read a header or an index at once, however long the archive says that it is.
+    """
+
+    def __init__(self, file: IO[bytes] | GzipFile, what: str) -> None:
+        self._file, self._what = file, what
+
+    def read(self, size: int = -1) -> bytes:
+        if size > INDEX_BYTES_MAX:
+            raise InvalidArgument(f"the {self._what} has a header of {size} bytes: at most {INDEX_BYTES_MAX} are read")
+        return self._file.read(INDEX_BYTES_MAX if size < 0 else size)
+
+    def seek(self, offset: int, whence: int = 0) -> int:
+        if offset > TAR_GZ_BYTES_MAX and isinstance(self._file, GzipFile):
+            raise InvalidArgument(f"the {self._what} expands to more than {TAR_GZ_BYTES_MAX} bytes: use a zip")
+        return self._file.seek(offset, whence)
+
+    def tell(self) -> int:
+        return self._file.tell()
+
+    def seekable(self) -> bool:
+        return True
+
+    def close(self) -> None:
+        return
+
+
+def _bounded(file: IO[bytes] | GzipFile, what: str) -> IO[bytes]:
+    return cast(IO[bytes], _BoundedReader(file, what))
+
+
+def open_zip(file: IO[bytes]) -> zipfile.ZipFile:
+    """The zip archive that `file` holds. Its index is bounded. Raises InvalidArgument."""
+    try:
+        archive = zipfile.ZipFile(_bounded(file, "zip archive"))
+    except InvalidArgument:
+        raise
+    except (zipfile.BadZipFile, NotImplementedError, ValueError, OSError, struct.error) as error:
+        raise InvalidArgument(f"the input is no zip archive, or it is cut off: {error}") from error
+    if len(archive.infolist()) > MEMBERS_MAX:
+        raise InvalidArgument(f"the zip archive has more than {MEMBERS_MAX} members: split it")
+    return archive
+
+
+def only_table(archive: zipfile.ZipFile) -> IO[bytes] | None:
+    """The content of the archive's only file, if that is a table or a text. Raises InvalidArgument
+    if it cannot be unpacked."""
+    files = [member for member in archive.infolist() if is_meant(_readable(member))]
+    if len(files) != 1 or not is_table(files[0].filename):
+        return None
+    if why := _obstacle(files[0]):
+        raise InvalidArgument(f"{_readable(files[0])} in the zip archive {why}")
+    return archive.open(files[0])
+
+
+def _readable(member: zipfile.ZipInfo) -> str:
+    return from_zip(member.filename, is_utf8=bool(member.flag_bits & _UTF8))
+
+
+def _obstacle(member: zipfile.ZipInfo) -> str:
+    """Why the member cannot be unpacked; "": it can."""
+    if member.flag_bits & 0x1:
+        return "is encrypted: pack it without a password"
+    if member.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
+        how = _METHODS.get(member.compress_type, f"method {member.compress_type}")
+        return f"is compressed by {how}, which is not supported: use deflate or none"
+    return ""
+
+
+class ZipArchive:
+    """kind "zip": members stored or deflated. `note` says what was passed by."""
+
+    note = ""
+
+    def __init__(self, path: str, *, meant: bool = False) -> None:
+        self._file = open(path, "rb")  # noqa: SIM115 - closed by close()
+        try:
+            self._zip = open_zip(self._file)
+            members = [member for member in self._zip.infolist() if not member.is_dir()]
+            listed = self._zip.comment == PATHS_IN_COMMENTS  # a list of paths: the user named each of them
+            if not meant:
+                members = [member for member in members if wanted(member.filename)]
+            names = [_readable(member) if meant else valid(member.filename) for member in members]
+            if listed:
+                paths = (member.comment.decode(errors="replace") for member in members)
+                names = [path or name for path, name in zip(paths, names, strict=True)]
+            places: Sequence[int] = range(len(members))
+            if meant and not listed:
+                places, self.note = choose(names)
+        except InvalidArgument:
+            self._file.close()
+            raise
+        ids: Sequence[QueryId] = range(len(names)) if meant and self._zip.comment == NUMBERED else names
+        self._members = [(ids[place], members[place]) for place in places]
+
+    def count(self) -> int:
+        return len(self._members)
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        members = self._members[first:last]
+        return Chunk([name for name, _ in members], (self._one(member, budget) for _, member in members))
+
+    def _one(self, member: zipfile.ZipInfo, budget: Budget) -> Picture | Bad:
+        if why := _obstacle(member):
+            return Bad(why)
+        if member.file_size > MEMBER_BYTES_MAX:
+            return Bad(f"has {member.file_size} bytes, more than {MEMBER_BYTES_MAX}")
+        budget.spend(member.file_size - member.compress_size)
+        try:
+            with self._zip.open(member) as content:
+                # Read no more than the index says, even if the compressed bytes give more.
+                return Picture(content.read(member.file_size))
+        except (zipfile.BadZipFile, zlib.error, EOFError, OSError, NotImplementedError, ValueError) as error:
+            return Bad(f"cannot be read from the archive: {error}")
+
+    def close(self) -> None:
+        self._zip.close()
+        self._file.close()
+
+
+@dataclass(frozen=True, slots=True)
+class _TarMember:
+    name: str
+    offset: int
+    size: int
+
+
+class TarArchive:
+    """kind "tar": plain or gzip. `note` says what was passed by.
+
+    A .tar.gz is unpacked while it is read. To go back in it, it is unpacked from its start again.
+    """
+
+    note = ""
+
+    def __init__(self, path: str, *, meant: bool = False) -> None:
+        self._raw = open(path, "rb")  # noqa: SIM115 - closed by close()
+        try:
+            packed = self._raw.read(2) == b"\x1f\x8b"
+            self._raw.seek(0)
+            self._file: IO[bytes] | GzipFile = GzipFile(fileobj=self._raw) if packed else self._raw
+            self._packed = packed
+            self._members = self._index(meant)
+        except (tarfile.TarError, BadGzipFile, zlib.error, EOFError, OSError, ValueError, OverflowError) as error:
+            self._raw.close()
+            if isinstance(error, InvalidArgument):
+                raise
+            raise InvalidArgument(f"the input is no tar archive, or it is cut off: {error}") from error
+
+    def _index(self, meant: bool) -> list[_TarMember]:
+        members: list[_TarMember] = []
+        with tarfile.open(fileobj=_bounded(self._file, "tar archive"), mode="r:") as archive:
+            seen = 0
+            while (info := archive.next()) is not None:
+                archive.members.clear()  # type: ignore[attr-defined] # tarfile keeps them all: 1 GB for a million
+                seen += 1
+                if info.size < 0:
+                    raise InvalidArgument("the tar archive has a member of negative size")
+                if seen > MEMBERS_MAX:
+                    raise InvalidArgument(f"the archive has more than {MEMBERS_MAX} members: split it")
+                if info.isreg() and (meant or wanted(info.name)):
+                    # The bytes of a sparse member are not contiguous, so it is reported as too
+                    # large.
+                    size = MEMBER_BYTES_MAX + 1 if info.issparse() else info.size
+                    name = from_tar(info.name) if meant else valid(info.name)
+                    members.append(_TarMember(name, info.offset_data, size))
+        if meant:
+            places, self.note = choose([member.name for member in members])
+            members = [members[place] for place in places]
+        return members
+
+    def count(self) -> int:
+        return len(self._members)
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        members = self._members[first:last]
+        return Chunk([m.name for m in members], (self._one(m, budget) for m in members))
+
+    def _one(self, member: _TarMember, budget: Budget) -> Picture | Bad:
+        if member.size > MEMBER_BYTES_MAX:
+            return Bad(f"has {member.size} bytes or is sparse: at most {MEMBER_BYTES_MAX} are read")
+        if self._packed:
+            budget.spend(member.size)
+        try:
+            self._file.seek(member.offset)
+            content = self._file.read(member.size)
+        except (BadGzipFile, zlib.error, EOFError, OSError) as error:
+            return Bad(f"cannot be read from the archive: {error}")
+        return Picture(content) if len(content) == member.size else Bad("is cut off")
+
+    def close(self) -> None:
+        self._file.close()
+        self._raw.close()

@@ -1,0 +1,238 @@
+# idunno/inputs/images/decoding.py: a picture file's bytes -> its pixels, upright, in 8 bits.
+#
+# Rule 1: a picture is decoded as viewers show it: turned as its camera says, on white where it is
+#         transparent, the first frame of an animation, the first page of a TIFF.
+# Rule 2: every file may be hostile. Its size is checked before anything is decoded.
+# Rule 3: what 8 bits cannot say (floating-point values, 32-bit numbers) is refused, not guessed.
+from __future__ import annotations
+
+import io
+import struct
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+import numpy as np
+from PIL import Image, JpegImagePlugin, TiffImagePlugin, UnidentifiedImageError, features
+
+from idunno.inputs.common.values import RowError
+
+PIXELS_MAX: Final = 64 * 1024 * 1024
+"""Of a decoded picture: 192 MB as RGB."""
+JPEG_PIXELS_MAX: Final = 8 * PIXELS_MAX
+"""Of a JPEG that can be decoded at a reduced size: photos of phones have up to 200 million."""
+FORMATS: Final = ("PNG", "JPEG", "WEBP", "GIF", "BMP", "TIFF")
+"""The formats that are tried. Pillow knows forty more, and each is one more decoder to attack."""
+SHARP: Final = 3
+"""A reduced JPEG has at least so many times the pixels an edge that are needed: nobody sees the
+difference."""
+STRIP: Final = 4 * 1024 * 1024
+"""Pixels that are converted at once where a conversion needs several copies."""
+
+Resize: TypeAlias = Callable[[int, int], tuple[int, int]]
+"""The (width, height) that a picture of (width, height) gets."""
+
+_ORIENTATION: Final = 0x0112  # EXIF's tags
+_SUBFILE: Final = 0x00FE
+_PHOTOMETRIC: Final = 0x0106
+_BITS: Final = 0x0102
+_PLANES: Final = 0x011C
+_UPRIGHT: Final = {
+    2: Image.Transpose.FLIP_LEFT_RIGHT,
+    3: Image.Transpose.ROTATE_180,
+    4: Image.Transpose.FLIP_TOP_BOTTOM,
+    5: Image.Transpose.TRANSPOSE,
+    6: Image.Transpose.ROTATE_270,
+    7: Image.Transpose.TRANSVERSE,
+    8: Image.Transpose.ROTATE_90,
+}
+"""EXIF's orientations, and what turns each of them upright."""
+_SIDEWAYS: Final = tuple(_UPRIGHT[n] for n in (5, 6, 7, 8))
+_BROKEN: Final = (
+    OSError,
+    ValueError,
+    SyntaxError,
+    EOFError,
+    IndexError,
+    KeyError,
+    TypeError,
+    OverflowError,
+    RuntimeError,
+    struct.error,
+)
+"""What Pillow's decoders raise for files that are cut off or forged."""
+_OTHERS: Final = (
+    (b"%PDF", "is a PDF: save its pages as PNG"),
+    (b"8BPS", "is a Photoshop document: save it as PNG"),
+    (b"gimp xcf", "is a GIMP document: export it as PNG"),
+    (b"\0\0\0\x0cjP  ", "is JPEG 2000: convert it to JPEG"),
+    (b"\0\0\1\0", "is an icon file: save it as PNG"),
+    (b"II*\0", "is a kind of TIFF that cannot be read: save it as PNG, with 8 or 16 bits"),
+    (b"II+\0", "is a kind of TIFF that cannot be read: save it as PNG, with 8 or 16 bits"),
+    (b"MM\0*", "is a kind of TIFF that cannot be read: save it as PNG, with 8 or 16 bits"),
+    (b"PK\3\4", "is an archive or a document, not a picture"),
+    (b"<svg", "is SVG, a drawing without pixels: save it as PNG"),
+    (b"<?xml", "is XML, perhaps SVG, a drawing without pixels: save it as PNG"),
+)
+"""How files begin that people take for pictures, and what helps."""
+
+
+def decode(content: bytes, mode: str, resize: Resize | None = None) -> Image.Image:
+    """The picture in `mode`, which is L (grey) or RGB.
+
+    One with more than PIXELS_MAX pixels is decoded at a reduced size, if `resize` makes it much
+    smaller anyway. Raises RowError.
+    """
+    try:
+        opened = _open(content)
+        if opened.width * opened.height > PIXELS_MAX:
+            _reduce(opened, content, resize)
+        opened.load()
+        turn, image = _turn(opened), _eight_bits(opened, mode)
+        return image if turn is None else image.transpose(turn)
+    except UnidentifiedImageError:
+        raise RowError(_unreadable(content)) from None
+    except Image.DecompressionBombError:
+        raise RowError(f"has more than {PIXELS_MAX} pixels: make it smaller") from None
+    except _BROKEN as error:
+        raise RowError(f"is a picture that cannot be decoded: {error}") from None
+
+
+def _open(content: bytes) -> Image.Image:
+    if content[4:8] == b"ftyp":  # the container of HEIC and AVIF, and of videos
+        return _open_boxes(content)
+    try:
+        return Image.open(io.BytesIO(content), formats=FORMATS)
+    except Image.DecompressionBombError:
+        if content.startswith(b"\xff\xd8"):  # may be decoded at a reduced size
+            return JpegImagePlugin.JpegImageFile(io.BytesIO(content))
+        raise
+
+
+def _open_boxes(content: bytes) -> Image.Image:
+    brands = content[8 : min(64, int.from_bytes(content[:4], "big"))]
+    if b"avif" in brands or b"avis" in brands:
+        if not features.check("avif"):
+            raise RowError("is AVIF: convert it to JPEG, or install a newer Pillow on the workers")
+        return Image.open(io.BytesIO(content), formats=("AVIF",))
+    if not any(brand in brands for brand in (b"hei", b"hev", b"mif1", b"msf1")):
+        raise RowError("is a video, not a picture")
+    try:
+        import pillow_heif
+    except ImportError:
+        raise RowError("is HEIC: convert it to JPEG, or install idunno[heic] on the workers") from None
+    pillow_heif.register_heif_opener()
+    return Image.open(io.BytesIO(content), formats=("HEIF",))
+
+
+def _reduce(image: Image.Image, content: bytes, resize: Resize | None) -> None:
+    """Have a large JPEG decoded at a half, a quarter or an eighth of its size. Raises RowError if
+    it would still be too large, or not look the same."""
+    width, height = image.size
+    if (
+        isinstance(image, JpegImagePlugin.JpegImageFile)
+        and resize is not None
+        and width * height <= JPEG_PIXELS_MAX
+        and _one_scan(image, content)
+    ):
+        needed = resize(height, width)[::-1] if _turn(image) in _SIDEWAYS else resize(width, height)
+        image.draft(None, (needed[0] * SHARP, needed[1] * SHARP))
+    if image.width * image.height > PIXELS_MAX:
+        raise RowError(f"has {width} x {height} pixels, more than {PIXELS_MAX}: make it smaller")
+
+
+def _one_scan(image: JpegImagePlugin.JpegImageFile, content: bytes) -> bool:
+    """Whether a JPEG can be decoded line by line. In others (progressive ones, or with a scan for
+    each colour) the decoder holds 6 bytes for each pixel, however small the result is."""
+    assert image.fp is not None
+    end = image.fp.tell()  # of the first scan's head, which begins with its number of colours
+    colours = content[end - 4 - 2 * image.layers]
+    return colours == image.layers and not image.info.get("progressive")
+
+
+def _turn(image: Image.Image) -> Image.Transpose | None:
+    """What turns the picture upright."""
+    content = image.info.get("exif")
+    if not content:
+        return None
+    exif = Image.Exif()
+    try:
+        exif.load(content)
+        return _UPRIGHT.get(exif.get(_ORIENTATION, 1))
+    except _BROKEN:  # as viewers do, a picture is taken as it lies if its EXIF is broken
+        return None
+
+
+def _eight_bits(image: Image.Image, mode: str) -> Image.Image:
+    if isinstance(image, TiffImagePlugin.TiffImageFile):
+        _check_tiff(image.tag_v2)
+    if image.mode == "F" or (image.mode == "I" and image.format != "PNG"):
+        kind = "floating-point" if image.mode == "F" else "signed or 32-bit"
+        raise RowError(f"holds {kind} values, whose black and white are unknown: save it with 8 or 16 bits")
+    if image.mode.startswith("I"):
+        return _by_strips(image, _high_byte(image)).convert(mode)
+    clear = image.info.get("transparency")
+    if isinstance(clear, tuple) and max(clear) > 255:  # of a PNG with 16 bits, whose pixels have 8 by now
+        image.info["transparency"] = tuple(value >> 8 for value in clear)
+    if image.has_transparency_data:
+        if image.format == "BMP" and image.getextrema()[-1] == (0, 0):
+            return image.convert("RGB").convert(mode)  # screenshots: the fourth byte is unused
+        return _by_strips(image, _on_white).convert(mode)
+    if image.mode == "LAB":  # becomes nothing but RGB
+        image = image.convert("RGB")
+    return image if image.mode == mode else image.convert(mode)  # which copies it even if it is in that mode
+
+
+def _check_tiff(tags: TiffImagePlugin.ImageFileDirectory_v2) -> None:
+    """Raises RowError for a kind of TIFF that Pillow reads as something else."""
+    if tags.get(_SUBFILE, 0) & 1:
+        raise RowError("begins with a preview, as cameras' raw pictures do: convert it to JPEG")
+    if tags.get(_PLANES) == 2 and max(tags.get(_BITS, (8,))) > 8 and len(tags.get(_BITS, ())) > 1:
+        raise RowError("has 16 bits and a plane for each channel: save it as PNG")
+
+
+def _by_strips(image: Image.Image, convert: Callable[[Image.Image], Image.Image]) -> Image.Image:
+    """`convert` in parts, so that its copies take little memory."""
+    high = max(1, STRIP // image.width)
+    made: Image.Image | None = None
+    for top in range(0, image.height, high):
+        part = convert(image.crop((0, top, image.width, min(top + high, image.height))))
+        made = made or Image.new(part.mode, image.size)
+        made.paste(part, (0, top))
+    assert made is not None, "a picture has at least one line"
+    return made
+
+
+def _high_byte(image: Image.Image) -> Callable[[Image.Image], Image.Image]:
+    """For grey in 16 bits (a TIFF may use 12 of them)."""
+    tags = image.tag_v2 if isinstance(image, TiffImagePlugin.TiffImageFile) else {}
+    shift = 4 if tags.get(_BITS) == (12,) else 8
+    white_is_zero = tags.get(_PHOTOMETRIC) == 0
+    clear = image.info.get("transparency")
+
+    def convert(part: Image.Image) -> Image.Image:
+        values = np.asarray(part)
+        grey = (values >> shift).astype(np.uint8)
+        if white_is_zero:
+            grey = 255 - grey
+        if isinstance(clear, int):
+            grey[values == clear] = 255
+        return Image.fromarray(grey)
+
+    return convert
+
+
+def _on_white(part: Image.Image) -> Image.Image:
+    if part.mode == "La":  # becomes nothing but LA
+        part = part.convert("LA")
+    part = part.convert("RGBA")
+    white = Image.new("RGB", part.size, "white")
+    white.paste(part, (0, 0), part)
+    return white
+
+
+def _unreadable(content: bytes) -> str:
+    begin = content[:16].lstrip()
+    for magic, text in _OTHERS:
+        if begin.startswith(magic):
+            return text
+    return f"is no picture that can be read ({', '.join(FORMATS)}, HEIC)"

@@ -1,0 +1,234 @@
+# idunno/inputs/images/preprocessing.py: a picture -> the row of a model's input, by the contract's
+# PictureRule.
+#
+# Rule 1: the steps are those of the usual image processors (torchvision, Hugging Face), with the
+#         same rounding: a model sees what it was trained on.
+# Rule 2: without a word about pictures the input's shape decides: they are stretched to a fixed
+#         height and width, divided by 255 for floating-point inputs, and left as they are for
+#         integer ones.
+# Rule 3: a rule that cannot fit the input is refused when it is settled, not picture by picture.
+from __future__ import annotations
+
+import math
+from functools import lru_cache, partial
+from typing import Final, TypeAlias
+
+import msgspec
+import numpy as np
+from PIL import Image
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.rows import Array
+from idunno.inputs.common.values import RowError
+from idunno.inputs.images.decoding import PIXELS_MAX, decode
+from idunno.models.signature import RESAMPLES, PictureRule, Port
+
+CHANNELS: Final = {"RGB": 3, "BGR": 3, "L": 1}
+SIDE_MIN: Final = 8
+"""Of a picture in an input without an axis for channels: [N, 4] takes four numbers, not 2 x 2
+pixels."""
+SIDE_MAX: Final = 16_384
+"""Of a prepared picture."""
+
+_Shape: TypeAlias = tuple[str, int | None, int | None, int | None]
+"""How a picture lies in an input: layout, channels, height and width. None: any number."""
+
+
+def default_rule(port: Port) -> PictureRule | None:
+    """How pictures are prepared for `port` if nothing else is said. None: it takes none."""
+    if _shape(port) is None or port.type == "int8":  # 255 does not fit into int8: only a user knows how
+        return None
+    return settle(PictureRule(scale=1 / 255 if port.type.startswith("float") else 1.0), port)
+
+
+def settle(rule: PictureRule, port: Port) -> PictureRule:
+    """`rule` with what it leaves open said by the input's shape.
+
+    Raises InvalidArgument if pictures that are prepared so cannot fit the input.
+    """
+    shape = _shape(port, rule.layout)
+    if shape is None:
+        raise InvalidArgument(f"pictures do not fit the model's input {port}")
+    layout, count, height, width = shape
+    channels = rule.channels or ("L" if count == 1 else "RGB")
+    _check_values(rule, channels)
+    if count not in (None, CHANNELS[channels]):
+        raise InvalidArgument(f"pictures have the channels {channels}, the model's input is {port}")
+    size = rule.size
+    if (rule.shortest_edge or rule.longest_edge or size or rule.letterbox or rule.crop) is None and (height or width):
+        size = (height or 0, width or 0)
+    settled = msgspec.structs.replace(rule, channels=channels, layout=layout, size=size)
+    _check_size(settled, height, width, port)
+    _factors(settled, port)
+    return settled
+
+
+def _check_values(rule: PictureRule, channels: str) -> None:
+    """Raises InvalidArgument for a rule that makes no sense for any input."""
+    if channels not in CHANNELS or rule.resample not in RESAMPLES:
+        known = f"channels are {', '.join(CHANNELS)}, and resample is {', '.join(RESAMPLES)}"
+        raise InvalidArgument(f"a picture's {known}; not {channels[:20]!r} and {rule.resample[:20]!r}")
+    for name, values in (("mean", rule.mean), ("deviation", rule.deviation)):
+        if len(values) not in (0, 1, CHANNELS[channels]) or (name == "deviation" and 0 in values):
+            raise InvalidArgument(f"a picture's {name} has a value other than 0 for each channel, not {list(values)}")
+    edges = rule.shortest_edge or rule.longest_edge
+    if (edges, rule.size, rule.letterbox).count(None) < 2:
+        raise InvalidArgument("pictures are resized in one way: say shortest_edge and longest_edge, size, or letterbox")
+    sides = [rule.shortest_edge, rule.longest_edge, *(rule.letterbox or ()), *(rule.crop or ())]
+    sides += [side or None for side in rule.size or ()] if any(rule.size or (1,)) else [0]
+    if any(side is not None and not 0 < side <= SIDE_MAX for side in sides):
+        raise InvalidArgument(f"a picture's sides are 1 to {SIDE_MAX} pixels long, not {rule}")
+
+
+def _check_size(rule: PictureRule, height: int | None, width: int | None, port: Port) -> None:
+    """Raises InvalidArgument if no picture, or only one of a certain shape, has the input's
+    size."""
+    made = rule.crop or rule.letterbox or rule.size or (0, 0)  # 0: it depends on the picture
+    if any(wanted not in (None, side) for wanted, side in zip((height, width), made, strict=True)):
+        sides = " x ".join(str(side) if side else "any" for side in made)
+        raise InvalidArgument(
+            f"pictures become {sides} pixels (height x width), the model's input is {port}: "
+            f"say size or crop in [picture] of its model.toml"
+        )
+
+
+def _shape(port: Port, layout: str = "") -> _Shape | None:
+    """How a picture lies in the input, which is `layout` if one is given; None: it does not fit."""
+    if not port.type.startswith(("float", "int", "uint")):
+        return None
+    shape = port.row_shape
+    while len(shape) > 3 and shape[0] == 1:  # a batch of one that is a single query
+        shape = shape[1:]
+    match shape:
+        case (1 | 3 | None as channels, height, width) if layout == "CHW":
+            return layout, channels, height, width
+        case (height, width, 1 | 3 | None as channels) if layout == "HWC":
+            return layout, channels, height, width
+        case (1 | 3 as channels, height, width) if not layout:
+            return "CHW", channels, height, width
+        case (height, width, 1 | 3 as channels) if not layout:
+            return "HWC", channels, height, width
+        case (int() as height, int() as width, None) if not layout:
+            return "HWC", None, height, width
+        case (None, height, width) if not layout:
+            return "CHW", None, height, width
+        case (height, width) if layout in ("", "HW") and min(height or SIDE_MIN, width or SIDE_MIN) >= SIDE_MIN:
+            return "HW", 1, height, width
+        case (int() as pixels,) if layout in ("", "flat") and _side(pixels) >= SIDE_MIN:
+            return "flat", 1, _side(pixels), _side(pixels)
+        case _:
+            return None
+
+
+def _side(pixels: int) -> int:
+    """Of a square with so many pixels; 0: there is none."""
+    side = math.isqrt(pixels)
+    return side if side * side == pixels else 0
+
+
+def picture(content: bytes, port: Port, rule: PictureRule) -> Array:
+    """The picture file `content` as one row of `port`.
+
+    Raises RowError, and InvalidArgument for a rule that cannot fit the input.
+    """
+    rule = _settled(rule, port)
+    image = decode(content, "L" if rule.channels == "L" else "RGB", partial(_resized, rule))
+    size = _resized(rule, image.width, image.height)
+    if size[0] * size[1] > PIXELS_MAX:
+        raise RowError(f"has {image.width} x {image.height} pixels and would become {size[0]} x {size[1]}: cut it")
+    if image.size != size:
+        image = image.resize(size, Image.Resampling(RESAMPLES.index(rule.resample)))
+    if rule.letterbox is not None:
+        image = _middle(image, rule.letterbox, rule.fill)
+    if rule.crop is not None:
+        image = _middle(image, rule.crop, 0, down=rule.crop_down)
+    return _row(np.asarray(image), port, rule)
+
+
+def _resized(rule: PictureRule, width: int, height: int) -> tuple[int, int]:
+    """The (width, height) of a picture after the rule's first step."""
+    if rule.size is not None:
+        high, wide = rule.size
+        return wide or max(1, round(width * high / height)), high or max(1, round(height * wide / width))
+    if rule.letterbox is not None:
+        ratio = min(rule.letterbox[0] / height, rule.letterbox[1] / width)
+        return max(1, round(width * ratio)), max(1, round(height * ratio))
+    short, long = float(min(width, height)), float(max(width, height))
+    edge, most = rule.shortest_edge, rule.longest_edge
+    if edge is None and most is None:
+        return width, height
+    if edge is None or (most is not None and long / short * edge > most):
+        assert most is not None
+        exact = most * short / long
+        new_short, new_long = max(1, round(exact)), int(exact * long / short)
+    else:
+        new_short, new_long = edge, int(edge * long / short)
+    return (new_short, new_long) if width <= height else (new_long, new_short)
+
+
+def _middle(image: Image.Image, size: tuple[int, int], fill: int, *, down: bool = False) -> Image.Image:
+    """The middle of the picture, (height, width) large, with `fill` where the picture ends."""
+    height, width = size
+    left, top = _start(image.width - width, down=down), _start(image.height - height, down=down)
+    if image.width >= width and image.height >= height:
+        return image.crop((left, top, left + width, top + height))
+    framed = Image.new(image.mode, (width, height), fill if image.mode == "L" else (fill, fill, fill))
+    framed.paste(image, (-left, -top))
+    return framed
+
+
+def _start(rest: int, *, down: bool) -> int:
+    """Where the middle begins if `rest` pixels are too many; negative: too few. An odd rest is
+    halved as Hugging Face does it (`down`), or as torchvision does."""
+    if down:
+        return rest // 2
+    return round(rest / 2) if rest >= 0 else -(-rest // 2)
+
+
+def _row(pixels: Array, port: Port, rule: PictureRule) -> Array:
+    """The pixels in the input's type, values and layout."""
+    planes = pixels[np.newaxis] if pixels.ndim == 2 else pixels.transpose(2, 0, 1)
+    if rule.channels == "BGR":
+        planes = planes[::-1]
+    factor, offset = _factors(rule, port)
+    if rule.layout == "HWC":
+        planes, factor, offset = planes.transpose(1, 2, 0), factor.reshape(-1), offset.reshape(-1)
+    made = planes.astype(factor.dtype, order="C")
+    made *= factor
+    if rule.mean:
+        made += offset
+    row: Array = made.astype(port.type, copy=False)
+    wanted = port.row_shape
+    row = row.reshape(-1) if rule.layout == "flat" else row[0] if rule.layout == "HW" else row
+    row = row.reshape((1,) * (len(wanted) - row.ndim) + row.shape)
+    if any(n not in (None, m) for n, m in zip(wanted, row.shape, strict=True)):
+        raise RowError(f"is a picture that becomes {list(row.shape)}, the model's input is {port}")
+    return row
+
+
+@lru_cache(maxsize=64)
+def _settled(rule: PictureRule, port: Port) -> PictureRule:
+    return settle(rule, port)
+
+
+@lru_cache(maxsize=64)
+def _factors(rule: PictureRule, port: Port) -> tuple[Array, Array]:
+    """Scale, mean and deviation as one factor and one summand a channel, for planes [C, H, W].
+
+    Raises InvalidArgument if an integer input cannot hold the values.
+    """
+    deviation = np.asarray(rule.deviation or 1.0, np.float64)
+    factor = np.broadcast_to(rule.scale / deviation, CHANNELS[rule.channels])
+    offset = np.broadcast_to(-np.asarray(rule.mean or 0.0, np.float64) / deviation, CHANNELS[rule.channels])
+    if port.type.startswith("float"):
+        kind = "float64" if port.type == "float64" else "float32"
+    else:
+        kind = "int32"
+        ends, limits = np.stack([offset, 255 * factor + offset]), np.iinfo(port.type)
+        whole = np.array_equal(factor, factor.round()) and np.array_equal(offset, offset.round())
+        if not whole or ends.min() < limits.min or ends.max() > limits.max:
+            raise InvalidArgument(
+                f"a picture's values, 0 to 255, are scaled to what {port} cannot hold: leave scale, mean and "
+                "deviation out of [picture] in its model.toml"
+            )
+    return factor.astype(kind).reshape(-1, 1, 1), offset.astype(kind).reshape(-1, 1, 1)

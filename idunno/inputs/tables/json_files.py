@@ -1,0 +1,150 @@
+# idunno/inputs/tables/json_files.py: JSON values line by line, and whole JSON documents.
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from itertools import islice
+from typing import IO, Any, Final
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.decompression import whole
+from idunno.inputs.common.record_file import RecordFile
+from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, Bad, Budget, Chunk
+from idunno.inputs.tables.objects import Objects, rows
+from idunno.models.signature import Contract
+
+HEAD_BYTES: Final = 1024 * 1024
+AT_ONCE_BYTES: Final = 16 * 1024 * 1024
+"""Of lines whose values are in memory together, where they take up to ten times as much. Those of
+more are made one after the other."""
+_BLANKS: Final = re.compile(r"\s*")
+_MEANT: Final = re.compile(rb"""\{|(\[\s*)+([{"']|-?[\d.]+[, ]\s*-?[\d.])|\[[ \r]*\n""")
+"""How a file begins that is meant as JSON, right or wrong. "[deleted]" and "[1] See" begin
+texts."""
+_COMMENTED: Final = re.compile(rb"((//[^\n]*\n|/\*[^\0]*?\*/)\s*)[{\[]")
+
+
+class NotJson(InvalidArgument):
+    """The file is something else."""
+
+
+class JsonLines(RecordFile):
+    """One value a line. Empty lines are passed by."""
+
+    def __init__(self, file: IO[bytes], contract: Contract) -> None:
+        super().__init__(file, file.tell())
+        head: list[object] = []
+        size = 0
+        for line in self._lines(self._at):
+            if line.strip():
+                head.append(_value(line))
+                size += len(line)
+                if len(head) == HEAD_ROWS or size > HEAD_BYTES:
+                    break
+        if not head:
+            raise InvalidArgument("the input has no rows")
+        self._objects = Objects(head, contract)
+        self.note = self._objects.note
+
+    def _records(self, lines: Iterator[bytes]) -> Iterator[bool]:
+        for line in lines:
+            if line.strip():
+                yield True
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        query = self._objects.query
+        lines = list(islice((line for line in self._from(first) if line.strip()), last - first))
+        self._next = (first + len(lines), self._at)
+        values = (query(_value(line)) for line in lines)
+        ids: list[int | str] = list(range(first, first + len(lines)))
+        return Chunk(ids, values if sum(map(len, lines)) > AT_ONCE_BYTES else list(values))
+
+
+def _value(line: bytes) -> Any:
+    try:
+        return msgspec.json.decode(line)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        try:
+            return json.loads(line)  # Python and pandas write NaN, which JSON lacks
+        except (ValueError, RecursionError):
+            return Bad(f"is no JSON: {error}")
+
+
+class JsonDocument:
+    """A file that is one value, or several over many lines."""
+
+    note = ""
+
+    def __init__(self, file: IO[bytes], contract: Contract) -> None:
+        content = whole(file, "JSON document", "save it with one row a line, as .jsonl")
+        values = _values(content)
+        found = rows(values[0], contract) if len(values) == 1 else values
+        if not found:
+            raise InvalidArgument("the input has no rows")
+        objects = Objects(found[:HEAD_ROWS], contract)
+        self.note = objects.note
+        self._rows = [objects.query(value) for value in found]
+        file.close()
+
+    def count(self) -> int:
+        return len(self._rows)
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        values = self._rows[first:last]
+        return Chunk(list(range(first, first + len(values))), values)
+
+    def close(self) -> None:
+        self._rows = []
+
+
+def _values(content: bytes) -> list[Any]:
+    """The values of a document, mostly one. Raises InvalidArgument."""
+    try:
+        return [msgspec.json.decode(content)]
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        pass  # it may have NaN, or several values
+    try:
+        text = content.decode()
+        decoder, at, found = json.JSONDecoder(), _after_blanks(text, 0), []
+        while at < len(text):
+            value, end = decoder.raw_decode(text, at)
+            found.append(value)
+            at = _after_blanks(text, end)
+        return found
+    except (ValueError, RecursionError) as error:
+        raise NotJson(f"the input is no JSON: {error}") from error
+
+
+def _after_blanks(text: str, at: int) -> int:
+    found = _BLANKS.match(text, at)
+    return at if found is None else found.end()
+
+
+def is_meant(sample: bytes) -> bool:
+    """Whether a file that begins so, and is no JSON, has a mistake. Else it is a table or a
+    text."""
+    return _MEANT.match(sample) is not None
+
+
+def check_top(sample: bytes) -> None:
+    """Raises InvalidArgument for what people copy along with JSON. It would pass for a table, or
+    for a text in each line."""
+    if sample.startswith(b"```"):
+        raise InvalidArgument("the input begins with ```, as code in Markdown does: remove its first and last line")
+    if _COMMENTED.match(sample):
+        raise InvalidArgument("the input begins with a comment, which JSON lacks: remove it")
+
+
+def is_lines(file: IO[bytes], *, broken: bool = False) -> bool:
+    """Whether each line is a value of its own. `file` stays where it is. `broken`: the first line
+    may be damaged."""
+    start = file.tell()
+    lines = (line for line in iter(lambda: file.readline(MEMBER_BYTES_MAX), b"") if line.strip())
+    first, second = next(lines, b""), next(lines, b"")
+    file.seek(start)
+    if not second or first.strip() in (b"[", b"{"):
+        return False
+    return not isinstance(_value(first), Bad) or (broken and not isinstance(_value(second), Bad))

@@ -1,0 +1,218 @@
+# idunno/inputs/tables/objects.py: JSON values, and rows of columnar files, as queries.
+#
+# Rule 1: names go before order. The names are those of all objects in the head of the file.
+# Rule 2: names of inputs go before the names in which others wrap their rows, and nesting decides
+#         whether a list is one query or many.
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from operator import itemgetter
+from typing import Any, Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.rows import Bad
+from idunno.inputs.common.shapes import is_one, shape_of
+from idunno.inputs.common.wanted_columns import Wanted, check_tokens, find, spelled, wanted
+from idunno.models.columns import listed
+from idunno.models.signature import Contract, Port, row_size, takes_whole
+
+WRAPPERS: Final = ("instances", "inputs", "data", "rows", "records", "dataframe_records", "dataframe_split")
+"""Keys below which rows lie: of TensorFlow Serving, MLflow, pandas and others."""
+BESIDE: Final = frozenset(
+    ("signature_name", "parameters", "schema", "index", "columns", "names", "name", "count", "total")
+)
+"""What may stand beside them."""
+
+
+class Objects:
+    """Turns the objects of a file into queries: by the inputs' names, or with the wanted cells in
+    their order."""
+
+    def __init__(self, head: Sequence[object], contract: Contract) -> None:
+        self.note = ""
+        self._inputs = tuple(port.name for port in contract.inputs)
+        self._by_input = len(self._inputs) > 1
+        self._whole = takes_whole(contract)
+        if self._whole:
+            return
+        names: dict[str, None] = {}
+        records = [value for value in head if isinstance(value, dict) and value]
+        self._spelled: dict[str, str] = {}  # a name however its words are set apart: the name
+        for record in sorted(records, key=len, reverse=True):  # one that leaves out its gaps says no order
+            names.update(dict.fromkeys(self._respelled(record) if record.keys() - names.keys() else record))
+            if len(names) > len(self._spelled):
+                self._spelled = {spelled(name): name for name in reversed(names)}
+        self._known = tuple(names)
+        self._keys: tuple[str, ...] = self._inputs
+        want = wanted(contract)
+        if not records:
+            return
+        if len(names) == 1 and [port.meaning for port in contract.inputs] == ["picture"]:
+            self._keys = self._known  # as {"b64": ...}: whatever its name, it holds the picture
+        elif not set(self._inputs) <= names.keys():
+            if self._by_input and not want.names:
+                check_tokens(self._known, self._inputs)
+                raise InvalidArgument(
+                    f"the input has {listed(self._known)}, the model's inputs are {listed(self._inputs)}"
+                )
+            self._by_input = False
+            self._keys, self.note = _columns(records, self._known, want)
+        self._get = itemgetter(*self._keys)
+        whole = [record for record in records if all(key in record for key in self._keys)]
+        if whole:  # what only others have may be a wanted name in error
+            self._known = tuple(dict.fromkeys(name for record in whole for name in record))
+
+    def query(self, value: object) -> object:
+        """The value that the model gets for an object; any other value stays as it is."""
+        if self._whole or not isinstance(value, dict):
+            return value
+        try:
+            cells = self._get(value)
+        except (KeyError, AttributeError):
+            value = self._respelled(value)
+            if value.keys() - set(self._known) or not value:
+                return Bad(f"has the fields {listed(list(value))}, the others have {listed(self._known)}")
+            cells = tuple(value.get(key) for key in self._keys)
+            cells = cells[0] if len(self._keys) == 1 else cells
+        if len(self._keys) == 1:
+            return cells
+        return dict(zip(self._inputs, cells, strict=True)) if self._by_input else list(cells)
+
+    def _respelled(self, record: dict[str, Any]) -> dict[str, Any]:
+        """The record with the names of the others, if it has them in another spelling: "Age" for
+        "age"."""
+        found: dict[str, Any] = {}
+        for name, cell in record.items():
+            usual = self._spelled.get(spelled(name), name)
+            found[name if usual in record else usual] = cell
+        return found
+
+
+def _columns(records: Sequence[dict[str, Any]], names: Sequence[str], want: Wanted) -> tuple[tuple[str, ...], str]:
+    """The keys that the model wants, in its order, and a note."""
+    nested = [name for name in names if any(isinstance(record.get(name), list | dict) for record in records)]
+    if nested and not want.names:
+        if len(names) == 1:
+            return tuple(names), ""
+        raise InvalidArgument(
+            f"the input has lists in {listed(nested)} and other fields beside them: leave out what does not belong to "
+            f"{want.model}"
+        )
+    found = find(names, want)
+    return tuple(names[place] for place in found.places), found.note
+
+
+def rows(value: object, contract: Contract) -> list[object]:
+    """The rows of a JSON document. Raises InvalidArgument."""
+    if takes_whole(contract):
+        return _whole_rows(value, contract)
+    if isinstance(value, dict):
+        return _rows_of_object(value, contract)
+    if not isinstance(value, list):
+        return [value]
+    if any(isinstance(item, dict) for item in value):
+        return value
+    if len(contract.inputs) > 1:
+        return value if not value or isinstance(value[0], list) else [value]
+    return [value] if _is_row(value, contract.inputs[0]) else value
+
+
+def _whole_rows(value: object, contract: Contract) -> list[object]:
+    """The same for a model that takes any value. Only one of tables knows how others wrap them."""
+    meaning = contract.inputs[0].meaning
+    if isinstance(value, dict) and meaning == "columns":
+        return _rows_of_object(value, contract)
+    if not isinstance(value, list):
+        return [value]
+    cells = {"columns": (int, float, str, type(None)), "values": ()}.get(meaning, (int, float))
+    return [value] if value and all(isinstance(item, cells) for item in value) else value
+
+
+def _is_row(value: object, port: Port) -> bool:
+    """Whether a value is the part of one query, right or wrong."""
+    size = row_size(port)
+    if size is not None and size > 1 and isinstance(value, list) and all(isinstance(one, int | float) for one in value):
+        return True  # no number alone can be a row, so the error is one of the list's length
+    return is_one(shape_of(value), port.row_shape)
+
+
+def _rows_of_object(value: dict[str, Any], contract: Contract) -> list[object]:
+    ports = contract.inputs
+    if all(port.name in value for port in ports) and not takes_whole(contract):
+        parts = {port.name: value[port.name] for port in ports}
+        if all(isinstance(part, dict) for part in value.values()):
+            return _by_index(value, contract)
+        if all(_is_row(parts[port.name], port) for port in ports):
+            return [parts]
+        return _transposed(parts)
+    for name in WRAPPERS:
+        if name in value and isinstance(value[name], list | dict) and value.keys() - {name} <= BESIDE:
+            inner = value[name]
+            columns = value.get("columns")
+            if isinstance(columns, list) and isinstance(inner, list):
+                names = [".".join(map(str, one)) if isinstance(one, list) else str(one) for one in columns]
+                if any(not isinstance(row, list) or len(row) != len(names) for row in inner):
+                    raise InvalidArgument(f"the input has {len(names)} columns and rows of other lengths")
+                return [dict(zip(names, row, strict=True)) for row in inner]
+            schema = value.get("schema")
+            index = schema.get("primaryKey", []) if isinstance(schema, dict) else []
+            if isinstance(inner, list) and index and all(isinstance(row, dict) for row in inner):
+                return [{name: cell for name, cell in row.items() if name not in index} for row in inner]
+            return rows(inner, contract)
+    kinds = {type(part) for part in value.values()}
+    single = len(ports) == row_size(ports[0]) == 1 and not takes_whole(contract)
+    if single and len(value) > 1 and _counts(list(value)) and not kinds & {dict, list}:
+        return list(value.values())  # one column of pandas, by its index
+    if kinds == {dict}:
+        return _by_index(value, contract)
+    if kinds == {list} and len({len(part) for part in value.values()}) == 1 and len(value) > 1:
+        return _transposed(value)
+    if kinds == {list} and len(value) == 1:
+        (part,) = value.values()
+        if not is_one(shape_of(part), ports[0].row_shape):
+            return _transposed(value)
+    return [value]
+
+
+def _transposed(columns: Mapping[str, Any]) -> list[object]:
+    """Columns as objects, one for each row. Values that are no lists are one row."""
+    if not any(isinstance(part, list) for part in columns.values()):
+        return [dict(columns)]
+    lengths = {name: len(part) if isinstance(part, list) else "is no list" for name, part in columns.items()}
+    if len(set(lengths.values())) > 1:
+        said = ", ".join(f"{name} {length}" for name, length in lengths.items())
+        raise InvalidArgument(f"the columns of the input have different lengths: {said[:200]}")
+    return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
+
+
+def _by_index(value: dict[str, Any], contract: Contract) -> list[object]:
+    """pandas' objects of objects: the rows lie inside of the columns, or the columns in the
+    rows."""
+    want = wanted(contract)
+    inner = list(next(iter(value.values())))
+    if any(not isinstance(part, dict) or part.keys() != set(inner) for part in value.values()):
+        return list(value.values())  # rows by their names, each with its own fields
+    columns = _fits(list(value), want)
+    index = _fits(inner, want)
+    if columns and index:  # both are names, or both are numbers
+        columns, index = not _counts(list(value)) or _counts(inner), not _counts(inner)
+        if columns and index:
+            raise InvalidArgument(
+                f"the input has objects by {listed(list(value))} of objects by {listed(inner)}, and either may be the "
+                "columns: write a list of rows (orient='records')"
+            )
+    if index and not columns:
+        return list(value.values())
+    return [{name: part[row] for name, part in value.items()} for row in inner]
+
+
+def _fits(names: list[str], want: Wanted) -> bool:
+    try:
+        find(names, want)
+    except InvalidArgument:
+        return False
+    return True
+
+
+def _counts(names: list[str]) -> bool:
+    return all(name.isdecimal() for name in names)

@@ -1,0 +1,106 @@
+# idunno/inputs/tables/records.py: tables for a model that does not say the types of its columns.
+#
+# Rule 1: the head of the table settles which columns are text, so all workers of a job read alike.
+#         A column is text if a cell is no number, or has a zero in front, as 01067 has.
+# Rule 2: a row becomes an object by the header's names, and a list if there is no header.
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import IO, Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.cells import TRUTH, is_empty, is_gap, is_number, number
+from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Source, Table
+from idunno.inputs.common.wanted_columns import Wanted, find, is_index, names_some, wanted
+from idunno.inputs.tables.layout import Record, is_blank
+from idunno.models.columns import listed
+from idunno.models.signature import Contract
+
+HEAD_BYTES: Final = 1024 * 1024
+_ZERO_IN_FRONT: Final = re.compile(r"\s*0\d+\s*")
+
+
+class Records:
+    """`reader` opens the table, of which `head` are the first records, for the columns that it
+    gets."""
+
+    def __init__(self, head: Sequence[Record], contract: Contract, reader: Callable[[Wanted], Source]) -> None:
+        self._want = _columns([record for record in head if not is_blank(record)], contract)
+        self._source = reader(self._want)
+        self.note = self._source.note
+
+    def count(self) -> int:
+        return self._source.count()
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        chunk = self._source.read(first, last, budget)
+        assert isinstance(chunk.rows, Table)
+        return Chunk(chunk.ids, [row if isinstance(row, Bad) else self._value(row) for row in chunk.rows.rows])
+
+    def close(self) -> None:
+        self._source.close()
+
+    def _value(self, row: Sequence[object]) -> object:
+        want = self._want
+        cells: list[object] = []
+        for place, cell in enumerate(row):
+            if is_empty(cell) if want.is_text(place) else is_gap(cell):
+                cells.append(None)
+            elif want.is_text(place) or not isinstance(cell, str):
+                cells.append(cell)
+            elif (found := number(cell)) is None:
+                column = want.names[place] if want.names else place + 1
+                return Bad(f"holds the text {cell[:40]!r} in column {column}, where the first rows have numbers")
+            else:
+                cells.append(bool(found) if cell.strip().lower() in TRUTH else found)
+        return dict(zip(want.names, cells, strict=True)) if want.names else cells
+
+
+def _columns(records: Sequence[Record], contract: Contract) -> Wanted:
+    """Raises InvalidArgument."""
+    if not records:
+        raise InvalidArgument("the input has no rows")
+    want = wanted(contract)
+    width = max(map(len, records[: HEAD_ROWS // 20]), key=[len(record) for record in records].count)
+    records = [record for record in records if len(record) == width]  # without titles
+    top = ["" if cell is None else str(cell).strip() for cell in records[0]]
+    named = names_some(top, want) if want.names else not any(map(is_number, top))
+    names, places = want.names, tuple(range(len(want.names) or width))
+    if named and names:
+        places = find(top, want).places
+    elif named:
+        places = tuple(place for place, name in enumerate(top) if name and not (place == 0 and is_index(name)))
+        names = tuple(top[place] for place in places)
+        if len(set(names)) < len(names):
+            raise InvalidArgument(f"several columns have one name ({listed(top)}): give each a name of its own")
+    elif len(places) != width:
+        raise InvalidArgument(f"the input has {width} columns ({listed(top)}), the model wants {listed(names, 9)}")
+    texts = tuple(any(_is_text(record[place]) for record in records[named:]) for place in places)
+    return Wanted(want.model, want.inputs, len(places), texts if len(set(texts)) > 1 else texts[:1], names)
+
+
+def _is_text(cell: object) -> bool:
+    if not isinstance(cell, str):
+        return not (cell is None or isinstance(cell, int | float))
+    return not (is_number(cell) or is_gap(cell)) or _ZERO_IN_FRONT.fullmatch(cell) is not None
+
+
+def head_of_text(file: IO[bytes]) -> list[list[str]]:
+    """The first records of a text table. `file` stays where it is. Raises InvalidArgument."""
+    start = file.tell()
+    lines = [line.decode("utf-8", "replace") for line in file.readlines(HEAD_BYTES)]
+    file.seek(start)
+    try:
+        tables = [list(islice(filter(None, csv.reader(lines, delimiter=one)), HEAD_ROWS)) for one in "\t;|,"]
+    except csv.Error as error:
+        raise InvalidArgument(f"the input is no table that can be read: {error}; save it as .jsonl") from error
+    return max(tables, key=_evenness)
+
+
+def _evenness(records: Sequence[Record]) -> int:
+    """How many records have the most usual number of cells, if that is more than one."""
+    widths = [len(record) for record in records]
+    return max((widths.count(width) for width in set(widths) if width > 1), default=0)

@@ -1,0 +1,250 @@
+# idunno/inputs/tensors/feeds.py: the arrays that a model's inputs get for some queries.
+#
+# Rule 1: rows that lie in one array or table are converted together; only if that fails each row is
+#         looked at. Both ways give the same arrays.
+# Rule 2: a row that cannot be used is a Bad of its own.
+# Rule 3: a missing text becomes the word that the model has for it. In text tables these are the
+#         words that pandas takes for a gap; elsewhere a gap is told from a text.
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+from unicodedata import normalize
+
+import numpy as np
+
+from idunno.inputs.common import values
+from idunno.inputs.common.cells import TRUTH
+from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes
+from idunno.inputs.common.rows import Array, Bad, Chunk, Picture, Table
+from idunno.inputs.common.values import RowError
+from idunno.inputs.images.preprocessing import picture
+from idunno.inputs.tensors import raw_inputs as whole_queries
+from idunno.models.signature import TEXT, Contract, Port, row_size, takes_whole
+from idunno.runtimes.onnx.categories import GAPS
+
+_WHOLE: Final = re.compile(r"(-?\d+)(\.0+)?")
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """Queries whose parts have the same shapes, so that they can be run together."""
+
+    places: Sequence[int]  # in the chunk
+    rows: dict[str, Array]  # by input: one row for each place, on axis 0
+    whole: dict[str, Array]  # by input without a batch axis: the value that all places share
+
+
+def feeds(chunk: Chunk, contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
+    """The queries of `chunk` as arrays, and by their places those that cannot be used."""
+    if takes_whole(contract):
+        places, queries, bad = whole_queries.read(chunk, contract)
+        return [Group(places, {contract.inputs[0].name: queries}, {})] if places else [], bad
+    groups, bad = _feeds(chunk, contract)
+    gaps = GAPS if isinstance(chunk.rows, Table) and chunk.rows.written else frozenset(("",))
+    for port in contract.inputs:
+        if port.missing is not None or port.numbers or port.truths or port.bare:
+            for group in groups:
+                arrays = group.whole if port.batch_axis is None else group.rows
+                arrays[port.name] = _with_words(arrays[port.name], gaps, port)
+    return groups, bad
+
+
+def _with_words(texts: Array, gaps: Collection[str], port: Port) -> Array:
+    """The texts as the model knows them."""
+    cells: list[str] = texts.reshape(-1).tolist()
+    words = {cell: _word(cell, gaps, port) for cell in set(cells)}  # mostly a few
+    if all(cell == word for cell, word in words.items()):
+        return texts
+    made: Array = np.empty(texts.size, object)
+    made[:] = [words[cell] for cell in cells]
+    return made.reshape(texts.shape)
+
+
+def _word(cell: str, gaps: Collection[str], port: Port) -> str:
+    """A cell without what belongs to its table, and with the model's spelling of a gap, of a whole
+    number (1 or 1.0) and of true and false."""
+    if port.bare:
+        cell = normalize("NFC", cell.strip())
+        if cell.startswith('="') and cell.endswith('"'):  # so that Excel keeps the zeros of 01067
+            cell = cell[2:-1]
+    if port.missing is not None and cell in gaps:
+        return port.missing
+    if port.truths and cell.lower() in TRUTH:
+        return port.truths[TRUTH[cell.lower()]]
+    if port.numbers and (found := _WHOLE.fullmatch(cell)):
+        return found[1] + port.numbers.removeprefix("1")
+    return cell
+
+
+def _feeds(chunk: Chunk, contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
+    rows = chunk.rows
+    ports = contract.inputs
+    if isinstance(rows, Table):
+        return _table(rows, contract)
+    if isinstance(rows, np.ndarray | list) and len(rows):
+        together = _together(rows, ports)
+        if together is not None:
+            return [Group(range(len(rows)), together, {})], {}
+    return _one_by_one(enumerate(rows), contract)
+
+
+def _table(table: Table, contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
+    ports = contract.inputs
+    places = [place for place, row in enumerate(table.rows) if not isinstance(row, Bad)]
+    good = [row for row in table.rows if not isinstance(row, Bad)]
+    if good and len(set(map(len, good))) == 1:
+        together = _columns(good, ports, written=table.written)
+        if together is not None:
+            bad = {place: row for place, row in enumerate(table.rows) if isinstance(row, Bad)}
+            return [Group(places, together, {})], bad
+    return _one_by_one(((place, _cells(row, ports)) for place, row in enumerate(table.rows)), contract)
+
+
+def _columns(rows: Sequence[Sequence[object]], ports: Sequence[Port], *, written: bool) -> dict[str, Array] | None:
+    """Rows of one length for all inputs; None if each must be looked at."""
+    found: dict[str, Array] = {}
+    try:
+        for port, part in zip(ports, _parts_of_cells(len(rows[0]), ports), strict=True):
+            cells = rows if len(ports) == 1 else [row[part] for row in rows]
+            array = None if port.batch_axis is None else values.table(cells, port, written=written)
+            if array is None:
+                return None
+            found[port.name] = array.reshape(len(rows), *values.fit(_shape(array.shape[1]), port))
+    except RowError:
+        return None
+    return found
+
+
+def _cells(row: Sequence[object] | Array | Bad, ports: Sequence[Port]) -> object:
+    """A table's row as a query's value."""
+    if isinstance(row, Bad):
+        return row
+    try:
+        parts = _parts_of_cells(len(row), ports)
+    except RowError as error:
+        return Bad(str(error))
+    cells = [row[part] if _shape(part.stop - part.start) else row[part.start] for part in parts]
+    return {port.name: cell for port, cell in zip(ports, cells, strict=True)}
+
+
+def _shape(width: int) -> tuple[int, ...]:
+    """One cell is a value, more are a list."""
+    return () if width == 1 else (width,)
+
+
+def _parts_of_cells(width: int, ports: Sequence[Port]) -> list[slice]:
+    """Which cells of a row belong to which input. One input may take any number."""
+    sizes = [row_size(port) for port in ports]
+    rest = width - sum(size or 0 for size in sizes)
+    if sizes.count(None) > 1 or rest < 0 or (rest and None not in sizes):
+        raise RowError(f"has {width} values, the model's inputs are {', '.join(map(str, ports))}")
+    parts: list[slice] = []
+    at = 0
+    for size in sizes:
+        parts.append(slice(at, at + (rest if size is None else size)))
+        at = parts[-1].stop
+    return parts
+
+
+def _together(rows: Array | list[object], ports: Sequence[Port]) -> dict[str, Array] | None:
+    """Rows of one shape for all inputs; None if each must be looked at."""
+    parts: list[Array | list[object]] = [rows]
+    if isinstance(rows, list) and isinstance(rows[0], dict):
+        names = {port.name for port in ports}
+        if not all(isinstance(row, dict) and row.keys() == names for row in rows):
+            return None
+        parts = [[row[port.name] for row in rows] for port in ports]  # type: ignore[index]
+    if len(parts) != len(ports):
+        return None
+    found: dict[str, Array] = {}
+    for part, port in zip(parts, ports, strict=True):
+        array = None if port.batch_axis is None else _stacked(part, port)
+        if array is None:
+            return None
+        try:
+            found[port.name] = array.reshape(len(rows), *values.fit(array.shape[1:], port))
+        except RowError:
+            return None
+    return found
+
+
+def _stacked(rows: Array | list[object], port: Port) -> Array | None:
+    """Rows of one input as one array in its type; None if each must be looked at."""
+    if port.type == TEXT:
+        if not isinstance(rows, list):
+            return rows.astype(object) if rows.dtype.kind == "U" else None
+        if not all(type(row) is str for row in rows):
+            return None
+        array: Array = np.empty(len(rows), object)
+        array[:] = rows
+        return array
+    try:
+        array = np.asarray(rows)
+    except (ValueError, TypeError, OverflowError):
+        return None
+    return values.cast(array, values.type_of(port)) if array.dtype.kind in "biuf" else None
+
+
+def _one_by_one(rows: Iterable[tuple[int, object]], contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
+    ports = contract.inputs
+    bad: dict[int, Bad] = {}
+    groups: dict[object, tuple[list[int], list[list[Array]]]] = {}
+    for place, value in rows:
+        try:
+            parts = _split(value, ports)
+            arrays = [_array(part, port, contract) for part, port in zip(parts, ports, strict=True)]
+        except RowError as error:
+            bad[place] = Bad(str(error))
+            continue
+        places, members = groups.setdefault(tuple(map(_alike, arrays, ports)), ([], []))
+        places.append(place)
+        members.append(arrays)
+    found = []
+    for places, members in groups.values():
+        columns = dict(zip(ports, zip(*members, strict=True), strict=True))
+        stacked = {port.name: np.stack(column) for port, column in columns.items() if port.batch_axis is not None}
+        whole = {port.name: column[0] for port, column in columns.items() if port.batch_axis is None}
+        found.append(Group(places, stacked, whole))
+    return found, bad
+
+
+def _alike(array: Array, port: Port) -> object:
+    """Arrays for which this is equal may go together."""
+    if port.batch_axis is not None:
+        return array.shape
+    return array.shape, tuple(array.reshape(-1)) if array.dtype.kind == "O" else array.tobytes()
+
+
+def _array(value: object, port: Port, contract: Contract) -> Array:
+    """One query's part of an input. Raises RowError."""
+    if port.meaning == "picture" and isinstance(value, str):
+        with suppress(RowError):  # any other text gets the error of a text
+            if kind_of_bytes((content := whole_queries.from_base64(value))[:HEAD_BYTES]) == "image":
+                value = Picture(content)
+    if not isinstance(value, Picture):
+        return values.row(value, port)
+    if contract.picture is None:
+        refused = contract.sources.get("picture", "") if port.meaning == "picture" else ""
+        raise RowError(f"is a picture, and {refused}" if refused else f"is a picture, the model's input is {port}")
+    return picture(value.content, port, contract.picture)
+
+
+def _split(value: object, ports: Sequence[Port]) -> list[object]:
+    """A query's value, with one part for each input. Raises RowError."""
+    if isinstance(value, Bad):
+        raise RowError(value.error)
+    names = [port.name for port in ports]
+    if isinstance(value, Mapping):
+        if all(name in value for name in names):
+            return [value[name] for name in names]
+        raise RowError(f"has fields {', '.join(map(str, value))}; the model's inputs are {', '.join(names)}")
+    if len(names) == 1:
+        return [value]
+    if isinstance(value, list | np.ndarray) and len(value) and not isinstance(value[0], list | np.ndarray):  # a row
+        return _split(_cells(value, ports), ports)
+    what = "is a picture" if isinstance(value, Picture) else "has one value"
+    raise RowError(f"{what}, the model's inputs are {', '.join(names)}: use an object with these names")

@@ -1,0 +1,123 @@
+# idunno/inputs/tensors/raw_inputs.py: queries for a model that takes them as they come: JSON
+# values, rows with any columns, files or pictures.
+#
+# Rule 1: a query that cannot be used is a Bad of its own.
+# Rule 2: within JSON a file is {"b64": "..."}. Another text stands for its UTF-8, and another value
+#         for its JSON. A picture may be a text in base64 as well.
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable
+from functools import lru_cache, partial
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.rows import Array, Bad, Chunk, Picture, Table
+from idunno.inputs.common.values import RowError
+from idunno.inputs.common.wanted_columns import Wanted, find, wanted
+from idunno.inputs.images.decoding import decode
+from idunno.models.columns import listed
+from idunno.models.signature import Contract
+
+PIXELS_KEPT: Final = 32_000_000
+"""Of the decoded pictures of a chunk: 128 MB. Those after them stay files until the model wants
+them."""
+
+
+def read(chunk: Chunk, contract: Contract) -> tuple[list[int], Array, dict[int, Bad]]:
+    """The places of the queries that can be used, these queries, and the others by their places."""
+    readers: dict[str, Callable[[object], object]] = {
+        "columns": partial(_record, wanted(contract)),
+        "file": _file,
+        "picture": _Pictures().read,
+    }
+    reader = readers.get(contract.inputs[0].meaning, _value)
+    good: dict[int, object] = {}
+    bad: dict[int, Bad] = {}
+    for place, row in enumerate(chunk.rows.rows if isinstance(chunk.rows, Table) else chunk.rows):
+        try:
+            if isinstance(row, Bad):
+                raise RowError(row.error)
+            good[place] = reader(row.tolist() if isinstance(row, np.ndarray | np.generic) else row)
+        except RowError as error:
+            bad[place] = Bad(str(error))
+    rows = _with_all_columns(list(good.values())) if contract.inputs[0].meaning == "columns" else good.values()
+    return list(good), np.fromiter(rows, object, len(good)), bad
+
+
+def _with_all_columns(rows: list[object]) -> list[object]:
+    """A column that only some rows leave out has missing values there, also if each is run
+    alone."""
+    headers = dict.fromkeys(tuple(row) for row in rows if isinstance(row, dict))
+    if len(headers) < 2:
+        return rows
+    empty = dict.fromkeys(name for header in headers for name in header)
+    return [empty | row if isinstance(row, dict) else row for row in rows]
+
+
+def _value(row: object) -> object:
+    if isinstance(row, Picture):
+        raise RowError("is a file or a picture, and the model takes JSON values or the rows of a table")
+    return row
+
+
+def _record(want: Wanted, row: object) -> object:
+    """An object with the columns that the model names. Without names, an object or a list."""
+    if not isinstance(_value(row), dict | list):
+        row = [row]
+    if not want.names:
+        return row
+    if isinstance(row, dict):
+        cells = list(row.values())
+        row = [cells[place] for place in _places(tuple(row), want)]
+    assert isinstance(row, list)
+    if len(row) != len(want.names):
+        raise RowError(f"has {len(row)} values, the model wants {listed(want.names, 9)}")
+    return dict(zip(want.names, row, strict=True))
+
+
+@lru_cache(maxsize=16)
+def _places(names: tuple[str, ...], want: Wanted) -> tuple[int, ...]:
+    try:
+        return find(names, want).places
+    except InvalidArgument as error:
+        raise RowError(str(error).removeprefix("the input ")) from None
+
+
+def _file(row: object) -> bytes:
+    if isinstance(row, Picture):
+        return row.content
+    if isinstance(row, bytes):
+        return row
+    if isinstance(row, dict) and row.keys() == {"b64"}:
+        try:
+            return base64.b64decode("".join(row["b64"].split()), validate=True)
+        except (ValueError, AttributeError):
+            raise RowError("is not a file in base64") from None
+    try:
+        return row.encode(errors="replace") if isinstance(row, str) else msgspec.json.encode(row)
+    except UnicodeEncodeError:
+        raise RowError("has a text with half a character") from None
+
+
+def from_base64(text: str) -> bytes:
+    """The file in a text, which may be a data URL. Raises RowError."""
+    return _file({"b64": text.rpartition("base64,")[2]})
+
+
+class _Pictures:
+    def __init__(self) -> None:
+        self._pixels = 0
+
+    def read(self, row: object) -> object:
+        if isinstance(row, str):
+            row = from_base64(row)
+        if not isinstance(row, Picture | bytes | dict):
+            raise RowError("holds numbers, the model takes pictures: give the pictures' files")
+        content = _file(row)
+        image = decode(content, "RGB")
+        self._pixels += image.width * image.height
+        return image if self._pixels <= PIXELS_KEPT else content

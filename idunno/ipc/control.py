@@ -1,0 +1,153 @@
+# idunno/ipc/control.py: the messages between the agent and a model's child process, over the
+# child's stdin and stdout.
+#
+# Rule 1: a frame is a length (4 bytes, little-endian) and that many bytes of MessagePack, at most
+#         FRAME_BYTES_MAX.
+# Rule 2: one request at a time; each has exactly one answer. The child speaks first, once: Ready.
+#         Only Stop may follow a request before its answer, and has none of its own.
+# Rule 3: bulk data never passes here: inputs and outputs are files, named by path. Only a small
+#         output may be part of the answer.
+# Rule 4: the agent does not trust the child. It kills a child whose answer cannot be decoded.
+from __future__ import annotations
+
+import struct
+from typing import Final, TypeAlias
+
+import msgspec
+
+from idunno.base.errors import DecodeError
+from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.models.signature import Contract
+
+FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The largest frames carry a contract with all its labels."""
+LENGTH: Final = struct.Struct("<I")
+SOURCES_MAX: Final = 2
+"""Inputs that a child keeps open (this job's, and one more), so that no task reads a zip's index
+again."""
+
+
+class Load(msgspec.Struct, frozen=True, tag="load"):
+    folder: str  # absolute; holds the model's files and nothing else
+    runtime: str
+    threads: int
+    contract: Contract | None = None  # None: the child makes it
+    prove: bool = True  # try made-up queries for a new contract
+
+
+class Settle(msgspec.Struct, frozen=True, tag="settle"):
+    """Go on with this contract: another worker or process has settled it."""
+
+    contract: Contract
+
+
+class Count(msgspec.Struct, frozen=True, tag="count"):
+    path: str
+    kind: str
+    rules: str = ""  # of reading; "": the first release's
+
+
+class Run(msgspec.Struct, frozen=True, tag="run"):
+    path: str
+    kind: str
+    first: int  # queries [first, last) of the input
+    last: int
+    out_path: str  # where the child writes the output's JSON lines
+    rules: str = ""  # as the count answered them
+    bad: dict[int, str] = {}  # queries that are not run, with the errors that answer them
+    inline: int = 0  # an output of at most so many bytes comes in the answer, and no file is made
+    more: list[tuple[int, int]] = []  # short tasks of the same input, to be answered along with this one
+    only_timed: bool = False  # the answers are thrown away, so the day's sample must not have these rows
+
+
+class Stop(msgspec.Struct, frozen=True, tag="stop"):
+    """The agent no longer wants the answer to its last Run: end it between two chunks. It is
+    answered at once, by Refused. If its answer is on the way already, this means nothing."""
+
+
+Request: TypeAlias = Load | Settle | Count | Run | Stop
+
+
+class Ready(msgspec.Struct, frozen=True, tag="ready"):
+    """The child has started and imported its runtimes."""
+
+
+class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
+    signature: str  # for users to read: inputs and outputs of the model
+    contract: Contract | None = None
+
+
+class Counted(msgspec.Struct, frozen=True, tag="counted"):
+    queries: int
+    rules: str = ""  # the full ones, by which all tasks of the job are read
+    note: str = ""  # what the user must hear about how the input was read
+
+
+class Ran(msgspec.Struct, frozen=True, tag="ran"):
+    done: int  # queries answered with an output
+    errors: int  # queries answered with an error of their own
+    size: int  # bytes written
+    timing: Timing
+    contract: Contract | None = None  # if the task settled whether queries run together
+    short: list[int] = []  # queries answered with an error because there was no memory for them
+    content: bytes = b""  # the output, if it is inline
+    # The answers to the first tasks of `more`. Those from the first one on that fails, or has too
+    # much output, are missing.
+    more: list[Ran] = []
+
+
+class Refused(msgspec.Struct, frozen=True, tag="refused"):
+    """The request failed, the child lives on. `code` is one of base/errors.py."""
+
+    code: str
+    text: str
+
+
+Answer: TypeAlias = Ready | Loaded | Counted | Ran | Refused
+
+_ENCODER: Final = msgspec.msgpack.Encoder()
+_REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
+_ANSWERS: Final[msgspec.msgpack.Decoder[Answer]] = msgspec.msgpack.Decoder(Answer)
+
+
+def encode(message: Request | Answer) -> bytes:
+    """The message as a frame, its length included."""
+    payload = _ENCODER.encode(message)
+    return LENGTH.pack(len(payload)) + payload
+
+
+def frame_length(head: bytes) -> int:
+    """How many bytes follow the 4 of `head`. Raises DecodeError for none and for too many."""
+    length: int = LENGTH.unpack(head)[0]
+    if not 1 <= length <= FRAME_BYTES_MAX:
+        raise DecodeError(f"a frame has 1 to {FRAME_BYTES_MAX} bytes, this one says {length}")
+    return length
+
+
+def decode_request(payload: bytes) -> Request:
+    try:
+        return _REQUESTS.decode(payload)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise DecodeError(f"{len(payload)} bytes are no request to a child: {error}") from error
+
+
+def decode_answer(payload: bytes) -> Answer:
+    try:
+        return _ANSWERS.decode(payload)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise DecodeError(f"{len(payload)} bytes are no answer of a child: {error}") from error
+
+
+def one_line(text: str, *, characters_max: int = 500) -> str:
+    """`text` as one printable line of bounded length, for errors that quote a text from elsewhere.
+
+    A long text is cut in the middle: an error says what failed at its beginning, and why at its
+    end.
+    """
+    if len(text) > 8 * characters_max:
+        text = f"{text[: 4 * characters_max]} {text[-4 * characters_max :]}"
+    line = " ".join("".join(c if c.isprintable() else " " for c in text).split())
+    if len(line) <= characters_max:
+        return line
+    tail = characters_max // 2
+    return f"{line[: characters_max - tail - 5].rstrip()} ... {line[-tail:].lstrip()}"

@@ -1,0 +1,113 @@
+# idunno/ipc/inference.py: the messages between the gateway and a model's process. They go
+# over a door, a socket pair that the agent makes for each process (doors.py, packets.py).
+#
+# Rule 1: at most one question is with a process. It has exactly one answer, with its id. An answer
+#         with another id belongs to a gateway that has ended, and is passed by.
+# Rule 2: a question holds the requests of several clients. Each of them is refused alone.
+# Rule 3: neither side trusts the other: what comes is decoded by its type, and lengths are checked.
+from __future__ import annotations
+
+from typing import Annotated, Final, TypeAlias
+
+import msgspec
+
+from idunno.base.errors import DecodeError
+
+ROWS_MAX: Final = 4_096
+"""Of one request."""
+AXES_MAX: Final = 64
+"""As in numpy."""
+OUTPUTS_MAX: Final = 10_000
+
+
+class Ask(msgspec.Struct, frozen=True, gc=False, tag="rows"):
+    """Rows as the model's inputs want them. The data has for each input the values of all rows,
+    row-major and little-endian."""
+
+    id: int
+    rules: str
+    """`rules_of` the contract by which the rows were packed."""
+    rows: list[int]
+    """Of each request."""
+    sizes: list[int]
+    """The bytes of each input."""
+    tensors: bool
+    """Whether the outputs come as tensors, not as JSON values."""
+    left_s: float
+    """After this time nobody waits for the answer any more."""
+    apart: bool = False
+    """Whether the asker can read an answer that is `apart`. Earlier releases cannot."""
+
+
+class AskBody(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
+    """Files as the clients sent them, one after another in the data. They are read as a job's
+    inputs are."""
+
+    id: int
+    kind: str
+    sizes: list[int]
+    """The bytes of each request's file."""
+    tensors: bool
+    left_s: float
+    apart: bool = False
+
+
+class Refusal(msgspec.Struct, frozen=True, gc=False):
+    request: int
+    code: str
+    text: str
+
+
+class Output(msgspec.Struct, frozen=True, gc=False):
+    """An output whose values for all rows lie in the data."""
+
+    name: str
+    type: str
+    """One of numpy's names, or "text" or "json": then the data has a JSON list a line, for each
+    row."""
+    shape: Annotated[list[int], msgspec.Meta(max_length=AXES_MAX)]
+    """Of one row's part."""
+    size: Annotated[int, msgspec.Meta(ge=0)]
+    """In bytes."""
+
+
+class Answered(msgspec.Struct, frozen=True, gc=False):
+    """The data has a line of JSON for each row, or the `outputs` one after another."""
+
+    id: int
+    rows: list[Annotated[int, msgspec.Meta(ge=0, le=ROWS_MAX)]]
+    """Of each request; 0 for those that are refused."""
+    took_s: float
+    """Without the wait for a chunk of a task."""
+    refused: list[Refusal] = []
+    outputs: Annotated[list[Output], msgspec.Meta(max_length=OUTPUTS_MAX)] = []
+    notes: dict[int, str] = {}
+    """By request: what its client must know of how its file was read."""
+    died: str = ""
+    """No answer, but the agent's last word: how the process died of a request, with its last
+    lines."""
+    apart: bool = False
+    """Each request that is not refused has `outputs` of its own, since their types or shapes
+    differ."""
+
+
+Question: TypeAlias = Ask | AskBody
+
+_ENCODER: Final = msgspec.msgpack.Encoder()
+_QUESTIONS: Final[msgspec.msgpack.Decoder[Question]] = msgspec.msgpack.Decoder(Question)
+_ANSWERS: Final = msgspec.msgpack.Decoder(Answered)
+encode = _ENCODER.encode
+
+
+def decode_question(head: bytes) -> Question:
+    try:
+        return _QUESTIONS.decode(head)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise DecodeError(f"{len(head)} bytes are no question to a model: {error}") from error
+
+
+def decode_answer(head: bytes) -> Answered:
+    try:
+        return _ANSWERS.decode(head)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise DecodeError(f"{len(head)} bytes are no answer of a model: {error}") from error

@@ -1,0 +1,170 @@
+# idunno/node/admin/adopt.py: `idunno join --adopt`: the directory of another cluster's node
+# becomes that of a new node, which keeps its blocks.
+#
+# Rule 1: nothing of the old identity is used. The node gets another node id, an empty log, and the
+#         new cluster's keys. The old files are put aside.
+# Rule 2: every block is read, because only its content counts. A block whose content does not match
+#         its name goes to quarantine/ before the node reports any block.
+# Rule 3: the node is enrolled first, and its directory is switched after that (identity_switch.py).
+#         If the command is cut off in between, running it again goes on with the same new node.
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from blake3 import blake3
+
+from idunno.base.times import iso_time
+from idunno.consensus.storage.log import Log
+from idunno.coordinator.api import EnrollAnswer
+from idunno.node.admin import identity_switch
+from idunno.node.admin.init_and_join import Newcomer, enroll
+from idunno.node.admin.new_cluster import now_ms
+from idunno.node.admin.recover import locked
+from idunno.node.admin.survivors import blocks_of
+from idunno.node.directory.config import CONFIG_FILE, NodeConfig, load_config, save_config
+from idunno.node.directory.identity import (
+    IDENTITY_FILE,
+    PEERS_FILE,
+    Identity,
+    KnownPeers,
+    encode_peers,
+    load_identity,
+)
+from idunno.node.members.self_fencing import has_left
+from idunno.node.run import run_async
+from idunno.node.system.disk import RealDisk, ThreadOffload, replace_file, sync_directory
+
+NAMES = (IDENTITY_FILE, "log", "ca.pem", "node.pem", "node.key", "cluster.key", PEERS_FILE, CONFIG_FILE)
+READ_BYTES = 1024 * 1024
+
+
+def adopt(
+    address: str,
+    token: str,
+    directory: Path,
+    *,
+    listen: str | None = None,
+    name: str | None = None,
+    advertise: str | None = None,
+    heard: Callable[[int, int], None] = lambda done, total: None,
+    step: identity_switch.Step = identity_switch.quiet,
+) -> dict[str, Any]:
+    """Make the node of `directory` a member of the cluster at `address`. Do not call this in a
+    loop.
+
+    `heard` is called with (blocks read, blocks in all). Returns {cluster, node, name, directory,
+    blocks, quarantined, aside}.
+    Raises Conflict, InvalidArgument, and what joining raises.
+    """
+    with locked([directory]):
+        begun = identity_switch.decided(directory)
+        if begun is not None:
+            identity_switch.finish(directory, step)
+            return _answer(directory, begun, 0, 0)
+        old = load_identity(directory)
+        config = _config(directory, listen, name, advertise)
+        step("enrol")
+        before = "" if has_left(directory) else old.cluster  # a node that has left may come back as a new one
+        newcomer, ca_pem, answer = run_async(enroll(address, token, directory, config, before=before))
+        step("read the blocks")
+        good, bad = count_blocks(directory, heard)
+        parties = [identity_switch.Party(newcomer.node, answer.name)]
+        at = iso_time(now_ms())
+        aside = f"recovered-from-{old.cluster[:8]}-{at[:19].replace(':', '').replace('-', '')}-{secrets.token_hex(2)}"
+        plan = identity_switch.Plan(
+            identity_switch.FORMAT,
+            "adopt",
+            secrets.token_hex(8),
+            answer.cluster,
+            old.cluster,
+            parties,
+            aside,
+            list(NAMES),
+            at,
+        )
+        config = replace(config, name=answer.name)
+        identity_switch.prepare(directory, plan, lambda place: _fill(place, config, newcomer, ca_pem, answer), step)
+        identity_switch.decide(directory, step)
+        identity_switch.finish(directory, step)
+        return _answer(directory, plan, good, bad)
+
+
+def _answer(directory: Path, plan: identity_switch.Plan, good: int, bad: int) -> dict[str, Any]:
+    identity = load_identity(directory)
+    return {
+        "cluster": identity.cluster,
+        "node": identity.node,
+        "name": load_config(directory).name,
+        "directory": str(directory),
+        "blocks": good,
+        "quarantined": bad,
+        "aside": plan.aside,
+    }
+
+
+def _config(directory: Path, listen: str | None, name: str | None, advertise: str | None) -> NodeConfig:
+    config = load_config(directory)
+    return replace(
+        config,
+        listen=config.listen if listen is None else listen,
+        name=config.name if name is None else name,
+        advertise=config.advertise if advertise is None else advertise,
+    )
+
+
+def _fill(place: Path, config: NodeConfig, newcomer: Newcomer, ca_pem: bytes, answer: EnrollAnswer) -> None:
+    files = {
+        "ca.pem": ca_pem,
+        "node.pem": answer.certificate_pem,
+        "node.key": newcomer.key_pem,
+        "cluster.key": answer.cluster_key.hex().encode(),
+        PEERS_FILE: encode_peers(KnownPeers(answer.members)),
+        IDENTITY_FILE: msgspec.json.format(msgspec.json.encode(Identity(1, answer.cluster, newcomer.node))),
+    }
+    for name, content in files.items():
+        replace_file(str(place / name), content)
+    save_config(place, config)
+    asyncio.run(_empty_log(place))
+
+
+async def _empty_log(place: Path) -> None:
+    offload = ThreadOffload(1, "log")
+    try:
+        await Log.create(RealDisk(str(place), offload), None)
+    finally:
+        offload.close()
+
+
+def _is_right(path: Path) -> bool:
+    """Whether the content of a block matches its name. An unreadable block does not."""
+    digest = blake3()
+    try:
+        with open(path, "rb") as file:
+            while piece := file.read(READ_BYTES):
+                digest.update(piece)
+    except OSError:
+        return False
+    return digest.hexdigest() == path.name
+
+
+def count_blocks(directory: Path, heard: Callable[[int, int], None]) -> tuple[int, int]:
+    """Check all blocks, and move bad ones to quarantine/. Returns (good, bad). Raises OSError."""
+    blocks = [directory / "blocks" / block[:2] / block for block, _ in blocks_of(directory)]
+    bad = 0
+    for count, path in enumerate(blocks, 1):
+        if not _is_right(path):
+            quarantine = directory / "quarantine"
+            quarantine.mkdir(mode=0o700, exist_ok=True)
+            os.rename(path, quarantine / path.name)
+            sync_directory(str(quarantine))
+            sync_directory(str(path.parent))
+            bad += 1
+        heard(count, len(blocks))
+    return len(blocks) - bad, bad

@@ -1,0 +1,48 @@
+# idunno/node/admin/background.py: starts the process of one node in the background. Its output
+# goes to a file.
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+FULL_BYTES: Final = 64 * 1024
+"""With less free space than this, a node cannot write the files that it needs to start."""
+
+
+def spawn(node: Path, *options: str, attended: bool = False) -> subprocess.Popen[bytes]:
+    """Run the node of a directory. Signals that a terminal sends do not reach it.
+
+    `attended`: the node stops when its standard input is closed, and so when this process ends for
+    any reason.
+    """
+    options = (*options, "--attended") if attended else options
+    (node / "logs").mkdir(exist_ok=True)
+    with open(node / "logs" / "stderr.log", "ab") as output:
+        return subprocess.Popen(
+            [sys.executable, "-m", "idunno.node", "--quiet", "--dir", str(node), *options],
+            stdin=subprocess.PIPE if attended else subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+            cwd="/",
+        )
+
+
+def last_words(node: Path) -> str:
+    """The last line that the process wrote to standard error, at most 300 characters."""
+    try:
+        with open(node / "logs" / "stderr.log", "rb") as file:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - 4096))
+            lines = [line for line in file.read().decode(errors="replace").splitlines() if line.strip()]
+    except FileNotFoundError:
+        lines = []
+    if lines:
+        return lines[-1][:300]
+    free = shutil.disk_usage(node).free
+    if free < FULL_BYTES:  # there was no room for its output either
+        return f"the disk of {node} is full ({free:,} bytes free); free some space there"
+    return f"it wrote no reason; see {node}/logs/"

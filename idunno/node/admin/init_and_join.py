@@ -1,0 +1,265 @@
+# idunno/node/admin/init_and_join.py: makes a node's directory, and joins a cluster with it.
+# run.py runs the node.
+#
+# Rule 1: these functions are synchronous and have their own event loop. The command line calls
+#         them, one at a time.
+# Rule 2: the identity is written last, so that a half-made directory can be made again. A join that
+#         was cut off goes on with the key and the node id that it began with, because the cluster
+#         may know them already, and then their name is taken.
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Unauthenticated
+from idunno.base.ids import NodeId, check_label
+from idunno.base.version import VERSION
+from idunno.consensus.storage.log import Log
+from idunno.coordinator.api import ENROLL, HELLO, Enroll, EnrollAnswer, Hello, MemberAddress
+from idunno.coordinator.state_machine.schema.commands import FORMAT, Entry, Genesis, encode_entry
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, NodeRecord, TokenRecord
+from idunno.coordinator.state_machine.voter_policy import voters_of
+from idunno.node.directory.config import NodeConfig, parse_address
+from idunno.node.directory.identity import (
+    Identity,
+    KnownPeers,
+    Secrets,
+    check_empty,
+    load_identity,
+    make_directory,
+    new_node_id,
+    write_identity,
+)
+from idunno.node.run import run_async
+from idunno.node.services.address_check import NONCE_BYTES, check_reachable
+from idunno.node.system.disk import RealDisk, ThreadOffload, replace_file
+from idunno.wire.calls import Role
+from idunno.wire.certificates import client_context, fingerprint, make_ca, make_key_and_csr, sign
+from idunno.wire.rpc import connect_tcp
+from idunno.wire.tokens import make_token, parse_token
+
+FIRST_TOKEN_S: Final = 7 * 86_400
+"""How long the token that `init` prints is valid: long enough to carry it to the other machines,
+short enough that it may be forgotten."""
+JOIN_TIMEOUT_S: Final = 30.0
+JOINING_FILE: Final = "joining.json"
+
+
+def make_cluster(directories: list[Path], configs: list[NodeConfig]) -> dict[str, str]:
+    """Make a new cluster: its CA, its first nodes, and a token to join. Returns {cluster, token}.
+
+    The first `voters_of(n)` nodes vote from the beginning. Entry 1, the genesis, has the same bytes
+    in the log of each of them.
+    """
+    for directory in directories:
+        check_empty(directory)
+    ca_pem, ca_key_pem = make_ca()
+    cluster, cluster_key = secrets.token_hex(16), secrets.token_bytes(32)
+    now_ms = int(time.time() * 1000)
+    text, token_id, secret_hash = make_token(fingerprint(ca_pem))
+    voters = voters_of(len(configs))
+    made: list[tuple[NodeRecord, Secrets]] = []
+    for place, config in enumerate(configs):
+        node = new_node_id()
+        key_pem, csr_pem = make_key_and_csr(node)
+        certificate_pem = sign(ca_pem, ca_key_pem, csr_pem, common_name=node, role=Role.NODE)
+        record = NodeRecord(
+            node=node,
+            name=config.name,
+            address=config.address,
+            fingerprint=fingerprint(certificate_pem),
+            voter=place < voters,
+            slots=config.slots or 1,  # the node says how many when it starts
+            zone=config.zone,
+            software=VERSION,
+            since_ms=now_ms,
+        )
+        held = Secrets(ca_pem, certificate_pem, key_pem, cluster_key, ca_key_pem if record.voter else None)
+        made.append((record, held))
+    records = tuple(record for record, _ in made)
+    token = TokenRecord(
+        token=token_id,
+        role="node",
+        secret_hash=secret_hash,
+        expires_ms=now_ms + FIRST_TOKEN_S * 1000,
+        created_by="init",
+    )
+    genesis = Genesis(
+        cluster=cluster, nodes=records, cluster_key=cluster_key, tokens=(token,), machine_version=MACHINE_VERSION
+    )
+    entry = Entry(format=FORMAT, stamp_ms=now_ms, actor="init", role="node", request="", command=genesis)
+    payload = encode_entry(entry)
+    peers = KnownPeers([_address(record) for record in records])
+    for directory, config, (record, held) in zip(directories, configs, made, strict=True):
+        make_directory(directory, config, held, peers)
+        run_async(_create_log(directory, payload if record.voter else None))
+    # The directories count only from here on: a crash before this line leaves nothing that could
+    # run.
+    for directory, (record, _) in zip(directories, made, strict=True):
+        write_identity(directory, Identity(1, cluster, record.node))
+    return {"cluster": cluster, "token": text}
+
+
+def _address(record: NodeRecord) -> MemberAddress:
+    return MemberAddress(record.node, record.name, record.address, record.fingerprint, record.voter)
+
+
+async def _create_log(directory: Path, payload: bytes | None) -> None:
+    """Make a log that begins with the genesis, or an empty one that the leader will fill."""
+    offload = ThreadOffload(1, "log")
+    try:
+        disk = RealDisk(str(directory), offload)
+        for entry in await disk.list("log"):  # left by an attempt that did not write its identity
+            await disk.remove(f"log/{entry.name}")
+        await Log.create(disk, payload)
+    finally:
+        offload.close()
+
+
+def init(directory: Path, listen: str, name: str | None = None, advertise: str = "") -> dict[str, str]:
+    """Make a new cluster of this one node. Returns {cluster, node, name, token, address,
+    directory}."""
+    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise)
+    made = make_cluster([directory], [config])
+    node = load_identity(directory).node
+    return {**made, "node": node, "name": config.name, "address": config.address, "directory": str(directory)}
+
+
+def join(
+    address: str, token: str, directory: Path, listen: str, name: str | None = None, advertise: str = ""
+) -> dict[str, str]:
+    """Make `directory` a member of the cluster at `address`. Returns {cluster, node, name,
+    directory}."""
+    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise)
+    check_empty(directory)
+    return run_async(_join(address, token, directory, config))
+
+
+class Newcomer(msgspec.Struct, frozen=True):
+    """`joining.json`: the identity that a join under way has chosen for the new node."""
+
+    ca_fingerprint: bytes
+    node: NodeId
+    key_pem: bytes
+    csr_pem: bytes
+
+
+def _newcomer(directory: Path, ca_fingerprint: bytes) -> Newcomer:
+    """The node that an interrupted join to that cluster began with, or else a new one.
+
+    It is on disk before the cluster hears of it.
+    """
+    path = directory / JOINING_FILE
+    try:
+        before = msgspec.json.decode(path.read_bytes(), type=Newcomer)
+        if before.ca_fingerprint == ca_fingerprint:
+            return before
+    except (FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
+        pass  # then the cluster cannot know of a node either
+    node = new_node_id()
+    key_pem, csr_pem = make_key_and_csr(node)
+    made = Newcomer(ca_fingerprint, node, key_pem, csr_pem)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    replace_file(str(path), msgspec.json.encode(made))
+    return made
+
+
+@contextmanager
+def _begun(directory: Path, ca_fingerprint: bytes) -> Iterator[Newcomer]:
+    """Give the node of `_newcomer`, for the request that enrols it.
+
+    If the request is refused, the cluster does not know the node, and the files that were made here
+    are deleted again.
+    """
+    had_directory, had_newcomer = directory.exists(), (directory / JOINING_FILE).exists()
+    try:
+        yield _newcomer(directory, ca_fingerprint)
+    except IdunnoError as error:
+        if not error.may_have_happened and not had_newcomer:
+            (directory / JOINING_FILE).unlink(missing_ok=True)
+            if not had_directory:
+                directory.rmdir()
+        raise
+
+
+async def _join(address: str, token: str, directory: Path, config: NodeConfig) -> dict[str, str]:
+    newcomer, ca_pem, answer = await enroll(address, token, directory, config)
+    config = replace(config, name=answer.name)  # the name that it got at the first attempt to join
+    held = Secrets(ca_pem, answer.certificate_pem, newcomer.key_pem, answer.cluster_key)
+    make_directory(directory, config, held, KnownPeers(answer.members))
+    await _create_log(directory, None)
+    write_identity(directory, Identity(1, answer.cluster, newcomer.node))
+    (directory / JOINING_FILE).unlink()
+    return {"cluster": answer.cluster, "node": newcomer.node, "name": config.name, "directory": str(directory)}
+
+
+async def enroll(
+    address: str, token: str, directory: Path, config: NodeConfig, *, before: str = ""
+) -> tuple[Newcomer, bytes, EnrollAnswer]:
+    """Enrol a new node. Returns the node, the cluster's CA, and the cluster's answer.
+
+    `before` is the cluster that the directory belonged to. It must be another one (Conflict).
+    Raises DeadlineExceeded; after that, join again with the same directory.
+    """
+    try:
+        async with asyncio.timeout(JOIN_TIMEOUT_S):
+            return await _enroll(address, token, directory, config, before)
+    except TimeoutError:
+        raise DeadlineExceeded(
+            f"{address} did not let this node in within {JOIN_TIMEOUT_S:g} s; join again with the same --dir"
+        ) from None
+
+
+async def _enroll(
+    address: str, token: str, directory: Path, config: NodeConfig, before: str
+) -> tuple[Newcomer, bytes, EnrollAnswer]:
+    parsed = parse_token(token)
+    host, port = parse_address(address)
+    # The first answer is not trusted. It only brings the CA, which must have the fingerprint that
+    # the token carries.
+    first = await connect_tcp(host, port, client_context(None, None, None), expect=None, timeout_s=10.0)
+    try:
+        hello = await first.call(HELLO, Hello(), timeout_s=10.0)
+    finally:
+        await first.close()
+    if fingerprint(hello.ca_pem) != parsed.ca_fingerprint:
+        raise Unauthenticated(f"{address} does not belong to the cluster that this token is for: check the address")
+    if before and hello.cluster == before:  # a node that has only just started does not know its cluster yet
+        raise Conflict(
+            f"{directory} already belongs to this cluster, {before[:8]}: start it with "
+            f"`idunno node run --dir {directory}`"
+        )
+    second = await connect_tcp(host, port, client_context(None, None, hello.ca_pem), expect=None, timeout_s=10.0)
+    try:
+        nonce = secrets.token_bytes(NONCE_BYTES)
+        await check_reachable(second, token=token, listen=config.listen, address=config.address, nonce=nonce)
+        with _begun(directory, parsed.ca_fingerprint) as newcomer:
+            request = Enroll(
+                token=token,
+                csr_pem=newcomer.csr_pem,
+                name=config.name,
+                node=newcomer.node,
+                address=config.address,
+                slots=config.slots or 1,  # the node says how many when it starts
+                zone=config.zone,
+                software=VERSION,
+            )
+            answer = await second.call(ENROLL, request, timeout_s=20.0)
+    finally:
+        await second.close()
+    return newcomer, hello.ca_pem, answer
+
+
+def default_name(listen: str) -> str:
+    import socket
+
+    _, port = parse_address(listen)
+    return check_label("node", f"{socket.gethostname().split('.')[0][:50]}-{port}")

@@ -1,0 +1,242 @@
+# idunno/node/admin/restore.py: `idunno restore`: a backup's metadata becomes the first state of a
+# cluster that is empty and stopped.
+#
+# Rule 1: the whole file is read and checked before a byte is written anywhere.
+# Rule 2: the target is a new directory, or all directories of a cluster that is empty. Anything
+#         else is a Conflict, which names what is there. The directories are switched as in a
+#         recovery: all or none, and a restore that was cut off by a crash is finished by the next
+#         run.
+# Rule 3: the new cluster has an identity of its own, even when the backup's users may use it.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO, Any
+
+import msgspec
+
+from idunno.base.errors import Conflict, Corrupt, DecodeError, IdunnoError, InvalidArgument
+from idunno.base.ids import BlockId, check_file_name, check_label
+from idunno.base.times import iso_time
+from idunno.base.version import VERSION
+from idunno.coordinator import backup_file as b
+from idunno.coordinator.refounding import what_is_there
+from idunno.coordinator.state_machine import snapshot as snapshots
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import NodeRecord
+from idunno.node.admin import identity_switch, new_cluster
+from idunno.node.admin.new_cluster import Authority, Founder
+from idunno.node.admin.recover import ROWS_TOLD_MAX, examine, finished, locked, lost_versions
+from idunno.node.admin.survivors import add_smalls, blocks_of, small_missing, small_wanted
+from idunno.node.directory.config import NodeConfig
+from idunno.node.directory.identity import FOLDERS, IDENTITY_FILE, UP_FILE, new_node_id
+from idunno.sdfs.core.block_id import check_block_id
+
+
+@dataclass(slots=True)
+class Backup:
+    """The content of a backup file that was read to its end."""
+
+    head: b.Head
+    machine: Machine
+    authority: Authority | None
+    smalls: set[BlockId] = field(default_factory=set)
+
+
+def read_backup(path: Path, passphrase: str | None) -> Backup:
+    """Read and check a whole backup.
+
+    Raises Corrupt, Incompatible, Unauthenticated (a wrong passphrase), InvalidArgument (the backup
+    has no keys), OSError.
+    """
+    what = str(path)
+    head, authority, smalls = None, None, set[BlockId]()
+    reader = snapshots.Reader()
+    try:
+        with open(path, "rb") as file:
+            for kind, payload in b.records(file.read, what):
+                if kind == b.HEAD:
+                    head = b.decode_head(payload, what)
+                    if passphrase is not None and not head.keys:
+                        raise InvalidArgument(f"{what} has no keys: restore it without --with-keys")
+                elif kind == b.MACHINE:
+                    reader.feed(payload)
+                elif kind == b.SMALL:
+                    smalls.update(small.block for small in b.decode_smalls(payload, what))
+                elif passphrase is not None and head is not None:
+                    keys = b.open_keys(payload, passphrase, head, what)
+                    authority = Authority(keys.ca_pem, keys.ca_key_pem, tuple(keys.users), tuple(keys.tokens))
+        machine = Machine.restored(reader)
+        _check_names(machine)
+    except (DecodeError, LookupError, ValueError) as error:
+        if isinstance(error, IdunnoError) and not isinstance(error, DecodeError):
+            raise
+        raise Corrupt(f"{what} has invalid metadata: {error}") from None
+    if head is None or machine.roster.cluster != head.cluster or machine.index != head.index:
+        raise Corrupt(f"{what} has metadata that does not match its header")
+    if passphrase is not None and authority is None:
+        raise Corrupt(f"{what} should have keys, but has none")
+    return Backup(head, machine, authority, smalls)
+
+
+def _check_names(machine: Machine) -> None:
+    """Check all names, because some of them become paths. Raises DecodeError.
+
+    Normally the commands check them, but a backup did not come through commands.
+    """
+    names = {name for name, _ in machine.namespace.each()}
+    names |= {entry.name for entry in machine.namespace.trash.entries.values()}
+    try:
+        for name in names:
+            check_file_name(name, system=True)
+        for block in (*machine.references, *small_wanted(machine)):
+            check_block_id(block)
+        for model in machine.registry.models():
+            check_label("model", model.model)
+        for job in machine.ledger.jobs():
+            check_label("job", job.job)
+    except InvalidArgument as error:
+        raise DecodeError(str(error)) from None
+
+
+def smalls_in(file: IO[bytes], what: str) -> Iterator[list[tuple[BlockId, bytes]]]:
+    """The small contents in a backup, one record at a time."""
+    for kind, payload in b.records(file.read, what):
+        if kind == b.SMALL:
+            yield [(small.block, small.content) for small in b.decode_smalls(payload, what)]
+
+
+def restore(
+    path: Path,
+    directories: Sequence[Path],
+    *,
+    new: NodeConfig | None = None,
+    passphrase: str | None = None,
+    step: identity_switch.Step = identity_switch.quiet,
+) -> dict[str, Any]:
+    """Restore the backup at `path` into the directories of stopped nodes.
+
+    They must be all nodes of their cluster. With `new`, one directory is given, and becomes the
+    first node of a new cluster. Do not call this in an event loop.
+
+    Returns {restored, cluster, nodes, token, from, files, versions_lost, lost, jobs_cancelled,
+    users, aside}.
+    Raises Conflict, and what read_backup raises.
+    """
+    if new is not None:
+        (directory,) = directories
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    else:
+        _check_given(directories)
+    with locked(directories):
+        begun = new_cluster.unfinished(directories, anew=False)
+        if begun is not None:
+            new_cluster.carry_out(begun.directories, step)
+            return {"restored": True, **finished(begun)}
+        backup = read_backup(path, passphrase)
+        founders, term = _founders(directories, new)
+        return _carry_out(path, backup, founders, term, step)
+
+
+def _check_given(directories: Sequence[Path]) -> None:
+    """Raises InvalidArgument if one of these is not a node's directory, and says what to give."""
+    for directory in directories:
+        if not directory.is_dir():
+            raise InvalidArgument(
+                f"{directory} is not a directory: give the directories of a stopped cluster, or "
+                "make a new node there with --listen HOST:PORT"
+            )
+        if (directory / UP_FILE).exists():
+            nodes = " ".join(
+                f"--dir {directory / name}" for name in sorted(path.name for path in directory.glob("n[0-9]*"))
+            )
+            raise InvalidArgument(f"{directory} contains several nodes: give the directory of each, {nodes}")
+
+
+def _founders(directories: Sequence[Path], new: NodeConfig | None) -> tuple[list[Founder], int]:
+    """The future first nodes, and the highest term that they know."""
+    if new is not None:
+        (directory,) = directories
+        _check_fresh(directory)
+        for name in FOLDERS:
+            (directory / name).mkdir(mode=0o700, exist_ok=True)
+        return [Founder(directory, _record(new), config=new)], 0
+    survey = asyncio.run(examine(directories))
+    machine = survey.machine
+    missing = [node.name for node in machine.roster.nodes() if node.name in survey.report.gone]
+    if missing:
+        raise Conflict(
+            f"{', '.join(missing)} of this cluster {'is' if len(missing) == 1 else 'are'} "
+            "missing: restore needs all directories of the cluster, or a new one "
+            "(`--dir DIR --listen HOST:PORT`)"
+        )
+    there = what_is_there(machine)
+    if there:
+        raise Conflict(
+            f"cluster {machine.roster.cluster[:8]} is not empty: it has {there}; restore into a "
+            "new one (`--dir DIR --listen HOST:PORT`)"
+        )
+    founders = []
+    for survivor in survey.survivors:
+        old = machine.roster.node(survivor.identity.node)
+        record = msgspec.structs.replace(old, address=survivor.address, boot=survivor.boot)
+        founders.append(Founder(survivor.directory, record, survivor.identity.cluster))
+    return founders, survey.term
+
+
+def _check_fresh(directory: Path) -> None:
+    """Raises Conflict if the directory belongs to a node.
+
+    It may hold old blocks, and what an interrupted restore left.
+    """
+    if (directory / IDENTITY_FILE).exists():
+        raise Conflict(
+            f"{directory} is a node's directory already: restore into it without --listen, or choose another"
+        )
+
+
+def _record(config: NodeConfig) -> NodeRecord:
+    return NodeRecord(
+        node=new_node_id(),
+        name=config.name,
+        address=config.address,
+        fingerprint=bytes(32),
+        voter=True,
+        slots=config.slots or 1,  # the node says how many when it starts
+        zone=config.zone,
+        software=VERSION,
+    )
+
+
+def _carry_out(
+    path: Path, backup: Backup, founders: list[Founder], term: int, step: identity_switch.Step
+) -> dict[str, Any]:
+    machine = backup.machine
+    directories = [founder.directory for founder in founders]
+    held = {block for directory in directories for block, _ in blocks_of(directory)}
+    wanted = small_wanted(machine)
+    lacking = asyncio.run(small_missing(directories, (block for block in wanted if block not in backup.smalls)))
+    lost = list(lost_versions(machine, held, lacking))
+    new = new_cluster.conceive("restore", founders, machine, backup.authority, go_on=False)
+    step("add small contents")
+    for directory in directories:
+        with open(path, "rb") as file:
+            asyncio.run(add_smalls(directory, smalls_in(file, str(path))))
+    plans = new_cluster.prepare(founders, new, machine, term + 1, step)
+    new_cluster.carry_out(directories, step)
+    return {
+        "restored": True,
+        "cluster": new.cluster,
+        "nodes": [node.name for node in new.nodes],
+        "token": new.token,
+        "from": {"cluster": backup.head.cluster, "index": backup.head.index, "time": iso_time(backup.head.at_ms)},
+        "files": machine.namespace.files,
+        "versions_lost": len(lost),
+        "lost": msgspec.to_builtins(lost[:ROWS_TOLD_MAX]),
+        "jobs_cancelled": new.jobs_cancelled,
+        "users": [user.name for user in machine.roster.users()],
+        "aside": plans[0].aside,
+        "unfinished": [],
+    }

@@ -1,0 +1,142 @@
+# idunno/node/admin/systemd_units.py: writes and removes the systemd units that start nodes at
+# boot, and again when they have died.
+#
+# Rule 1: this code only writes files. The user tells systemd to read them.
+# Rule 2: a node runs as the owner of its directory, never as whoever installs the unit.
+# Rule 3: a file that this code did not write for the same directory is never replaced or removed.
+from __future__ import annotations
+
+import os
+import pwd
+import sys
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.node.admin.up_directory import existing_nodes
+from idunno.node.directory.config import load_config
+from idunno.node.directory.holder import find_holder
+from idunno.node.directory.identity import load_identity
+from idunno.node.members.self_fencing import LEFT_PATH
+from idunno.node.system.disk import replace_file
+
+SYSTEM_UNITS: Final = Path("/etc/systemd/system")
+
+UNIT: Final = """\
+{head}
+[Unit]
+Description=idunno node {name}
+Wants=network-online.target
+After=network-online.target
+RequiresMountsFor="{directory}"
+# A node that has left its cluster does not start again.
+ConditionPathExists=!{directory}/{left}
+StartLimitIntervalSec=0
+
+[Service]
+{user}ExecStart=:"{python}" -P -m idunno.node --dir "{directory}"
+Restart=on-failure
+RestartSec=2
+# Only the node gets SIGTERM: it lets its models finish, and stops within 10 s.
+KillMode=mixed
+TimeoutStopSec=15
+# A model that takes too much memory dies alone.
+OOMPolicy=continue
+LimitNOFILE=65536
+
+[Install]
+WantedBy={target}
+"""
+
+
+class Unit(msgspec.Struct, frozen=True):
+    node: str
+    unit: str
+    file: str
+    running: bool
+    """Whether the node runs now. One that was started by hand must be stopped first."""
+
+
+def usual_folder(*, system: bool) -> Path:
+    """Where systemd looks for the units of the system, or of this user."""
+    if system:
+        return SYSTEM_UNITS
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user"
+
+
+def install(directory: Path, folder: Path, *, system: bool) -> list[Unit]:
+    """Write and enable a unit for the node of `directory`, or for each of a directory of `up`.
+
+    Raises InvalidArgument, Conflict, PermissionDenied, OSError.
+    """
+    units = _units(directory, folder)
+    texts = {node: unit_text(node, unit.node, system=system) for node, unit in units.items()}
+    wanted = folder / f"{_target(system=system)}.wants"
+    try:
+        wanted.mkdir(parents=True, exist_ok=True)
+        for node, unit in units.items():
+            replace_file(unit.file, texts[node].encode(), 0o644)
+            (wanted / unit.unit).unlink(missing_ok=True)
+            (wanted / unit.unit).symlink_to(Path("..") / unit.unit)
+    except PermissionError:
+        raise PermissionDenied(f"you may not write to {folder}: use sudo, or --user, or another --units") from None
+    return list(units.values())
+
+
+def uninstall(directory: Path, folder: Path, *, system: bool) -> list[Unit]:
+    """Remove what `install` wrote. Returns the units that were there."""
+    found = [unit for unit in _units(directory, folder).values() if Path(unit.file).exists()]
+    for unit in found:
+        (folder / f"{_target(system=system)}.wants" / unit.unit).unlink(missing_ok=True)
+        Path(unit.file).unlink()
+    return found
+
+
+def unit_text(node: Path, name: str, *, system: bool) -> str:
+    """Raises InvalidArgument for a path that a unit cannot name."""
+    return UNIT.format(
+        head=_head(node),
+        name=name,
+        directory=_escaped(str(node)),
+        left=LEFT_PATH,
+        user=f"User={_owner(node)}\n" if system else "",
+        python=_escaped(sys.executable),
+        target=_target(system=system),
+    )
+
+
+def _units(directory: Path, folder: Path) -> dict[Path, Unit]:
+    units = {}
+    for node in existing_nodes(directory) or [directory]:
+        name = load_config(node).name
+        # Two clusters of `up` have nodes of the same names, so the id is part of the unit's name.
+        file = folder / f"idunno-{name}-{load_identity(node).node[:6]}.service"
+        if file.exists() and not file.read_text(encoding="utf-8", errors="replace").startswith(f"{_head(node)}\n"):
+            raise Conflict(f"{file} was not written by `idunno service install` for {node}: move it away first")
+        units[node] = Unit(name, file.name, str(file), running=find_holder(node) is not None)
+    return units
+
+
+def _head(node: Path) -> str:
+    return f"# Written by `idunno service install` for {node}. Change it with `systemctl edit`."
+
+
+def _target(*, system: bool) -> str:
+    return "multi-user.target" if system else "default.target"
+
+
+def _owner(node: Path) -> str:
+    uid = node.stat().st_uid
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+def _escaped(path: str) -> str:
+    """Settings differ in how they read quotes and backslashes, so those are refused."""
+    if not path.isprintable() or any(letter in path for letter in "\"'\\"):
+        raise InvalidArgument(f"a unit cannot name {path!r}: use a path without quotes, \\ and control characters")
+    return path.replace("%", "%%")

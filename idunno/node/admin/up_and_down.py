@@ -1,0 +1,294 @@
+# idunno/node/admin/up_and_down.py: `idunno up` and `idunno down`: a cluster of processes on this
+# one machine.
+#
+# Rule 1: `up` is idempotent. It makes the nodes that are missing, starts those that are not
+#         running, and waits until the cluster is ready.
+# Rule 2: if `up` was interrupted while it made a cluster, the next one makes it again from the
+#         start. None of those nodes has ever run.
+# Rule 3: when other nodes of this directory were recovered as a new cluster, a node of the old one
+#         is not started. The others would only tell it about the recovery, and it would end.
+# Rule 4: the restarter does not run while `up` or `down` works, so only one of them starts nodes.
+from __future__ import annotations
+
+import asyncio
+import signal
+import socket
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, DiskFailed, InvalidArgument
+from idunno.node.admin.background import spawn
+from idunno.node.admin.init_and_join import make_cluster
+from idunno.node.admin.purge import delete_cluster
+from idunno.node.admin.readiness import ALL_LEFT, raise_version, until_ready
+from idunno.node.admin.restarter import start_restarter, stop_restarter
+from idunno.node.admin.up_directory import (
+    UNFINISHED_FILE,
+    alone,
+    check_cluster,
+    check_no_node,
+    empty_directory,
+    entries,
+    existing_nodes,
+    half_made,
+)
+from idunno.node.directory.config import CONFIG_FILE, NodeConfig, http_addresses, load_config, parse_address
+from idunno.node.directory.holder import find_holder, signal_holder
+from idunno.node.directory.identity import BOOT_FILE, UP_FILE, load_identity, running_pid
+from idunno.node.members.recovered_cluster import load_succession
+from idunno.node.members.self_fencing import has_left
+from idunno.node.run import run_async
+from idunno.node.system.cores import usable_cores
+from idunno.node.system.disk import replace_file, sync_directory
+
+NODES_MAX: Final = 64
+"""The most nodes on one machine. Each takes about 60 MB."""
+WARM_NODES_MAX: Final = 5
+"""With more nodes on one machine, none keeps a process ready for its next model."""
+STOP_TIMEOUT_S: Final = 15.0
+"""A node stops within 10 s (commands.md). A process that still runs after this time is killed."""
+
+
+class LocalCluster(msgspec.Struct, frozen=True):
+    """`cluster.json`. From its addresses a client can tell that HOST:PORT means this directory."""
+
+    cluster: str
+    nodes: list[str]
+    addresses: list[str]
+
+
+def up(
+    directory: Path,
+    nodes: int | None = None,
+    port: int | None = None,
+    http: int | None = None,
+    *,
+    restart: bool = False,
+) -> dict[str, Any]:
+    """Start the cluster of `directory`. If there is none, make one first.
+
+    A new cluster has `nodes` (5) nodes, with ports from `port` (7400) on, and with ports for HTTP
+    from `http` on (free ones from 8000 on). Returns {cluster, scheduler, members: [...], seconds,
+    started, gone, outlived, machine_version, held_back, restart}. `gone` names the nodes that left
+    or were removed, and `outlived` those whose cluster was recovered without them; neither kind
+    runs. `held_back` says why the machine version is not this release's. `restart`: nodes that die
+    are started again, until `down`. Raises InvalidArgument, Conflict, DeadlineExceeded.
+    """
+    directory = directory.absolute()
+    check_no_node(directory, f"`idunno node run --dir {directory}` starts it")
+    with alone(directory):
+        restarts = stop_restarter(directory)
+        try:
+            answer = _up(directory, nodes, port, http)
+            restarts = restarts or restart
+        finally:
+            if restarts:
+                start_restarter(directory)
+    return {**answer, "restart": restarts}
+
+
+def _up(directory: Path, nodes: int | None, port: int | None, http: int | None) -> dict[str, Any]:
+    clock = asyncio.new_event_loop()
+    began_s = clock.time()
+    found = existing_nodes(directory)
+    if begun := half_made(directory):
+        for node in found:
+            if node.name in begun and not any((other / BOOT_FILE).exists() for other in found):
+                empty_directory(node)
+        found = existing_nodes(directory)
+    if not found:
+        found = _make(directory, 5 if nodes is None else nodes, 7400 if port is None else port, http)
+    elif nodes is not None and nodes != len(found):
+        raise Conflict(
+            f"{directory} contains a cluster of {len(found)} nodes; `idunno join` adds a node, "
+            "and another --dir makes another cluster"
+        )
+    elif port is not None and port != (begins := _first_port(found[0])):
+        raise Conflict(
+            f"{directory} contains a cluster whose ports begin at {begins}: leave out --port, or choose another --dir"
+        )
+    elif http is not None and (now := load_config(found[0]).http) != _http(http, 0):
+        raise Conflict(
+            f"{directory} contains a cluster whose first node answers over HTTP at {now.removesuffix('+')}: leave out "
+            f"--http, or set `http` in {CONFIG_FILE} of each node"
+        )
+    outlived = _outlived(found)
+    left = [node for node in found if has_left(node)]
+    found = [node for node in found if node not in outlived and node not in left]
+    if not found:
+        raise Conflict(ALL_LEFT)
+    stopped = [node for node in found if find_holder(node) is None]
+    for node in stopped:
+        _check_port(load_config(node))
+    processes = {node: spawn(node) for node in stopped}
+    try:
+        members, scheduler, cluster, gone = run_async(until_ready(found, processes))
+        version, held_back = run_async(raise_version(next(node for node in found if node.name not in gone)))
+    except BaseException:
+        for process in processes.values():  # do not leave a half-started cluster running
+            process.terminate()
+        raise
+    finally:
+        seconds = clock.time() - began_s
+        clock.close()
+    return {
+        "cluster": cluster,
+        "scheduler": scheduler,
+        "members": msgspec.to_builtins(members),
+        "seconds": round(seconds, 3),
+        "started": sum(node.name not in gone for node in stopped),
+        "gone": [*(node.name for node in left), *gone],
+        "outlived": [node.name for node in outlived],
+        "machine_version": version,
+        "held_back": held_back,
+    }
+
+
+def _outlived(nodes: list[Path]) -> list[Path]:
+    """The nodes that rule 3 does not start.
+
+    The survivors' directories tell which ones these are. If an outlived majority were started, it
+    would elect a scheduler before it hears of the recovery.
+    """
+    past = {succession.cluster for node in nodes for succession in load_succession(node)}
+    return [node for node in nodes if load_identity(node).cluster in past]
+
+
+def _first_port(node: Path) -> int:
+    """The first port of the cluster that the node was made with."""
+    return parse_address(load_config(node).listen)[1] - int(node.name[1:]) + 1
+
+
+def _make(directory: Path, nodes: int, port: int, http: int | None) -> list[Path]:
+    if not 1 <= nodes <= NODES_MAX:
+        raise InvalidArgument(f"--nodes {nodes}: one machine runs 1 to {NODES_MAX}")
+    if not 1 <= port <= 65535 - nodes:
+        raise InvalidArgument(f"--port {port}: {nodes} ports from there must be at most 65535")
+    if http is not None and not 1 <= http <= 65535 - nodes:
+        raise InvalidArgument(f"--http {http}: {nodes} ports from there must be at most 65535")
+    # These nodes share one machine, so each computes with its part of the cores, and many keep no
+    # warm processes.
+    cores = max(1, usable_cores() // nodes)
+    configs = [
+        NodeConfig(
+            name=f"n{i + 1}",
+            listen=f"127.0.0.1:{port + i}",
+            cores=cores,
+            warm_runner=nodes <= WARM_NODES_MAX,
+            http=_http(http, i),
+        )
+        for i in range(nodes)
+    ]
+    for config in configs:
+        _check_port(config)
+    directories = [directory / config.name for config in configs]
+    begun = half_made(directory)
+    for node in directories:
+        if node.name in begun:  # an `up` was interrupted before it wrote the identities
+            empty_directory(node)
+        elif node.exists() and (not node.is_dir() or entries(node)):
+            raise Conflict(
+                f"{node} exists already, but is not a node of a cluster: move it away, or choose another --dir"
+            )
+    replace_file(str(directory / UNFINISHED_FILE), "\n".join(config.name for config in configs).encode())
+    made = make_cluster(directories, configs)
+    about = LocalCluster(made["cluster"], [c.name for c in configs], [c.address for c in configs])
+    replace_file(str(directory / UP_FILE), msgspec.json.format(msgspec.json.encode(about)))
+    (directory / UNFINISHED_FILE).unlink()
+    sync_directory(str(directory))
+    return directories
+
+
+def _http(first: int | None, node: int) -> str:
+    """The setting `http` of a node, from 0. Only a port that the user chose must be free."""
+    return f"127.0.0.1:{8000 + node}+" if first is None else f"127.0.0.1:{first + node}"
+
+
+def _check_port(config: NodeConfig) -> None:
+    """Raises Conflict if the node could not listen where it must."""
+    if (problem := port_problem(config)) is not None:
+        text, option = problem
+        raise Conflict(f"{text}; stop the program that uses it, or choose other ports with {option} and another --dir")
+
+
+def port_problem(config: NodeConfig) -> tuple[str, str] | None:
+    """Why the node could not listen where it must, and the option of `up` that chose that port."""
+    kinds = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
+    wanted = [(*parse_address(config.listen), kind, "--port") for kind in kinds]
+    chosen = [one for one in http_addresses(config.http) if not one.or_next]
+    for host, port, kind, option in (*wanted, *((one.host, one.port, kinds[0], "--http") for one in chosen)):
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind) as probe:
+            if kind == socket.SOCK_STREAM:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((host, port))
+            except OSError as error:
+                where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+                return f"{where} cannot be used for node {config.name}: {error.strerror}", option
+    return None
+
+
+def down(directory: Path, purge: bool = False) -> dict[str, Any]:
+    """Stop every node of `directory`. With `purge`, also delete what `up` made.
+
+    A purge deletes `directory` itself if nothing else is in it. Returns {stopped, killed, purged,
+    directory, nodes, elsewhere}. `nodes` counts all nodes. `elsewhere` names the nodes that run,
+    but not as a process that can be seen from here; if there are any, nothing is deleted. Raises
+    InvalidArgument, DiskFailed.
+    """
+    directory = directory.absolute()
+    check_cluster(directory)
+    if not purge:
+        return _down(directory)
+    with alone(directory):
+        if elsewhere := _elsewhere(directory):
+            return _answer(directory, elsewhere)
+        done = _down(directory)
+        try:
+            delete_cluster(directory)
+        except OSError as error:
+            raise DiskFailed(
+                f"{error.filename or directory} cannot be deleted: {error.strerror}; delete it by hand"
+            ) from None
+    return {**done, "purged": True}
+
+
+def _elsewhere(directory: Path) -> list[str]:
+    holders = {node.name: find_holder(node) for node in existing_nodes(directory)}
+    return [name for name, holder in holders.items() if holder is not None and holder.pid is None]
+
+
+def _answer(directory: Path, elsewhere: list[str], *, stopped: int = 0, killed: int = 0) -> dict[str, Any]:
+    return {
+        "stopped": stopped,
+        "killed": killed,
+        "purged": False,
+        "directory": str(directory),
+        "nodes": len(existing_nodes(directory)),
+        "elsewhere": elsewhere,
+    }
+
+
+def _down(directory: Path) -> dict[str, Any]:
+    stop_restarter(directory)
+    running = {node: pid for node in existing_nodes(directory) if (pid := running_pid(node)) is not None}
+    for node, pid in running.items():
+        signal_holder(node, pid, signal.SIGTERM)
+    left = run_async(_until_gone(running, STOP_TIMEOUT_S))
+    killed = sum(signal_holder(node, pid, signal.SIGKILL) for node, pid in left.items())
+    if left:
+        run_async(_until_gone(left, 5.0))
+    return _answer(directory, _elsewhere(directory), stopped=len(running) - killed, killed=killed)
+
+
+async def _until_gone(running: dict[Path, int], timeout_s: float) -> dict[Path, int]:
+    loop = asyncio.get_running_loop()
+    end_s = loop.time() + timeout_s
+    left = dict(running)
+    while left and loop.time() < end_s:
+        left = {node: pid for node, pid in left.items() if running_pid(node) == pid}
+        if left:
+            await asyncio.sleep(0.05)
+    return left

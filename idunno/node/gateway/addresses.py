@@ -1,0 +1,61 @@
+# idunno/node/gateway/addresses.py: where each node answers over HTTP.
+#
+# Rule 1: the nodes are asked, and their answers are kept for a while. A node that does not answer
+#         soon holds up nobody who wants to see the members.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import IdunnoError
+from idunno.base.ids import NodeId
+from idunno.coordinator.api import Member
+from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+
+ANSWER_S: Final = 0.3
+KEPT_S: Final = 30.0
+"""A node that was restarted may have another port."""
+
+
+class Addresses(msgspec.Struct, frozen=True):
+    http: list[str]
+
+
+HTTP_ADDRESSES: Final = Method("node.http", Empty, Addresses, Role.READER)
+
+
+class HttpAddresses:
+    """`mine`: the addresses of this node."""
+
+    def __init__(self, me: NodeId, mine: Callable[[], list[str]], peers: Peers, server: Registrar) -> None:
+        self._me, self._mine, self._peers = me, mine, peers
+        self._known: dict[NodeId, tuple[str, float]] = {}  # until when
+        server.register(HTTP_ADDRESSES, self._asked)
+
+    async def add_to(self, members: Sequence[Member]) -> list[Member]:
+        """The members, with their addresses for HTTP."""
+        loop = asyncio.get_running_loop()
+        now_s, active = loop.time(), [member.id for member in members if member.state == "active"]
+        self._known = {node: known for node, known in self._known.items() if node in active and known[1] > now_s}
+        await asyncio.gather(*(self._ask(node, now_s + KEPT_S) for node in active if node not in self._known))
+        return [
+            msgspec.structs.replace(member, http=self._known[member.id][0]) if member.id in self._known else member
+            for member in members
+        ]
+
+    async def _ask(self, node: NodeId, until_s: float) -> None:
+        if node == self._me:
+            self._known[node] = " ".join(self._mine()), 0.0
+            return
+        try:
+            answer = await self._peers.to(node).call(HTTP_ADDRESSES, Empty(), timeout_s=ANSWER_S)
+        except IdunnoError:  # it is off, or of an earlier release: then it has none to show
+            self._known[node] = "", until_s
+        else:
+            self._known[node] = " ".join(answer.http), until_s
+
+    async def _asked(self, call: Call[Empty]) -> Addresses:
+        return Addresses(self._mine())

@@ -1,0 +1,49 @@
+# idunno/node/gateway/invitations.py: introduces the gateways of two nodes to each other
+# (docs/decisions/0017-gateways-talk-to-each-other.md).
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import IdunnoError, PermissionDenied
+from idunno.coordinator.state_machine.state.roster import Roster
+from idunno.gateway.control.messages import Invitation
+from idunno.node.directory.config import parse_address
+from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+
+log = logging.getLogger("idunno.gateway")
+
+INVITE: Final = Method("gateway.invite", Empty, Invitation, Role.NODE, provisional=True)
+INVITE_S: Final = 3.0
+
+
+class GatewayInvitations:
+    """`invite` has this node's gateway invite that of the node with this name."""
+
+    def __init__(
+        self,
+        roster: Callable[[], Roster],
+        invite: Callable[[str], Awaitable[Invitation]],
+        peers: Peers,
+        server: Registrar,
+    ) -> None:
+        self._roster, self._invite, self._peers = roster, invite, peers
+        server.register(INVITE, self._asked)
+
+    async def of(self, name: str) -> Invitation:
+        """It has no port if the node gives none: it is off, or of an earlier release."""
+        try:
+            node = self._roster().resolve(name)
+            invitation = await self._peers.to(node.node).call(INVITE, Empty(), timeout_s=INVITE_S)
+        except IdunnoError as error:
+            log.debug("no invitation to another gateway", extra={"node": name, "error": str(error)})
+            return Invitation()
+        return msgspec.structs.replace(invitation, host=parse_address(node.address)[0])
+
+    async def _asked(self, call: Call[Empty]) -> Invitation:
+        if call.peer.node is None:
+            raise PermissionDenied("only the gateways of nodes are invited")
+        return await self._invite(self._roster().name(call.peer.node))

@@ -1,0 +1,113 @@
+# idunno/node/gateway/routes.py: the models as this node's gateway knows them.
+#
+# Rule 1: every node knows what every model takes and gives: from its own process, or else from the
+#         contract in SDFS, which it reads once a version.
+# Rule 2: a route never waits for its contract. It says that one comes, and is told again with it.
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import IdunnoError
+from idunno.base.tasks import Tasks
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.coordinator.state_machine.state.registry import reason_of
+from idunno.gateway.inference.core.request import Route
+from idunno.models.signature import Contract, rules_of
+from idunno.worker.hosting.channels import Doors
+from idunno.worker.storage.signatures import Store, StoredContract
+
+log = logging.getLogger("idunno.gateway")
+
+READ_S: Final = 2.0
+"""Requests that need a contract wait for so long."""
+READ_AGAIN_S: Final = 10.0
+READS_MAX: Final = 4
+"""At once. A node that starts may have hundreds to read."""
+
+
+class _Version:
+    def __init__(self, record: ModelRecord) -> None:
+        self.record = record
+        self.contract: Contract | None = None
+        self.reading: asyncio.Task[None] | None = None
+        self.was_tried = False
+
+
+class GatewayRoutes:
+    """`changed` hears of a model whose route is another one now."""
+
+    def __init__(
+        self, name: str, machine: Machine, doors: Doors, store: Store | None, changed: Callable[[str], None]
+    ) -> None:
+        self._name, self._machine, self._doors, self._store, self._changed = name, machine, doors, store, changed
+        self._versions: dict[str, dict[int, _Version]] = {}  # by model and number
+        self._reads, self._tasks = asyncio.Semaphore(READS_MAX), Tasks()
+
+    def of(self, model: str) -> Route | None:
+        """None: the model is gone."""
+        registry, before = self._machine.registry, self._versions.pop(model, {})
+        serving = registry.find(model)
+        numbers = [] if serving is None else [serving.version, *self._machine.asked_versions(model)]
+        versions: dict[int, _Version] = {}
+        for number in dict.fromkeys(numbers):
+            if (record := registry.version(model, number)) is not None:
+                # A model of the same name may have been deployed anew.
+                is_known = number in before and before[number].record.files == record.files
+                versions[number] = before.pop(number) if is_known else _Version(record)
+                versions[number].record = record
+        for gone in before.values():
+            if gone.reading is not None:
+                gone.reading.cancel()
+        if not versions:
+            return None
+        self._versions[model] = versions
+        first, *others = map(self._route, versions.values())
+        trial = registry.trial(model)
+        tried = (trial.version, trial.percent) if trial is not None else None
+        return msgspec.structs.replace(first, others=tuple(others), trial=tried)
+
+    async def stop(self) -> None:
+        await self._tasks.end()
+
+    def _route(self, version: _Version) -> Route:
+        record = version.record
+        for door in self._doors:
+            if (door.model, door.version) == (record.model, record.version):
+                version.contract = door.contract
+        ready = [self._machine.roster.name(worker.node) for worker in record.workers if worker.state == "ready"]
+        if version.contract is None and version.reading is None and ready and self._store is not None:
+            version.reading = self._tasks.begin(self._read(self._store, version), "contract for the gateway")
+        contract = version.contract
+        return Route(
+            model=record.model,
+            version=record.version,
+            state=record.state,
+            reason=reason_of(record),
+            is_unloaded=bool(record.unloaded_by),
+            # The gateway needs no labels, and there may be 20,000.
+            contract=None if contract is None else msgspec.structs.replace(contract, labels=()),
+            digest="" if contract is None else rules_of(contract),
+            contract_comes=contract is None and version.reading is not None and not version.was_tried,
+            holders=tuple(name for name in ready if name != self._name),
+        )
+
+    async def _read(self, store: Store, version: _Version) -> None:
+        record = version.record
+        while version.contract is None:
+            try:
+                async with asyncio.timeout(READ_S), self._reads:
+                    found = await StoredContract(store, record.model, record.version, record.files).read(READ_S)
+                version.contract = version.contract or found
+            except (IdunnoError, TimeoutError) as error:
+                log.debug("contract not read", extra={"model": record.model, "error": str(error)})
+            if version.contract is not None or not version.was_tried:
+                version.was_tried = True
+                self._changed(record.model)
+            if version.contract is None:
+                await asyncio.sleep(READ_AGAIN_S)

@@ -1,0 +1,138 @@
+# idunno/node/gateway/serving.py: all by which people ask the models of this node at once: its
+# gateway, the sockets on which it listens, and the questions between nodes.
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from importlib.util import find_spec
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import NodeId
+from idunno.base.os_errors import reason
+from idunno.coordinator.applier import Applier
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged, RosterChanged
+from idunno.gateway.control.messages import GRPC, Address, Listen
+from idunno.gateway.http.tls import http_context
+from idunno.ipc.spawn import Spawn
+from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
+from idunno.node.gateway.addresses import HttpAddresses
+from idunno.node.gateway.applications import AllFigures
+from idunno.node.gateway.invitations import GatewayInvitations
+from idunno.node.gateway.predictions import ModelQuestions
+from idunno.node.gateway.probes import why_silent
+from idunno.node.gateway.route_updates import RouteNews
+from idunno.node.gateway.sockets import addresses, is_open, listen
+from idunno.node.gateway.supervisor import GatewayProcess
+from idunno.node.gateway.user_calls import PeopleCalls
+from idunno.scheduler.core.common.messages import Demand
+from idunno.sdfs.client.file_client import FileClient
+from idunno.wire.calls import Peers
+from idunno.wire.server import Server
+from idunno.worker.hosting.channels import Doors
+
+GRACE_S: Final = 1.0
+"""For the requests that are under way when the node stops. Most take milliseconds."""
+
+
+class Serving:
+    """`certificate`: the paths of the node's certificate and its key."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        config: NodeConfig,
+        machine: Machine,
+        applier: Applier,
+        peers: Peers,
+        server: Server,
+        *,
+        read: Callable[[float], Awaitable[Machine]],
+        doors: Doors,
+        spawn: Spawn,
+        wake: Callable[[str, int, float], Awaitable[None]],
+        rng: random.Random,
+        certificate: tuple[str, str],
+        store: FileClient | None = None,
+        heard: Callable[[list[Demand]], None] | None = None,
+    ) -> None:
+        self._config, self._certificate, self._addresses = config, certificate, list[str]()
+        self.origins: list[str] = []
+        """Where browsers reach this node, as http://HOST:PORT or https://HOST:PORT."""
+        self._bound: dict[str, tuple[str, int, Address]] = {}  # by HOST:PORT
+        self.http = HttpAddresses(me, lambda: self._addresses, peers, server)
+        self._gateway = GatewayProcess(
+            config.name,
+            machine,
+            doors,
+            spawn,
+            asked=lambda asked, data: self._questions.pass_on(asked, data),
+            people=PeopleCalls(peers.to(me), lambda: machine.roster, server.serve_socket),
+            meet=lambda node: invitations.of(node),
+            heard=heard,
+            store=store,
+        )
+        self.looks = self._gateway.looks
+        invitations = GatewayInvitations(lambda: machine.roster, self.looks.invitation, peers, server)
+        self._questions = ModelQuestions(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
+        self._questions.ended = self.looks.count
+        self._questions.applications = self._gateway.applications
+        AllFigures(machine, self._gateway.applications, peers, server)
+        RouteNews(read, self._gateway.tell_now, peers, server)
+        applier.subscribe(self._gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
+
+    def start(self) -> None:
+        """Raises Conflict if a port is taken, and InvalidArgument for a bad certificate."""
+        config = self._config
+        spoken = [one.dialect for one in http_addresses(config.http)]
+        if GRPC in spoken and find_spec("h2") is None:
+            raise InvalidArgument(f"an address for {GRPC} needs an extra: pip install 'idunno[grpc]'")
+        sockets = listen(config.http)
+        own = [one for name, one in zip(spoken, sockets, strict=True) if not name]
+        self._addresses = addresses(own, parse_address(config.address)[0])
+        schemes = ["https" if is_open(one) else "http" for one in own]
+        self.origins = [f"{scheme}://{address}" for scheme, address in zip(schemes, self._addresses, strict=True)]
+        certificate, key = self._certificate
+        if config.http_certificate:
+            certificate, key = config.http_certificate, config.http_key
+        places = [Address(name, is_open(one)) for name, one in zip(spoken, sockets, strict=True)]
+        for shown, one, at in zip(addresses(sockets), sockets, places, strict=True):
+            host, port = one.getsockname()[:2]
+            self._bound[shown] = host, port, at
+        if any(place.is_open for place in places):
+            _check_certificate(certificate, key)
+        names = [name.strip() for name in config.http_names.split(",") if name.strip()]
+        place = parse_address(config.listen)[0], config.gateway_port
+        self._gateway.start(sockets, Listen(config.name, names, places, certificate, key, place))
+
+    def caught_up(self) -> None:
+        """The machine has all that was acknowledged before this node started."""
+        self._gateway.caught_up()
+
+    def check_caught_up(self) -> None:
+        """Raises NotReady."""
+        self._gateway.check_caught_up()
+
+    async def probe(self) -> dict[str, str]:
+        """For each address, why it gives no response; "" if it gives one."""
+        reasons = await asyncio.gather(*(why_silent(*bound) for bound in self._bound.values()))
+        return dict(zip(self._bound, reasons, strict=True))
+
+    async def drain(self) -> None:
+        """Answer what is under way, and take nothing more."""
+        await self._gateway.drain(GRACE_S)
+
+    async def stop(self) -> None:
+        await self._questions.stop()
+        await self._gateway.stop()
+
+
+def _check_certificate(certificate: str, key: str) -> None:
+    """Now, because a gateway that cannot read them would be started again and again. Raises
+    InvalidArgument."""
+    try:
+        http_context(certificate, key)
+    except OSError as error:
+        raise InvalidArgument(f"{certificate} with the key {key} cannot serve HTTP: {reason(error)}") from error

@@ -1,0 +1,64 @@
+# idunno/node/gateway/sockets.py: the sockets on which the gateway listens. The node opens
+# them, so that they outlive a gateway.
+from __future__ import annotations
+
+import errno
+import socket
+from ipaddress import ip_address
+from typing import Final
+
+from idunno.base.errors import Conflict
+from idunno.base.os_errors import reason
+from idunno.node.directory.config import CONFIG_FILE, HttpAddress, http_addresses
+
+TRIED: Final = 100
+"""Ports, one after the other."""
+BACKLOG: Final = 1024
+"""Connections that wait while a gateway is being started."""
+
+
+def listen(http: str) -> list[socket.socket]:
+    """Open the sockets for the setting `http`. Raises Conflict if a port is taken."""
+    found: list[socket.socket] = []
+    try:
+        for address in http_addresses(http):
+            found.append(_listen(address))
+    except BaseException:
+        for listener in found:
+            listener.close()
+        raise
+    return found
+
+
+def addresses(listeners: list[socket.socket], reached: str = "") -> list[str]:
+    """HOST:PORT of each, for people. `reached`: this machine's host, for a socket at all
+    addresses."""
+    found = []
+    for listener in listeners:
+        host, port = listener.getsockname()[:2]
+        host = reached if ip_address(host).is_unspecified and reached else host
+        found.append(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+    return found
+
+
+def is_open(listener: socket.socket) -> bool:
+    """Whether other machines reach it. What it is bound to counts: a name may mean anything."""
+    return not ip_address(listener.getsockname()[0].partition("%")[0]).is_loopback
+
+
+def _listen(address: HttpAddress) -> socket.socket:
+    host, first, or_next, _ = address
+    # 0: any free port. A node must not fail for a port that nobody has chosen.
+    for port in [*range(first, min(first + TRIED, 65536)), 0] if or_next else [first]:
+        listener = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
+        try:
+            # Connections that have just ended do not hold the port. Another server does.
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.bind((host, port))
+            listener.listen(BACKLOG)
+            return listener
+        except OSError as error:
+            listener.close()
+            if error.errno != errno.EADDRINUSE:
+                raise Conflict(f"the node cannot listen for HTTP at {host}:{port}: {reason(error)}") from error
+    raise Conflict(f'port {first} of {host} is taken: set http in {CONFIG_FILE} to a free one, or to "off"')

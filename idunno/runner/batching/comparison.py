@@ -1,0 +1,111 @@
+# idunno/runner/batching/comparison.py: compares a model's outputs field by field.
+#
+# Why: a forecast may have a mean and a sampled interval. Compared as a whole it never equals
+#      itself, and so would hide that the mean belongs to another row.
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+
+TOLERANCE: Final = 1e-3
+"""Of a field's largest value. Rows of one matrix are summed in another order than a single one."""
+TOLERANCE_HALF: Final = 1e-2
+"""For float16."""
+EXACT: Final = 1e-5
+"""Of the largest value, too. Outputs that differ by less are the same."""
+ROUNDING: Final = 1e-7
+"""Of the largest value of all fields, since a field may hold nothing but their rounding errors. But
+of 1 at most, or a timestamp would hide every other field."""
+
+Path: TypeAlias = tuple[object, ...]
+Fields: TypeAlias = dict[Path, Array]
+
+
+class Baseline:
+    """One output of some rows, each of which was run alone."""
+
+    def __init__(self, alone: Sequence[Any], tolerance: float = TOLERANCE) -> None:
+        self._rows, self._tolerance = [dict(_fields(value)) for value in alone], tolerance
+        self._largest: dict[Path, float] = {}
+        for row in self._rows:
+            for path, array in row.items():
+                self._largest[path] = max(self._largest.get(path, 0.0), _largest(array))
+        self._rounding = ROUNDING * min(max(self._largest.values(), default=0.0), 1.0)
+        self._stable: dict[Path, Array] | None = None  # by field: the values that are not random
+
+    def ignore_random(self, again: Sequence[Any]) -> None:
+        """Compare only what is the same in `again`, a second run of each row alone."""
+        by_path: dict[Path, list[Array]] = {}
+        for row, other in zip(self._rows, again, strict=True):
+            for path, equal in self._equal(row, dict(_fields(other)), EXACT):
+                by_path.setdefault(path, []).append(equal)
+        # A random value may repeat by chance in one row, but hardly in all.
+        self._stable = {path: _in_all(found) for path, found in by_path.items()}
+
+    @property
+    def is_all_random(self) -> bool:
+        return self._stable is not None and not any(map(np.any, self._stable.values()))
+
+    @property
+    def tells_rows_apart(self) -> bool:
+        """If it does not, rows that change places go unnoticed."""
+        return any(self._differ(self._rows[0], row, EXACT) for row in self._rows[1:])
+
+    def differs_from(self, outputs: Sequence[Any]) -> bool:
+        """`outputs`: of the same rows in the same order."""
+        pairs = zip(self._rows, outputs, strict=True)
+        return any(self._differ(row, dict(_fields(other)), self._tolerance) for row, other in pairs)
+
+    def is_reordered_in(self, outputs: Sequence[Any]) -> bool:
+        """Whether these are the outputs of the rows, but in another order."""
+        left = [dict(_fields(value)) for value in outputs]
+        for row in self._rows:
+            at = next((at for at, other in enumerate(left) if not self._differ(row, other, self._tolerance)), None)
+            if at is None:
+                return False
+            del left[at]
+        return self.differs_from(outputs)
+
+    def _differ(self, one: Fields, other: Fields, tolerance: float) -> bool:
+        stable = self._stable or {}
+        return any(np.any(~equal & stable.get(path, True)) for path, equal in self._equal(one, other, tolerance))
+
+    def _equal(self, one: Fields, other: Fields, tolerance: float) -> Iterator[tuple[Path, Array]]:
+        """For each field, which of its values are equal."""
+        for path in one.keys() | other.keys():
+            first, second = one.get(path), other.get(path)
+            if first is None or second is None or first.shape != second.shape:
+                yield path, np.asarray(False)
+            elif "f" in (kinds := {first.dtype.kind, second.dtype.kind}) and kinds <= set("biuf"):
+                most = max(tolerance * self._largest.get(path, 0.0), self._rounding)
+                yield path, np.asarray(np.isclose(first, second, rtol=0, atol=most, equal_nan=True))
+            else:
+                yield path, np.asarray(first == second)
+
+
+def _fields(value: Any, path: Path = ()) -> Iterator[tuple[Path, Array]]:
+    """The strings, numbers and arrays in a value. None is NaN, as in a response."""
+    if isinstance(value, dict):
+        for name, item in value.items():
+            yield from _fields(item, (*path, name))
+    elif isinstance(value, list) and not all(isinstance(item, int | float) for item in value):
+        for at, item in enumerate(value):
+            yield from _fields(item, (*path, at))
+    else:
+        yield path, np.asarray(math.nan if value is None else value)
+
+
+def _in_all(masks: Sequence[Array]) -> Array:
+    """Where all masks are true: by position if they have one shape, else as a whole."""
+    is_one_shape = len({mask.shape for mask in masks}) == 1
+    return np.asarray(np.all(masks if is_one_shape else list(map(np.all, masks)), axis=0))
+
+
+def _largest(array: Array) -> float:
+    finite = np.abs(array[np.isfinite(array)]) if array.dtype.kind == "f" else np.empty(0)
+    return float(finite.max()) if finite.size else 0.0

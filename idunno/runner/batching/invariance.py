@@ -1,0 +1,410 @@
+# idunno/runner/batching/invariance.py: the batch-invariance check. It finds out whether the other
+# rows of a call change a row's outputs, and which axis of the outputs is the rows.
+#
+# Rule 1: each row is run alone, then with the others, then in reverse order beside much larger
+#         ones. Only fields that are not random are compared, and they must tell the rows apart.
+# Rule 2: synthetic rows are tried when a model is loaded. If they cannot be run, or all have the
+#         same outputs, real rows decide later (batched_model.py).
+# Rule 3: where a run takes a fixed number of rows, they are queries unless they hang together.
+# Rule 4: the check never fails a deployment, and never interrupts a model. With synthetic rows it
+#         starts no call after PROOF_S.
+# Rule 5: it can show that rows interact, but not that they never do. So it only ever takes away the
+#         permission to merge requests (Contract.merged).
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+import msgspec
+import numpy as np
+
+from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.inputs.common.rows import Array
+from idunno.inputs.common.values import type_of
+from idunno.models.signature import ALL_RANDOM, FAILS_TOGETHER, INTERACT, TEXT, UNTRIED, Contract, Port
+from idunno.runner.batching.comparison import TOLERANCE, TOLERANCE_HALF, Baseline
+from idunno.runner.batching.missing_values import incomplete, with_missing_values
+from idunno.runner.batching.rejections import lacks_memory
+from idunno.runner.interface.model import CHUNK_BYTES
+from idunno.runner.interface.outputs import parts
+
+PROOF_S: Final = 2.0
+SOLO_SHARE: Final = 0.25
+"""Of PROOF_S, for running rows alone. They are run up to three times more."""
+QUERIES: Final = 8
+BUT_RANDOM: Final = ", apart from random fields"
+DIED: Final = f"{UNTRIED}: the first process that loaded the model died"
+INCONCLUSIVE: Final = "the check was inconclusive"
+"""How `why` begins if rows were compared without a verdict. The outputs' axes are known then."""
+TRIALS: Final = 6
+"""Of fixed numbers of rows with other neighbours. Whole numbers are often alike by chance."""
+LENGTHS: Final = (4, 32, 224, 1)
+"""For open axes, until the model takes one: small sequences, small pictures, usual pictures."""
+
+Arrays: TypeAlias = Mapping[str, Array]
+Run: TypeAlias = Callable[[Arrays, Arrays, int], list[Any]]
+"""Runs queries: rows by input, values without a batch axis, and their number. Raises
+ModelFailed."""
+
+
+class OutOfTime(Exception):
+    """The time for synthetic rows is over."""
+
+
+def check(
+    contract: Contract,
+    run: Run,
+    rows: Arrays,
+    whole: Arrays,
+    clock: Callable[[], float],
+    crowd: Arrays | None = None,
+    measured: Collection[str] = (),
+    *,
+    add_missing: bool,
+) -> Contract:
+    """As `_compare`. Code is checked on complete rows first, and then with missing values: if only
+    those change outputs, the other rows may still run together.
+
+    `add_missing`: also try missing values that the rows do not have. A model may hang on them, so
+    that is not for where a request waits.
+    """
+    lacking = incomplete(rows)
+    complete = np.flatnonzero(~lacking).tolist()
+    if contract.merged or len(complete) < 2:
+        return _compare(contract, run, rows, whole, clock, crowd, measured)
+    found = _compare(contract, run, take(rows, complete), whole, clock, crowd, measured)
+    if found.batched is None and lacking.any():
+        return _compare(contract, run, rows, whole, clock, crowd, measured)
+    # What seems random may be state, such as a running mean, which a NaN would spoil for good.
+    add_missing = add_missing and not found.why.endswith(BUT_RANDOM)
+    if not found.batched or not (add_missing or lacking.any()):
+        return found
+    with _unharmed(run, take(rows, complete[-1:]), whole) if add_missing else nullcontext():
+        second = _compare(found, run, with_missing_values(rows) if add_missing else rows, whole, clock)
+    return msgspec.structs.replace(found, missing_apart=second.batched is False)
+
+
+@contextmanager
+def _unharmed(run: Run, row: Arrays, whole: Arrays) -> Iterator[None]:
+    """End the process if the row has other outputs afterwards: the model has kept a synthetic
+    missing value. The next process gets none."""
+
+    def outputs() -> list[Any]:
+        try:
+            return run(row, whole, 1)
+        except ModelFailed:
+            return []
+
+    before = Baseline([outputs()])
+    yield
+    if before.differs_from([outputs()]):
+        raise SystemExit("missing values in the batch-invariance check have changed the model's state")
+
+
+def _compare(
+    contract: Contract,
+    run: Run,
+    rows: Arrays,
+    whole: Arrays,
+    clock: Callable[[], float],
+    crowd: Arrays | None = None,
+    measured: Collection[str] = (),
+) -> Contract:
+    """The contract with what some rows decide.
+
+    `rows`: two or more; `crowd`: larger ones; `measured`: the outputs whose batch axis the model's
+    signature does not show. Raises ModelFailed if the model takes none of the rows alone.
+    """
+    rows, alone = _alone(run, rows, whole, clock)
+    count = len(alone)
+    extra = [run(take(crowd, [0]), whole, 1)] if crowd else []
+    backwards = take(rows, range(count)[::-1])
+    if crowd:
+        backwards = {name: np.concatenate([array, crowd[name]]) for name, array in backwards.items()}
+    runs: list[tuple[list[Any], int]] = []
+    failure = ""
+    try:
+        for batch in (rows, backwards):
+            size = len(next(iter(batch.values())))
+            runs.append((run(batch, whole, size), size))
+    except ModelFailed as error:
+        failure = str(error)
+    sizes = [*((results, 1) for results in (*alone, *extra)), *runs]
+    ports = tuple(
+        msgspec.structs.replace(
+            port,
+            batch_axis=_axis(port, [(results[at], size) for results, size in sizes], measure=port.name in measured),
+        )
+        for at, port in enumerate(contract.outputs)
+    )
+    contract = msgspec.structs.replace(contract, outputs=ports)
+    if lacks_memory(failure):
+        return _decided(contract, None, f"{INCONCLUSIVE}: there was no memory for a batch")
+    if failure:
+        # Every user can read the verdict, and only rows with a crowd are sure to be synthetic.
+        return _decided(contract, False, failure if crowd else FAILS_TOGETHER)
+    baselines = [_baseline(port, _ones(alone, at, port)) for at, port in enumerate(ports)]
+    again: list[list[Any]] = []
+    changed, keeps_order = "", True
+    for at, (port, baseline) in enumerate(zip(ports, baselines, strict=True)):
+        forwards, reverse = (parts(results[at], port, size)[:count] for results, size in runs)
+        if not (baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1])):
+            continue
+        if port.batch_axis is None:
+            return _decided(contract, False, f"{port.name} belongs to the whole run, not to a query")
+        again = again or [run(take(rows, [row]), whole, 1) for row in range(count)]
+        baseline.ignore_random(_ones(again, at, port))
+        if baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1]):
+            changed = changed or port.name
+            keeps_order = keeps_order and not any(map(baseline.is_reordered_in, (forwards, reverse[::-1])))
+    if changed:
+        decided = _decided(contract, False, f"{changed} of a query {INTERACT}")
+        return msgspec.structs.replace(decided, whole=contract.whole and keeps_order)
+    if all(baseline.is_all_random for baseline in baselines):
+        return _decided(contract, False, ALL_RANDOM)
+    if again:
+        contract = msgspec.structs.replace(contract, merged=False)
+    if not any(baseline.tells_rows_apart for baseline in baselines):
+        return _decided(contract, None, f"{INCONCLUSIVE}: all answers so far are alike")
+    but = BUT_RANDOM if again else ""
+    return _decided(contract, True, f"queries have the same answers alone and together{but}")
+
+
+def take(rows: Arrays, places: Sequence[int]) -> dict[str, Array]:
+    return {name: array[list(places)] for name, array in rows.items()}
+
+
+def _alone(run: Run, rows: Arrays, whole: Arrays, clock: Callable[[], float]) -> tuple[Arrays, list[list[Any]]]:
+    """The rows that the model takes alone, as many as there is time for, and their outputs. Raises
+    ModelFailed if there is none."""
+    ends_s = clock() + SOLO_SHARE * PROOF_S
+    found: dict[int, list[Any]] = {}
+    failures: list[ModelFailed] = []
+    for at in range(len(next(iter(rows.values())))):
+        if at >= 2 and found and clock() >= ends_s:
+            break
+        try:
+            found[at] = run(take(rows, [at]), whole, 1)
+        except ModelFailed as error:
+            failures.append(error)
+    if not found:
+        raise failures[0]
+    places = list(found) * (2 if len(found) == 1 else 1)  # a second one of the same shows the outputs' axes
+    return take(rows, places), [found[at] for at in places]
+
+
+def _ones(alone: Sequence[list[Any]], at: int, port: Port) -> list[Any]:
+    """One output of runs with a single row."""
+    return [parts(results[at], port, 1)[0] for results in alone]
+
+
+def _baseline(port: Port, alone: Sequence[Any]) -> Baseline:
+    return Baseline(alone, TOLERANCE_HALF if port.type == "float16" else TOLERANCE)
+
+
+def _decided(contract: Contract, batched: bool | None, why: str) -> Contract:
+    if batched is False:
+        contract = msgspec.structs.replace(contract, merged=False)
+    return msgspec.structs.replace(contract, batched=batched, why=why)
+
+
+def _axis(port: Port, results: Sequence[tuple[Any, int]], *, measure: bool) -> int | None:
+    """The axis that has the number of queries in every run: the declared one, if it does."""
+    dimensions = min(len(_shape(result)) for result, _ in results)
+    places = range(dimensions) if measure else (() if port.batch_axis is None else (port.batch_axis,))
+    for axis in places:
+        if axis < dimensions and all(_shape(result)[axis] == size for result, size in results):
+            return axis
+    return None
+
+
+def _shape(result: Any) -> tuple[int, ...]:
+    return np.shape(result) if isinstance(result, np.ndarray) else (len(result),) if isinstance(result, list) else ()
+
+
+# -- made-up queries -------------------------------------------------------------------------------
+
+
+def prove(contract: Contract, run: Run, measured: Collection[str], clock: Callable[[], float]) -> Contract:
+    """The contract with what made-up queries decide. Raises nothing that they may cause."""
+    if all(port.batch_axis is None for port in contract.inputs):
+        return unproved(contract)
+    ends_s, failure, has_answered = clock() + PROOF_S, "", False
+
+    def in_time(rows: Arrays, whole: Arrays, count: int) -> list[Any]:
+        nonlocal has_answered
+        if clock() >= ends_s:
+            raise OutOfTime
+        results = run(rows, whole, count)
+        has_answered = True
+        return results
+
+    for made in _guesses(contract):
+        try:
+            in_time(made.queries(1), made.shared(), 1)
+            started_s = clock()  # the first run of a session takes longer
+            in_time(made.queries(1), made.shared(), 1)
+            return _proved(
+                contract, in_time, made, measured, clock, (ends_s - clock()) / max(clock() - started_s, 1e-6)
+            )
+        except OutOfTime:
+            if has_answered:
+                return unproved(contract, "it is too slow to be checked while it is loaded")
+            failure = failure or "they take too long"
+            break
+        except ModelFailed as error:
+            failure = failure or str(error)
+    return unproved(contract, f"{UNTRIED}: {failure}"[:300])
+
+
+def after_a_death(contract: Contract) -> Contract:
+    """The contract of a load without made-up queries, because these may have killed a process."""
+    return as_said(contract, unproved(contract, DIED))
+
+
+def unproved(contract: Contract, why: str = "no queries were made up") -> Contract:
+    """The contract if nothing was tried. A fixed number of queries is taken at its word."""
+    if all(port.batch_axis is None for port in contract.inputs):
+        return _decided(contract, False, "the inputs have no axis for queries: a run answers one")
+    if contract.batch:
+        unchecked = msgspec.structs.replace(contract, merged=contract.merged and contract.batch == 1)
+        return _decided(unchecked, True, f"a run takes exactly {contract.batch}")
+    return _decided(contract, None, why)
+
+
+def as_said(made: Contract, proved: Contract) -> Contract:
+    """`proved`, unless `made` knows whether queries run together, from model.toml or the library.
+    Raises InvalidArgument if model.toml says what cannot be."""
+    if made.batched is None:
+        return proved
+    if made.batched and (lost := [port.name for port in proved.outputs if port.batch_axis is None]):
+        raise InvalidArgument(
+            f"model.toml: batch is true, but {', '.join(lost)} has no axis for queries: name it (batch_axis), or "
+            "leave batch out"
+        )
+    is_untried = proved.why.startswith(UNTRIED) and "batch" not in made.sources  # its deployer hears of that
+    why = proved.why if is_untried else made.why
+    return msgspec.structs.replace(proved, batched=made.batched, merged=made.merged, whole=made.whole, why=why)
+
+
+def _proved(
+    contract: Contract, run: Run, made: _Made, measured: Collection[str], clock: Callable[[], float], affordable: float
+) -> Contract:
+    """`affordable`: so many runs of one query are possible in the time left."""
+    if contract.batch:
+        return _fixed(contract, run, made, measured)
+    size = sum(array.nbytes for array in made.queries(1).values())
+    for count, crowded, cost in ((QUERIES, True, 5), (QUERIES // 2, True, 5), (2, True, 5), (2, False, 3)):
+        if count * cost < affordable and 2 * count * size <= CHUNK_BYTES:
+            rows, whole = made.queries(count), made.shared()
+            crowd = made.queries(count, scale=100) if crowded else None
+            return check(contract, run, rows, whole, clock, crowd, measured, add_missing=contract.batched is None)
+    return _decided(contract, None, "a run is too large to be tried")
+
+
+def _fixed(contract: Contract, run: Run, made: _Made, measured: Collection[str]) -> Contract:
+    """A run takes a fixed number of queries, so none can be run alone."""
+    ports = contract.outputs
+    if measured:
+        runs = [run(made.queries(contract.batch, scale), made.shared(), contract.batch) for scale in (0, 1, 100)]
+        ports = tuple(
+            msgspec.structs.replace(
+                port, batch_axis=_axis(port, [(one[at], contract.batch) for one in runs], measure=port.name in measured)
+            )
+            for at, port in enumerate(ports)
+        )
+    contract = msgspec.structs.replace(contract, outputs=ports)
+    return _moved(contract, run, made) if contract.batch > 1 else unproved(contract)
+
+
+def _moved(contract: Contract, run: Run, made: _Made) -> Contract:
+    """The contract with whether a row changes if it gets other neighbours and another place."""
+    count, whole = contract.batch, made.shared()
+    trials = TRIALS if made.size * count * TRIALS <= CHUNK_BYTES else 2
+    rows, others = made.queries(count), made.queries(count * trials, scale=100)
+    first = run(rows, whole, count)
+    for trial in range(trials):
+        kept = range(trial % 2, count, 2)  # the others are replaced, and all move on by one place
+        mixed = {name: array[trial * count : (trial + 1) * count].copy() for name, array in others.items()}
+        for name, array in mixed.items():
+            array[kept] = rows[name][kept]
+        moved = run({name: np.roll(array, 1, axis=0) for name, array in mixed.items()}, whole, count)
+        for at, port in enumerate(contract.outputs):
+            before, after = parts(first[at], port, count), parts(moved[at], port, count)
+            baseline = _baseline(port, [before[place] for place in kept])
+            outputs = [after[(place + 1) % count] for place in kept]
+            if not baseline.differs_from(outputs):
+                continue
+            again = parts(run(rows, whole, count)[at], port, count)
+            baseline.ignore_random([again[place] for place in kept])
+            if baseline.differs_from(outputs):
+                why = f"{port.name} of a row changes with the other rows of a run, or with its place"
+                return _decided(contract, False, why)
+            contract = msgspec.structs.replace(contract, merged=False)
+    return _decided(contract, True, f"a run takes exactly {count}")
+
+
+@dataclass(frozen=True, slots=True)
+class _Made:
+    """Makes up queries, always the same ones."""
+
+    contract: Contract
+    length: int  # of open axes
+    digits: bool  # texts are numbers
+
+    @property
+    def size(self) -> int:
+        """The bytes of one query."""
+        return sum(math.prod(self._lengths(port)) * type_of(port).itemsize for port in self.contract.inputs)
+
+    def queries(self, count: int, scale: float = 1) -> dict[str, Array]:
+        """`count` queries. The first of several is all zeros: a detector finds nothing there."""
+        rng = np.random.default_rng(0)
+        rows = {}
+        for port in self.contract.inputs:
+            if port.batch_axis is not None:
+                rows[port.name] = self._values(port, (count, *self._lengths(port)), rng, scale)
+                if port.type != TEXT and count > 1 and scale == 1:
+                    rows[port.name][0] = 0
+        return rows
+
+    def shared(self) -> dict[str, Array]:
+        """The values of inputs without a batch axis."""
+        whole = [port for port in self.contract.inputs if port.batch_axis is None]
+        return {
+            port.name: np.full(self._lengths(port), "1" if port.type == TEXT else 1, type_of(port)) for port in whole
+        }
+
+    def _lengths(self, port: Port) -> tuple[int, ...]:
+        lengths = [self.length if length is None else length for length in port.row_shape]
+        rule = self.contract.picture
+        if port.meaning == "picture" and rule is not None and rule.layout in ("CHW", "HWC"):
+            channel = -3 if rule.layout == "CHW" else -1
+            if port.row_shape[channel] is None:
+                lengths[channel] = 3
+        return tuple(lengths)
+
+    def _values(self, port: Port, shape: tuple[int, ...], rng: np.random.Generator, scale: float) -> Array:
+        dtype = type_of(port)
+        if dtype.kind == "O":
+            numbers = rng.integers(0, 99, shape)
+            texts = numbers.astype(str) if self.digits else np.char.add("w", numbers.astype(str))
+            if scale > 1 and not self.digits:  # shorter texts may be padded to these
+                texts = np.char.add(texts, " and more" * 8)
+            return texts.astype(object)
+        if dtype.kind == "f":
+            return (scale * rng.normal(size=shape)).astype(dtype)
+        return rng.integers(0, 256 if port.meaning == "picture" and port.type == "uint8" else 2, shape).astype(dtype)
+
+
+def _guesses(contract: Contract) -> Iterator[_Made]:
+    """Ways to make up queries, until the model takes one."""
+    ports = contract.inputs
+    for digits in (False, True) if any(port.type == TEXT for port in ports) else (False,):
+        for length in LENGTHS if any(None in port.row_shape for port in ports) else LENGTHS[:1]:
+            made = _Made(contract, length, digits)
+            if length == LENGTHS[0] or made.size <= CHUNK_BYTES:  # with four open axes 224 would be 10 GB
+                yield made

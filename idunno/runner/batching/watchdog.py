@@ -1,0 +1,33 @@
+# idunno/runner/batching/watchdog.py: ends the process if a call with synthetic inputs takes too
+# long. The agent then loads the model again, without them.
+#
+# Why: an exception raised into a model's code may leave it half initialized, and silently wrong.
+from __future__ import annotations
+
+import faulthandler
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from idunno.models.timeouts import Timeouts
+
+LOAD_SHARE: Final = 0.9
+"""Of the load timeout. The process must end before the agent gives up on the model."""
+
+
+class Watchdog:
+    """Make it when the load begins."""
+
+    def __init__(self, timeouts: Timeouts) -> None:
+        self._call_s, self._ends_s = timeouts.call_s, time.monotonic() + LOAD_SHARE * timeouts.load_s
+
+    @contextmanager
+    def call(self) -> Iterator[None]:
+        # Its thread needs no GIL, so it also ends a call that hangs in a library.
+        left_s = max(self._ends_s - time.monotonic(), 0.001)
+        faulthandler.dump_traceback_later(min(self._call_s, left_s), file=2, exit=True)
+        try:
+            yield
+        finally:
+            faulthandler.cancel_dump_traceback_later()

@@ -1,0 +1,86 @@
+# idunno/runner/interface/outputs.py: the part of a run's outputs that belongs to each query.
+#
+# Rule 1: an output is a tensor, or a sequence or map of such. The contract says which axis of it is
+#         the queries; an output without one belongs to the whole run.
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+
+from idunno.base.errors import ModelFailed
+from idunno.inputs.common.rows import Array
+from idunno.models.signature import Contract, Port, row_size
+
+
+def parts(result: Any, port: Port, rows: int) -> list[Any]:
+    """The part of each of the `rows` queries of a run. Raises ModelFailed if the output has another
+    number of them."""
+    if port.batch_axis is None:
+        return [result] * rows
+    if isinstance(result, np.ndarray):
+        if result.ndim > port.batch_axis and result.shape[port.batch_axis] == rows:
+            return list(np.moveaxis(result, port.batch_axis, 0))
+        shown = f"has shape {list(result.shape)}"
+    elif isinstance(result, list):  # a sequence: scikit-learn's probabilities by class
+        if len(result) == rows:
+            return result
+        shown = f"is a sequence of {len(result)} items"
+    else:
+        shown = "is no tensor and no sequence"
+    raise ModelFailed(
+        f"output {port.name} {shown} for {rows} queries, but its axis {port.batch_axis} should be the queries: say which "
+        "one it is in the model's .toml, below [[outputs]]: batch_axis = 1, or false if a run has one answer"
+    )
+
+
+def by_row(result: Any, port: Port, rows: int) -> Array | list[Any]:
+    """The same as `parts`, as one array if it can be."""
+    if isinstance(result, np.ndarray) and port.batch_axis == 0 and result.shape[:1] == (rows,):
+        return result
+    return parts(result, port, rows)
+
+
+def values(result: Any, port: Port, rows: int) -> list[Any]:
+    """The same as JSON values."""
+    if isinstance(result, np.ndarray) and port.batch_axis == 0 and result.shape[:1] == (rows,):
+        return result.tolist()  # type: ignore[no-any-return] # much faster than row by row
+    if port.batch_axis is None:
+        return [plain(result)] * rows
+    return [plain(part) for part in parts(result, port, rows)]
+
+
+def best(parts: Sequence[Any], port: Port, contract: Contract) -> list[Any]:
+    """The labels with the highest values, for outputs that have a value for each label: of the
+    whole query, or of each of its tokens."""
+    labels, count = contract.labels, contract.top_k
+
+    def named(values: Array) -> list[Any]:
+        if values.ndim > 1:
+            return [named(part) for part in values]
+        first = np.argsort(-values, kind="stable")[:count]
+        return [{"label": labels[at], "score": values[at].item()} for at in first]
+
+    answers = []
+    for part in parts:
+        if isinstance(part, dict) and len(part) == len(labels):
+            # Classes that have the labels for names are taken by these. Others are in sorted order,
+            # as in scikit-learn's classes_.
+            part = np.array([part[name] for name in (labels if part.keys() == set(labels) else sorted(part))])
+        if isinstance(part, np.ndarray) and row_size(port) == part.size == len(labels):
+            part = part.reshape(-1)
+        fits = isinstance(part, np.ndarray) and part.shape[-1:] == (len(labels),)
+        answers.append(named(part) if fits else plain(part))
+    return answers
+
+
+def plain(value: Any) -> Any:
+    """A part of an output as a JSON value."""
+    if isinstance(value, np.ndarray | np.generic):
+        return value.tolist()
+    if isinstance(value, list):
+        return [plain(item) for item in value]
+    if isinstance(value, dict):
+        return {key: plain(item) for key, item in value.items()}
+    return value

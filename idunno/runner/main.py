@@ -1,0 +1,405 @@
+# idunno/runner/main.py: the process that holds one model, started by the agent (model_process.py)
+# in a sandbox (launcher.py).
+#
+# Rule 1: the process dies with the agent. A signal kills it when the agent's process ends, and it
+#         also ends when its stdin does.
+# Rule 2: stdin and stdout belong to the protocol. Whatever a model prints goes to stderr.
+# Rule 3: the process runs at a lower priority than the node, leaves no core file, and has no
+#         secrets in its environment (sandboxes.py).
+# Rule 4: a request that fails gets one error, and the child lives on. If a failure kills the child,
+#         the agent reports how it ended.
+# Rule 5: the process reports to nobody but the agent: the telemetry of runtimes is off.
+# Rule 6: this process is its own composition root. In this package, only the code that runs in it
+#         reads the clock and the file system.
+from __future__ import annotations
+
+import gc
+import os
+import random
+import select
+import sys
+import time
+import warnings
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from operator import attrgetter
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import Cancelled, DiskFailed, IdunnoError, InvalidArgument, ModelFailed
+from idunno.base.latency import TimingTotal
+from idunno.base.malloc import give_back_free_memory
+from idunno.coordinator.state_machine.schema.records import NOTE_CHARACTERS_MAX
+from idunno.features.drift.runner import Sampler
+from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, QueryId, Source
+from idunno.inputs.formats import open_source
+from idunno.inputs.tensors.feeds import feeds
+from idunno.ipc import control as protocol
+from idunno.ipc.activity import Activity
+from idunno.ipc.chunk_size import ChunkSize
+from idunno.ipc.control import (
+    SOURCES_MAX,
+    Answer,
+    Count,
+    Counted,
+    Load,
+    Loaded,
+    Ran,
+    Ready,
+    Refused,
+    Request,
+    Run,
+    Settle,
+    Stop,
+    one_line,
+)
+from idunno.ipc.packets import Ended, Packets
+from idunno.ipc.sample_page import SamplePage
+from idunno.models.signature import rules_of
+from idunno.runner import merging
+from idunno.runner.agent_pipe import AgentPipe
+from idunno.runner.interface.model import Answered, Model, Rejected, Watcher, load_model, spread
+from idunno.runner.requests import Online
+from idunno.runner.tally import Tally, are_good
+from idunno.runner.task_output import TaskOutput
+from idunno.runner.turns import Turns
+from idunno.sandbox.child.launcher import PACKAGES
+from idunno.worker.hosting.channels import inherited_socket
+
+NICE: Final = 5
+"""The node goes first: its heartbeats and the syncs of its log must not wait for a model."""
+GARBAGE: Final = 200_000
+"""New objects before the collector looks at them: it takes a fourth of the time otherwise."""
+FREE_S: Final = 10.0
+"""How long a process without work keeps the memory of its last calls for the next ones."""
+SWITCH_S: Final = 0.001
+"""How long a request may wait for a thread that reads an input (Work.aside)."""
+NEXT_S: Final = 0.001
+"""So long after an answer the process waits for the next request before it goes on with a task.
+With one client, requests would else wait for a chunk of the task each."""
+
+
+_OUTPUT: Final = attrgetter("output")
+
+
+class _Line(msgspec.Struct, frozen=True, gc=False):
+    query: QueryId
+    output: object
+
+
+class _Failed(msgspec.Struct, frozen=True, gc=False):
+    query: QueryId
+    error: str
+
+
+class Child:
+    """The process's state: a model and the inputs read last. `handle` answers one request.
+
+    `pause` is called before each chunk of a task, and says whether the task must end. `aside` runs
+    what may take long and does not need the model.
+    """
+
+    def __init__(
+        self,
+        pause: Callable[[], bool] = lambda: False,
+        turns: Turns | None = None,
+        aside: Callable[[Callable[[], Any]], Any] = lambda work: work(),
+    ) -> None:
+        self._pause, self._turns, self._aside = pause, turns or Turns(), aside
+        self._model: Model | None = None
+        self._agents_verdict: bool | None = None  # Contract.batched, as the agent knows it
+        self._is_sampled = True  # whether the job that is being planned has been checked
+        self.watcher: Watcher | None = None
+        self._chunk_size = ChunkSize()
+        self._sources: dict[tuple[str, str, str], Source] = {}
+        self._lines = msgspec.json.Encoder()
+
+    def handle(self, request: Request) -> Answer:
+        try:
+            match request:
+                case Load():
+                    model = load_model(
+                        request.runtime, request.folder, request.threads, request.contract, prove=request.prove
+                    )
+                    model.watcher = self.watcher
+                    self._model, self._chunk_size = model, ChunkSize()
+                    self._agents_verdict = (request.contract or model.contract).batched
+                    return Loaded(model.signature, model.contract)
+                case Settle():
+                    model = self.model()
+                    model.settle(request.contract)
+                    self._agents_verdict = request.contract.batched
+                    return Loaded(model.signature, model.contract)
+                case Count():
+                    return self._count(request)
+                case Run():
+                    ran = self._run(request)
+                    more = self._run_more(request) if request.more and ran.content else []
+                    return msgspec.structs.replace(ran, more=more) if more else ran
+                case Stop():
+                    raise AssertionError("a stop has no answer")
+        except IdunnoError as error:
+            return Refused(error.code, one_line(str(error)))
+        except OSError as error:
+            return Refused(
+                DiskFailed.code, one_line(f"the worker's disk refused: {error.strerror or type(error).__name__}")
+            )
+        except MemoryError:
+            return Refused(ModelFailed.code, "out of memory in the model's process: use a smaller batch")
+
+    def free_memory(self) -> None:
+        """Give the memory that the largest task so far needed back to the machine."""
+        if self._model is not None:
+            self._model.free_memory()
+        gc.collect(0)  # what refused requests have left
+        give_back_free_memory()
+
+    def _source(self, path: str, kind: str, rules: str) -> Source:
+        key = (path, kind, rules)
+        source = self._sources.pop(key, None)
+        if source is None:
+            while len(self._sources) >= SOURCES_MAX:
+                oldest = next(iter(self._sources))
+                self._sources.pop(oldest).close()
+            contract = self.model().contract
+            source = self._aside(lambda: open_source(path, kind, rules=rules, contract=contract))
+        self._sources[key] = source  # least recently used first
+        return source
+
+    def model(self) -> Model:
+        if self._model is None:
+            raise AssertionError("a request before a model was loaded")
+        return self._model
+
+    def _count(self, request: Count) -> Counted:
+        rules = rules_of(self.model().contract) if request.rules else ""
+        source = self._source(request.path, request.kind, rules)
+        queries: int = self._aside(source.count)
+        self._is_sampled = not rules  # the first release's readers give other rows
+        if not rules or not queries:
+            return Counted(queries, rules)
+        model = self.model()
+        first = min(queries, HEAD_ROWS, model.rows_max)
+
+        def head() -> Chunk:
+            chunk: Chunk = self._aside(lambda: source.read(0, first, Budget()))
+            return chunk
+
+        notes = (source.note, model.note(head))
+        return Counted(queries, rules, one_line("; ".join(filter(None, notes)), characters_max=NOTE_CHARACTERS_MAX))
+
+    def _check_rules(self, rules: str) -> None:
+        """Raises InvalidArgument if this model reads inputs otherwise than the job was planned
+        by."""
+        if rules and rules != rules_of(self.model().contract):
+            raise InvalidArgument(
+                "the model was replaced by one that reads inputs otherwise than this job's first part was read: submit "
+                "the job again"
+            )
+
+    def _run(self, task: Run) -> Ran:
+        model = self.model()
+        self._check_rules(task.rules)
+        source = self._source(task.path, task.kind, task.rules)
+        if not 0 <= task.first < task.last:
+            raise InvalidArgument(f"a task has at least one query, not [{task.first}, {task.last})")
+        if task.only_timed and task.last > 1 and model.contract.batched is None and not self._is_sampled:
+            self._check_across(model, source)
+        tally = Tally()
+        budget, timing = Budget(), TimingTotal()
+        with TaskOutput(task.out_path, task.inline) as out:
+            first = task.first
+            while first < task.last:
+                if self._pause():
+                    raise Cancelled("the task is not wanted any more")
+                started = time.perf_counter_ns()
+                rows = model.rows_max if task.only_timed else self._rows(model)  # a try is to be one call
+                last = min([first + rows, task.last, *(at for at in task.bad if at > first)])
+                known = task.bad.get(first)
+                chunk = source.read(first, last if known is None else first + 1, budget)
+                if not chunk.ids:
+                    raise InvalidArgument(f"the input ends before query {first} of the task")
+                answers: list[Answered | Bad] = [Rejected(known, known)] if known is not None else []
+                answers = answers or self._predicted(model, chunk, task)
+                tally.add(first, answers)
+                each_us = (time.perf_counter_ns() - started) // 1000 // len(answers)
+                timing.measure(each_us, len(answers))
+                first += len(answers)
+                for block in self._encode(chunk, answers):
+                    out.write(block)
+                took_s = (time.perf_counter_ns() - started) / 1e9
+                self._turns.worked(took_s, time.monotonic())
+                if known is None:
+                    self._chunk_size.took(len(answers), took_s)
+        tally.check()
+        new = model.contract if model.contract.batched is not self._agents_verdict else None
+        self._agents_verdict = model.contract.batched
+        return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.short, out.content)
+
+    def _check_across(self, model: Model, source: Source) -> None:
+        """Let rows from across a new job's input decide whether queries run together."""
+        self._is_sampled, budget = True, Budget()
+        places = spread(source.count())[: model.rows_max]
+        found = self._aside(lambda: [feeds(source.read(at, at + 1, budget), model.contract)[0] for at in places])
+        for group, _ in merging.calls(
+            [[(group, group.places) for groups in found for group in groups]], model.contract
+        )[:1]:
+            model.check(group, add_missing=True)
+
+    def _predicted(self, model: Model, chunk: Chunk, task: Run) -> list[Answered | Bad]:
+        model.watcher = None if task.only_timed else self.watcher
+        try:
+            return model.predict(chunk, task.rules)
+        finally:
+            model.watcher = self.watcher
+
+    def _run_more(self, task: Run) -> list[Ran]:
+        answers: list[Ran] = []
+        for first, last in task.more:
+            # Without a path, an output that is not inline is an OSError.
+            part = msgspec.structs.replace(task, first=first, last=last, out_path="", more=[])
+            try:
+                answers.append(self._run(part))
+            except (IdunnoError, OSError, MemoryError):  # it is run again alone, and tells its error then
+                break
+        return answers
+
+    def _rows(self, model: Model) -> int:
+        """How many queries to read and run next."""
+        if model.contract.batched is None:  # the more there are, the surer they decide it
+            return model.rows_max
+        batch, seconds = model.contract.batch or 1, self._turns.chunk_s(time.monotonic())
+        return min(model.rows_max, -(-self._chunk_size.rows(seconds) // batch) * batch)
+
+    def _encode(self, chunk: Chunk, answers: list[Answered | Bad]) -> Iterator[bytes]:
+        """The answers as JSON lines, some at a time. NaN and infinities, which JSON lacks, become
+        null."""
+        for at in range(0, len(answers), 1024):
+            ids, part = chunk.ids[at : at + 1024], answers[at : at + 1024]
+            lines: list[_Line | _Failed]
+            if are_good(part):
+                lines = list(map(_Line, ids, map(_OUTPUT, part)))
+            else:
+                lines = [
+                    _Failed(name, answer.error) if isinstance(answer, Bad) else _Line(name, answer.output)
+                    for name, answer in zip(ids, part, strict=True)
+                ]
+            try:
+                yield self._lines.encode_lines(lines)
+            except (TypeError, ValueError, UnicodeEncodeError, RecursionError) as error:
+                raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
+
+
+class Work:
+    """The loop of the process: it waits for the agent and the gateway at once."""
+
+    def __init__(self, pipe: AgentPipe, free_memory: Callable[[], None]) -> None:
+        self.turns = Turns()
+        self._pipe, self._free_memory = pipe, free_memory
+        self._door: Online | None = None
+        self._arrivals = select.poll()
+        self._arrivals.register(pipe, select.POLLIN)
+
+    def open(self, door: Online) -> None:
+        self._door = door
+        self._arrivals.register(door, select.POLLIN)
+
+    def requests(self) -> Iterator[Request]:
+        """The agent's requests. Those of the gateway are answered in between.
+
+        Memory is freed after FREE_S without work. A busy model would have to fault it all in again.
+        """
+        has_worked = False
+        while True:
+            arrived = self._arrivals.poll(FREE_S * 1000 if has_worked else None)
+            has_worked = bool(arrived)
+            if not arrived:
+                self._free_memory()
+                continue
+            is_agents = self._pipe.fileno() in dict(arrived)
+            if self._door is not None and len(arrived) > is_agents:
+                self._answer(self._door)
+            if is_agents:
+                request = self._pipe.read()
+                if request is None:
+                    return
+                if not isinstance(request, Stop):  # that one crossed the answer
+                    yield request
+
+    def pause(self) -> bool:
+        """Let people's requests go before the next chunk of a task. Returns whether the task must
+        end."""
+        wait_s = 0.0
+        while self._door is not None and not self.turns.is_due(time.monotonic()):
+            if not select.select([self._door], [], [], wait_s)[0]:
+                break
+            self._answer(self._door)
+            wait_s = NEXT_S
+        return self._pipe.stopped()
+
+    def aside(self, work: Callable[[], Any]) -> Any:
+        """Run `work` in a thread, and answer people's requests meanwhile. It may read a file of
+        many gigabytes."""
+        if self._door is None:
+            return work()
+        ended, end = os.pipe()
+        try:
+            with ThreadPoolExecutor(1) as thread:
+                result = thread.submit(work)
+                result.add_done_callback(lambda _: os.write(end, b"."))
+                while self._door is not None:
+                    arrived, _, _ = select.select([ended, self._door.fileno()], [], [])
+                    if ended in arrived:
+                        break
+                    self._answer(self._door)
+                return result.result()
+        finally:
+            os.close(ended)
+            os.close(end)
+
+    def _answer(self, door: Online) -> None:
+        try:
+            if door.answer():
+                self.turns.answered(time.monotonic())
+        except Ended:  # the node has ended, and ends this process, too
+            self._arrivals.unregister(door)
+            self._door = None
+
+
+def main() -> None:
+    # The protocol uses a copy of stdout that no other code knows. What a model writes to descriptor
+    # 1 goes to stderr.
+    answers = os.fdopen(os.dup(1), "wb")
+    os.set_inheritable(answers.fileno(), False)
+    os.dup2(2, 1)
+    pipe = AgentPipe(os.dup(0))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    if PACKAGES not in os.environ:
+        import onnxruntime  # a warm process has its runtime imported before there is a model
+
+        from idunno.runner.predictor import model as predictor  # noqa: F401 - half of the time of a small load
+        from idunno.runtimes.onnx import load as onnx  # noqa: F401 - half of the time of a small load
+
+        # Some builds do not know the variable that sandboxes.py sets.
+        onnxruntime.disable_telemetry_events()
+    # Pillow's are about EXIF and other things beside the pixels.
+    warnings.filterwarnings("ignore", module="PIL")
+    # Answers are millions of small values without cycles, which the collector would look through.
+    gc.freeze()
+    gc.set_threshold(GARBAGE, 50, 100)
+    # Only now: models that compute must not keep the next one from starting.
+    os.nice(NICE)
+    work = Work(pipe, lambda: child.free_memory())
+    child = Child(work.pause, work.turns, work.aside)
+    if len(sys.argv) > 1:
+        door, page = map(int, sys.argv[1:])
+        sys.setswitchinterval(SWITCH_S)
+        work.open(Online(Packets(inherited_socket(door)), child.model, Activity(page)))
+        child.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
+        os.close(page)
+    answers.write(protocol.encode(Ready()))
+    answers.flush()
+    for request in work.requests():
+        answers.write(protocol.encode(child.handle(request)))
+        answers.flush()

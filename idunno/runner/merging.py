@@ -1,0 +1,76 @@
+# idunno/runner/merging.py: which requests share a call of the model.
+#
+# Rule 1: requests share a call only if the model's rows are known to be independent
+#         (Contract.merged), and only if their shapes, columns and types are equal.
+# Rule 2: pandas types a column by all its values: beside a null, 7 becomes 7.0. So a request whose
+#         own rows differ in their types stays by itself, and in one piece.
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+from typing import Any, TypeAlias
+
+import numpy as np
+
+from idunno.inputs.tensors.feeds import Group
+from idunno.models.signature import Contract
+
+Groups: TypeAlias = list[tuple[Group, Sequence[int]]]
+"""Rows that can run together, with the place of each among all rows of the question."""
+
+
+def calls(requests: Sequence[Groups], contract: Contract) -> Groups:
+    """The rows of these requests in as few groups as the contract allows."""
+    alike: dict[Hashable, Groups] = {}
+    may_merge = contract.merged and len(requests) > 1
+    for request, groups in enumerate(requests):
+        types = set[Hashable]().union(*(_types(group) for group, _ in groups)) if may_merge else ()
+        shared = frozenset(types) if len(types) == 1 else request
+        for group, places in groups:
+            whole = tuple((array.shape, tuple(array.reshape(-1).tolist())) for array in group.whole.values())
+            shapes = tuple(array.shape[1:] for array in group.rows.values())
+            alike.setdefault((shared, shapes, whole), []).append((group, places))
+    return list(map(_joined, alike.values()))
+
+
+def may_cut(group: Group, contract: Contract) -> bool:
+    """Whether the rows may run in pieces whose size depends on the load."""
+    return not contract.whole and (not contract.merged or len(_types(group)) == 1)
+
+
+def part(group: Group, places: Sequence[int], first: int, last: int) -> tuple[Group, Sequence[int]]:
+    rows = {name: array[first:last] for name, array in group.rows.items()}
+    return Group(range(len(places[first:last])), rows, group.whole), places[first:last]
+
+
+def apart(group: Group, places: Sequence[int], requests: Sequence[int]) -> Iterator[tuple[Group, Sequence[int]]]:
+    """Each request's rows. `requests`: to which one each row belongs."""
+    starts = [at for at, request in enumerate(requests) if at == 0 or request != requests[at - 1]]
+    for first, last in zip(starts, [*starts[1:], len(places)], strict=True):
+        yield part(group, places, first, last)
+
+
+def _joined(members: Groups) -> tuple[Group, Sequence[int]]:
+    if len(members) == 1:
+        return members[0]
+    first = members[0][0]
+    rows = {name: np.concatenate([group.rows[name] for group, _ in members]) for name in first.rows}
+    places = [place for _, some in members for place in some]
+    return Group(range(len(places)), rows, first.whole), places
+
+
+def _types(group: Group) -> set[Hashable]:
+    """The different kinds of row. Arrays of numbers have their type from the signature."""
+    untyped = [array for array in group.rows.values() if array.dtype.kind == "O"]
+    return set(zip(*(map(_row_type, array) for array in untyped), strict=True)) if untyped else {()}
+
+
+def _row_type(row: Any) -> Hashable:
+    if isinstance(row, dict):
+        return tuple(row), tuple(map(_cell_type, row.values()))
+    return tuple(map(_cell_type, row)) if isinstance(row, list | np.ndarray) else _cell_type(row)
+
+
+def _cell_type(cell: Any) -> tuple[type, bool]:
+    """An empty string is a missing value, and an integer may be too large for int64."""
+    kind = type(cell)
+    return kind, (kind is str and not cell) or (kind is int and not -(2**63) <= cell < 2**63)

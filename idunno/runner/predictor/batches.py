@@ -1,0 +1,168 @@
+# idunno/runner/predictor/batches.py: the batch that a Python function gets, and the answer
+# to each query in what it returns.
+#
+# Rule 1: the function gets a copy: it may change its batch, and the same queries may be run again.
+# Rule 2: it must return as many answers as it got queries. Nothing is guessed if it does not.
+# Rule 3: pandas, torch and TensorFlow are known by their methods, and imported only if they are
+#         asked for.
+from __future__ import annotations
+
+import base64
+import dataclasses
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from copy import deepcopy
+from typing import Any, Final, TypeAlias
+
+import msgspec
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+from idunno.inputs.images.decoding import decode
+from idunno.models.kinds.interface import Form
+from idunno.models.signature import JSON, TEXT, Port
+
+Column: TypeAlias = Array | list[Any]
+"""An output, with a part for each query."""
+Columns: TypeAlias = dict[str, Column]
+"""By their names. An only one without a name is called ""."""
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
+
+
+class WrongAnswer(Exception):
+    """What the function returned is not an answer for each query."""
+
+
+class NoAnswer(WrongAnswer):
+    """The function returned None."""
+
+
+def batch_of(form: Form, ports: Sequence[Port], given: Mapping[str, Array]) -> object:
+    first = given[ports[0].name]
+    match form:
+        case "array":
+            return first.copy()
+        case "arrays":
+            return {name: array.copy() for name, array in given.items()}
+        case "frame":
+            return _frame(ports, given)
+        case "pictures":
+            return [decode(one, "RGB") if isinstance(one, bytes) else one.copy() for one in first]
+        case "values":
+            return deepcopy(first.tolist())
+        case "texts" | "bytes":
+            return first.tolist()
+
+
+def _frame(ports: Sequence[Port], given: Mapping[str, Array]) -> object:
+    import pandas
+
+    if ports[0].type == JSON:
+        frame = pandas.DataFrame(deepcopy(given[ports[0].name].tolist()))
+        # A gap is NaN, as read_csv has it, also where no neighbour shows that the column has
+        # numbers.
+        return frame.astype(dict.fromkeys(frame.columns[frame.isna().all()], float)).fillna(np.nan)
+    columns: dict[str, Any] = {}
+    for port in ports:
+        array = given[port.name].copy()
+        if port.type == TEXT and port.missing is None:
+            array[array == ""] = np.nan
+        if port.columns:
+            columns |= dict(zip(port.columns, array.reshape(len(array), -1).T, strict=True))
+        else:
+            columns[port.name] = array if array.ndim == 1 else list(array)
+    return pandas.DataFrame(columns)
+
+
+def columns_of(result: Any, count: int) -> Columns:
+    """What the function returned for `count` queries. Raises WrongAnswer."""
+    if result is None:
+        raise NoAnswer("predict returned None: it must return an answer for each query")
+    if hasattr(result, "columns") and hasattr(result, "iloc"):
+        result = dict(result.items())
+    elif isinstance(result, tuple) and result and all(np.ndim(_unwrapped(part)) for part in result if part is not None):
+        result = dict(
+            zip(getattr(result, "_fields", (f"output_{at}" for at in range(len(result)))), result, strict=True)
+        )
+    if isinstance(result, Mapping) and result:
+        return {str(name): _column(part, count, f" for {name}") for name, part in result.items()}
+    return {"": _column(result, count, "")}
+
+
+def _column(part: Any, count: int, where: str) -> Column:
+    part = _unwrapped(part)
+    if isinstance(part, tuple | Iterator):
+        part = list(part)
+    if not (isinstance(part, list) or (isinstance(part, np.ndarray) and part.ndim)):
+        if count == 1:  # squeeze() leaves this of one query
+            return [_value(part)]
+        raise WrongAnswer(f"predict returned one {type(part).__name__}{where}, but got {count} queries")
+    if len(part) != count:
+        got = "1 query" if count == 1 else f"{count} queries"
+        raise WrongAnswer(f"predict returned {len(part)} answers{where}, but got {got}: it must return one for each")
+    if isinstance(part, np.ndarray) and part.dtype.kind in "biuf":
+        return part.copy()  # the function may use its array again
+    return list(map(_value, part))
+
+
+def _unwrapped(value: Any) -> Any:
+    """A tensor, a column of pandas or a sparse matrix as an array; other values as they are."""
+    if hasattr(value, "detach"):
+        value = value.detach().cpu()
+        value = value.float() if "bfloat16" in str(value.dtype) else value  # numpy has none
+    for method in ("numpy", "toarray", "to_numpy", "__array__"):
+        if hasattr(value, method) and not isinstance(value, np.generic):
+            return np.asarray(getattr(value, method)())
+    return value
+
+
+def _value(value: Any) -> Any:
+    """An answer as a JSON value, in which arrays of numbers may stay. Raises WrongAnswer."""
+    if type(value) is str and not value.isascii() and _SURROGATE.search(value):
+        raise WrongAnswer("predict returned a text with half a character (a surrogate), which JSON cannot hold")
+    if value is None or type(value) in (str, int, float, bool):
+        return value
+    if isinstance(value, list | tuple):
+        return list(map(_value, value))
+    if isinstance(value, Mapping):
+        return {str(name): _value(item) for name, item in value.items()}
+    if isinstance(value, bytes | bytearray):
+        return base64.b64encode(value).decode()
+    if hasattr(value, "model_dump"):  # pydantic
+        return _value(value.model_dump())
+    if dataclasses.is_dataclass(value):
+        return {field.name: _value(getattr(value, field.name)) for field in dataclasses.fields(value)}
+    if type(value).__name__ in ("NAType", "NaTType"):  # the gaps of pandas
+        return None
+    value = _unwrapped(value)
+    if isinstance(value, np.ndarray | np.generic):
+        if value.dtype.kind in "biuf":
+            return value.copy()
+        return _value(value.astype(str).tolist() if value.dtype.kind == "M" else value.tolist())
+    try:
+        return msgspec.to_builtins(value.isoformat() if hasattr(value, "isoformat") else value)
+    except TypeError:
+        raise WrongAnswer(f"predict returned a {type(value).__name__}, which JSON cannot hold") from None
+
+
+def as_tensor(column: Column) -> Column:
+    """The column as one array, if it has numbers of one shape."""
+    if isinstance(column, np.ndarray) or isinstance(column[0], str | dict):
+        return column
+    try:
+        # As objects first: numpy would make texts of numbers beside a text.
+        cells = np.asarray(column, object).reshape(-1)
+        numbers = all(isinstance(cell, int | float | np.number | np.bool_) for cell in cells)
+        array = np.asarray(column) if numbers else cells
+    except (ValueError, OverflowError):  # parts of different shapes
+        return column
+    return array if array.dtype.kind in "biuf" else column
+
+
+def port_of(name: str, column: Column, *, fixed: bool) -> Port:
+    """The output that gives such a column. `fixed`: all queries have one shape, so answers may,
+    too."""
+    tensor = as_tensor(column)
+    if isinstance(tensor, np.ndarray):
+        return Port(name, tensor.dtype.name, (None, *(n if fixed else None for n in tensor.shape[1:])), 0)
+    return Port(name, TEXT if all(isinstance(one, str) for one in column) else JSON, (None,), 0)

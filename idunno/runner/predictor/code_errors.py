@@ -1,0 +1,111 @@
+# idunno/runner/predictor/code_errors.py: tells a mistake in a model's code from its dislike of a
+# made-up query. A version with a mistake must not replace one that serves, and a good model must
+# not be refused.
+#
+# Rule 1: an exception counts as a mistake only if no query could have caused it.
+# Rule 2: the example that model.toml names is a real input. Whatever fails it is a mistake.
+from __future__ import annotations
+
+import re
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.inputs.common.detection import kind_of_name
+from idunno.inputs.common.rows import Bad, Budget
+from idunno.inputs.formats import open_source
+from idunno.models import model_toml
+from idunno.models.signature import TEXT, UNTRIED, Contract, row_size, rules_of, takes_whole
+from idunno.runner.interface.model import Model
+from idunno.runner.predictor.batches import NoAnswer
+
+EXAMPLE_QUERIES: Final = 16
+"""So many of an example are tried."""
+_CALLS: Final = re.compile(r"unexpected keyword argument|(?<!'NoneType') object is not callable")
+_SHAPES: Final = re.compile(
+    r"mismatch in its core dimension|not aligned|could not be broadcast|cannot be multiplied|is expecting \d+ features"
+)
+"""What numpy, PyTorch and scikit-learn say of weights that do not fit."""
+_PARSED: Final = (dict, list, str, bytes, int, float)
+"""What code may get when it reads a query."""
+
+
+def is_mistake(error: BaseException, contract: Contract) -> bool:
+    """`error`: what the model's code raised for a made-up query."""
+    if type(error) is NameError or isinstance(error, ImportError):
+        return True
+    if isinstance(error, AttributeError):
+        return _is_misspelt(error)
+    if isinstance(error, TypeError):
+        return _CALLS.search(str(error)) is not None
+    if takes_whole(contract):
+        return False
+    is_fixed = all(port.type != TEXT and row_size(port) is not None for port in contract.inputs)
+    return isinstance(error, NoAnswer) or (is_fixed and _SHAPES.search(str(error)) is not None)
+
+
+def _is_misspelt(error: AttributeError) -> bool:
+    if error.name is None or error.obj is None or hasattr(error.obj, "iloc"):  # nothing was found; a column
+        return False
+    if type(error.obj) in (*_PARSED, bytearray) and any(hasattr(one, error.name) for one in _PARSED):
+        return False
+    return _is_written(error.name, error)
+
+
+def _is_written(name: str, error: BaseException) -> bool:
+    """Whether a function that the error has passed has this name in its code."""
+    return any(name in frame.f_code.co_names for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
+def comes_unasked(error: BaseException, predict: Callable[[Any], Any]) -> bool:
+    """Whether `predict` raises `error` before it has looked at its batch."""
+    looks: list[None] = []
+    try:
+        predict(_sealed(looks))
+    except (Exception, SystemExit) as again:  # noqa: BLE001 - the model's own code
+        # type(batch) gets past the seal.
+        return not looks and repr(again) == repr(error) and again.__context__ is None and not _is_written("type", again)
+    return False
+
+
+def _sealed(looks: list[None]) -> object:
+    """A batch that records each look at it. The model gets an ordinary exception then, as for any
+    bad input: another kind would skip its `except Exception`, and might leave it half
+    initialized."""
+
+    class Sealed:
+        def _open(self, *_: object) -> NoReturn:
+            looks.append(None)
+            raise TypeError("this batch cannot be read")
+
+        __getattribute__ = __bool__ = __len__ = __iter__ = __getitem__ = __eq__ = __hash__ = __repr__ = _open
+
+    return Sealed()
+
+
+def example_of(folder: Path) -> Path | None:
+    name = model_toml.of_folder(folder).example
+    return folder / name if name else None
+
+
+def try_example(model: Model, example: Path) -> None:
+    """Raises ModelFailed unless the model answers the first queries of this file."""
+    contract, rules = model.contract, rules_of(model.contract)
+    try:
+        source = open_source(str(example), kind_of_name(example.name) or "", rules=rules, contract=contract)
+        try:
+            count = min(source.count(), EXAMPLE_QUERIES, model.rows_max)
+            answers = model.predict(source.read(0, count, Budget()), rules) if count else [Bad("it has no queries")]
+        finally:
+            source.close()
+    except (InvalidArgument, ModelFailed) as error:
+        answers = [Bad(str(error))]
+    if contract.why.startswith(UNTRIED):  # its deployer need not hear of that
+        contract = replace(contract, why="it takes no made-up queries, but has answered its example")
+    model.contract = contract  # tasks settle whether queries run together
+    if failed := next((answer for answer in answers if isinstance(answer, Bad)), None):
+        raise ModelFailed(f"it fails its example {example.name}: {failed.error}")

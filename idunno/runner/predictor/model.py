@@ -1,0 +1,249 @@
+# idunno/runner/predictor/model.py: loads a model by its kind, and serves one that is a Python
+# function (models/kinds/interface.py).
+#
+# Rule 1: what the model's code raises is told in one line, with the place in the model's own files.
+#         It ends neither the process nor the answers to other queries.
+# Rule 2: synthetic rows prove something only for inputs of numbers and text. A call is never
+#         interrupted: one that takes too long ends the process (watchdog.py).
+# Rule 3: a new model is refused if it fails its example. Without one, it is refused if it answers
+#         no made-up query, because of a mistake in its code (mistakes.py).
+from __future__ import annotations
+
+import dataclasses
+import io
+import os
+import time
+import traceback
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+from msgspec.structs import replace
+
+from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.inputs.common.rows import Array, Bad, Chunk
+from idunno.inputs.tensors.feeds import feeds
+from idunno.models import model_toml
+from idunno.models.kinds import named
+from idunno.models.kinds.interface import Kind, Predictor, Setup
+from idunno.models.signature import JSON, UNTRIED, Contract, takes_whole
+from idunno.runner.batching import invariance as batch_proof
+from idunno.runner.batching.batched_model import BatchedModel, rows_max, small_files
+from idunno.runner.batching.watchdog import Watchdog
+from idunno.runner.interface import outputs
+from idunno.runner.interface.model import Answered, BatchRejected, Model
+from idunno.runner.interface.signature import with_right_labels
+from idunno.runner.predictor import code_errors as mistakes
+from idunno.runner.predictor.batches import (
+    Column,
+    Columns,
+    WrongAnswer,
+    as_tensor,
+    batch_of,
+    columns_of,
+    port_of,
+)
+from idunno.runner.predictor.signature import ANY_OUTPUT, contract_for
+
+FILES_AT_ONCE: Final = 16
+"""Pictures or files in one batch. Nobody knows how large they are."""
+UNDECIDED: Final = 64
+"""Queries in one chunk while it is open whether they run together, and so what they cost."""
+THREADS: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
+"""Libraries read these when they are imported. Without them each model would take all cores."""
+HINTS: Final[dict[type, str]] = {
+    ModuleNotFoundError: ": name its package in requirements.txt in the model's folder, and deploy the folder",
+    FileNotFoundError: ": a model sees only its own files; put it into the model's folder, and deploy the folder",
+    PermissionError: ": the sandbox lets a model write only below TMPDIR, and gives it no network and no processes",
+}
+
+
+def load(kind: Kind, setup: Setup) -> Model:
+    """Raises ModelFailed, and InvalidArgument for a mistake in model.toml."""
+    if setup.contract is None:
+        setup = dataclasses.replace(setup, watchdog=Watchdog(model_toml.timeouts(setup.folder)).call)
+    if not kind.runs_code:
+        loaded = named(kind.load)(setup)
+    else:
+        os.environ.update(dict.fromkeys(THREADS, str(setup.threads)))
+        try:
+            loaded = named(kind.load)(setup)
+            if getattr(loaded, "form", "") == "frame":
+                import pandas  # noqa: F401 - a deploy fails without it, not the first query
+        except IdunnoError:
+            raise
+        except (Exception, SystemExit) as error:
+            traceback.print_exception(error)
+            raise ModelFailed(f"the model cannot be loaded: {reason(error, setup.folder)}") from error
+    model = PredictorModel(kind.name, loaded, setup) if isinstance(loaded, Predictor) else loaded
+    if setup.contract is None and (example := mistakes.example_of(setup.folder)) is not None:
+        mistakes.try_example(model, example)
+    return model
+
+
+def reason(error: BaseException, folder: Path) -> str:
+    """An exception of a model's code, for its deployer."""
+    if isinstance(error, MemoryError):
+        return "out of memory"
+    if isinstance(error, WrongAnswer):
+        return str(error)
+    text = f"{type(error).__name__}: {error}".removesuffix(": ").replace(f"{folder}/", "")
+    places = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    own = [f" ({path.relative_to(folder)} line {line})" for path, line in places if path.is_relative_to(folder)]
+    return f"{text}{own[-1] if own else ''}{HINTS.get(type(error), '')}"
+
+
+class PredictorModel(BatchedModel):
+    """Implements runtimes.Model."""
+
+    def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
+        self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
+        contract = setup.contract
+        if contract is None:
+            contract = self._with_merging(contract_for(kind, predictor, small_files(str(setup.folder))))
+            if setup.prove and not takes_whole(contract):
+                contract = self._proved(contract)
+            elif contract.batched is None:
+                contract = batch_proof.unproved(contract) if setup.prove else batch_proof.after_a_death(contract)
+            if setup.prove and takes_whole(contract) and kind == "python":
+                self._try_whole(contract)
+            contract = with_right_labels(contract)
+        self.settle(contract)
+        self._rows_max = FILES_AT_ONCE if predictor.form in ("pictures", "bytes") else rows_max(contract)
+
+    @property
+    def rows_max(self) -> int:
+        return min(self._rows_max, UNDECIDED) if self.contract.batched is None else self._rows_max
+
+    def predict(self, chunk: Chunk, rules: str) -> list[Answered | Bad]:
+        return self._in_places(*feeds(chunk, self.contract), len(chunk.ids))
+
+    def note(self, read: Callable[[], Chunk]) -> str:
+        note, form, inputs = self._predictor.note, self._predictor.form, self.contract.inputs
+        if note is None:
+            return ""
+        groups, _ = feeds(read(), self.contract)
+        return next(filter(None, (note(batch_of(form, inputs, group.rows | group.whole)) for group in groups)), "")
+
+    def free_memory(self) -> None:
+        """A function keeps what it wants."""
+
+    def _with_merging(self, contract: Contract) -> Contract:
+        known = self._predictor.independent
+        if contract.batched is None and known:
+            contract = replace(contract, batched=True, why=known)
+        is_known = bool(known) or self._predictor.is_graph or "batch" in contract.sources
+        if contract.batched is False:
+            return replace(contract, merged=False)
+        return replace(contract, merged=is_known, whole=not is_known and self._predictor.form == "frame")
+
+    def _call(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> Columns:
+        """Raises BatchRejected."""
+        given = self._given(rows, whole, count)
+        try:
+            batch = batch_of(self._predictor.form, self.contract.inputs, given)
+            result = self._predictor.predict(batch)
+            if all(port.batch_axis is None for port in self.contract.inputs):
+                result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
+            return columns_of(result, self.contract.batch or count)
+        except (Exception, SystemExit) as error:
+            raise BatchRejected(count, reason(error, self._folder)) from error
+
+    def _run(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
+        return self._as_outputs(self._call(rows, whole, count), count)
+
+    def _as_outputs(self, columns: Columns, count: int) -> list[Any]:
+        names = [port.name for port in self.contract.outputs]
+        if set(columns) == set(names):
+            return [columns[name] for name in names]
+        if len(names) > 1:
+            found = ", ".join(columns) or "one output"
+            raise BatchRejected(count, f"predict returned {found}, but the model's outputs are {', '.join(names)}")
+        return [_by_query(columns)]
+
+    def _answers(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
+        columns = self._call(rows, whole, count)
+        return list(_by_query({name: self._values(column[:count]) for name, column in columns.items()}))
+
+    def _values(self, column: Column) -> list[Any]:
+        """As JSON values, with labels if they are wanted."""
+        if self.contract.top_k:
+            tensor = as_tensor(column)
+            return outputs.best(list(tensor), port_of("", tensor, fixed=True), self.contract)
+        return column.tolist() if isinstance(column, np.ndarray) else list(map(outputs.plain, column))
+
+    def _proved(self, made: Contract) -> Contract:
+        """The contract after made-up queries were tried, with the outputs that they showed."""
+        self.contract = made
+        seen: Columns = {}
+        failures: list[BatchRejected] = []
+
+        def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
+            try:
+                with self._watchdog():
+                    columns = self._call(rows, whole, count)
+            except BatchRejected as error:
+                failures.append(error)
+                raise
+            seen.update(columns)
+            return [_by_query(columns)]
+
+        proved = batch_proof.prove(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
+        if not seen:
+            self._refuse_mistakes(failures)
+        if proved.why.startswith(UNTRIED) and any(port.loose for port in made.inputs):
+            proved = replace(proved, why="no queries can be made up, since model.toml says no shape")
+        fixed = all(None not in port.row_shape for port in made.inputs)
+        ports = tuple(port_of(name or made.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
+        return batch_proof.as_said(made, replace(proved, outputs=ports or made.outputs))
+
+    def _try_whole(self, contract: Contract) -> None:
+        """Look for mistakes with an empty object, an empty file or a grey picture."""
+        self.contract, port = contract, contract.inputs[0]
+        query = {} if port.type == JSON else _grey_picture() if port.meaning == "picture" else b""
+        failure = self._failure_with(query)
+        if failure is None:
+            return
+        # The fields of a row may become attributes, as in `itertuples`. Then a row with that field
+        # gets further.
+        field = failure.__cause__.name if port.type == JSON and isinstance(failure.__cause__, AttributeError) else None
+        if field is None or str(self._failure_with({field: 0})) == str(failure):
+            self._refuse_mistakes([failure])
+
+    def _failure_with(self, query: object) -> BatchRejected | None:
+        rows = np.empty(1, object)
+        rows[0] = query
+        try:
+            with self._watchdog():
+                self._call({self.contract.inputs[0].name: rows}, {}, 1)
+        except BatchRejected as error:
+            return error
+        return None
+
+    def _refuse_mistakes(self, failures: Sequence[BatchRejected]) -> None:
+        """`failures`: of all made-up queries. Raises ModelFailed."""
+        causes = [error.__cause__ for error in failures if error.__cause__ is not None]
+        if not causes or mistakes.example_of(self._folder) is not None:
+            return
+        mistake = next((cause for cause in causes if mistakes.is_mistake(cause, self.contract)), None)
+        with self._watchdog():
+            if mistake is None and mistakes.comes_unasked(causes[0], self._predictor.predict):
+                mistake = causes[0]
+        if mistake is not None:
+            raise ModelFailed(f"its code has a mistake: {reason(mistake, self._folder)}") from mistake
+
+
+def _grey_picture() -> bytes:
+    from PIL import Image
+
+    file = io.BytesIO()
+    Image.new("RGB", (224, 224), "grey").save(file, "PNG")
+    return file.getvalue()
+
+
+def _by_query(columns: Columns) -> Column:
+    """The only output without a name, or an object for each query."""
+    if "" in columns and len(columns) == 1:
+        return columns[""]
+    return [dict(zip(columns, parts, strict=True)) for parts in zip(*columns.values(), strict=True)]

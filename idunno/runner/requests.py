@@ -1,0 +1,425 @@
+# idunno/runner/requests.py: answers people's requests in the process that holds a model.
+#
+# Rule 1: a question holds the requests of several clients, which may run together (merging.py). A
+#         response depends on its request alone: what is wrong with one refuses only that one.
+# Rule 2: files are read by the readers of jobs, and outputs are written as jobs write them. So the
+#         answer to a file is the same here as in `idunno infer`.
+# Rule 3: a file is never kept open beyond its answer: the next one gets the same path.
+# Rule 4: what requests show about batching holds for later requests in this process. Jobs go by
+#         their own rows, and only their verdict is stored.
+from __future__ import annotations
+
+import math
+import os
+import time
+import traceback
+from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate, pairwise
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from idunno.base.descriptors import write
+from idunno.base.errors import (
+    Conflict,
+    DeadlineExceeded,
+    DecodeError,
+    DiskFailed,
+    IdunnoError,
+    InternalError,
+    InvalidArgument,
+    ModelFailed,
+    TooLarge,
+    Unavailable,
+    from_code,
+)
+from idunno.base.memory_files import memory_file
+from idunno.coordinator.state_machine.schema.records import NOTE_CHARACTERS_MAX
+from idunno.inputs.common.rows import Array, Bad, Budget
+from idunno.inputs.formats import open_source
+from idunno.inputs.tensors.feeds import Group, feeds
+from idunno.ipc.activity import Activity
+from idunno.ipc.chunk_size import ChunkSize
+from idunno.ipc.control import one_line
+from idunno.ipc.inference import (
+    ROWS_MAX,
+    Answered,
+    Ask,
+    AskBody,
+    Output,
+    Question,
+    Refusal,
+    decode_question,
+    encode,
+)
+from idunno.ipc.packets import Bytes, Packets, close_all
+from idunno.models.signature import TEXT, Contract, batching_note, rules_of
+from idunno.runner import merging, tensors
+from idunno.runner.interface.model import Answered as RowOutput
+from idunno.runner.interface.model import Model
+from idunno.runner.merging import Groups
+from idunno.runner.turns import CHUNK_S
+
+BYTES_MAX: Final = 64 * 1024 * 1024
+"""Of one request, unpacked."""
+ANSWER_BYTES_MAX: Final = 4 * BYTES_MAX
+UNWRITABLE: Final = TypeError, ValueError, UnicodeEncodeError, RecursionError
+"""What JSON raises for an output that it lacks."""
+MORE: Final = "send fewer, or use `idunno infer`, which is made for many"
+PASSES: Final = 8
+"""After so many requests have passed the check, later ones are not checked. A slow one counts once
+for each second."""
+
+
+class Batch(msgspec.Struct, frozen=True):
+    """The rows of a question, numbered through all its requests."""
+
+    rows: list[int]  # of each request
+    groups: Groups
+    errors: dict[int, IdunnoError]  # why requests are refused
+    notes: dict[int, str] = {}  # by request
+
+    def request(self, place: int) -> int:
+        """The request to which a row belongs."""
+        for at, rows in enumerate(self.rows):
+            if place < rows:
+                return at
+            place -= rows
+        raise AssertionError("a row of no request")
+
+    def refuse(self, place: int, cls: type[IdunnoError], error: str) -> None:
+        """Refuse the request to which this row belongs, if it is not refused yet."""
+        at = self.request(place)
+        row = place - sum(self.rows[:at])
+        self.errors.setdefault(at, cls(_of_row(error, row, self.rows[at])))
+
+    def spans(self) -> Iterator[tuple[int, int]]:
+        """Where each request that is not refused begins and ends among the `good` rows."""
+        return pairwise(accumulate((rows for at, rows in enumerate(self.rows) if at not in self.errors), initial=0))
+
+    def good(self) -> list[int]:
+        """The rows of the requests that are not refused."""
+        found: list[int] = []
+        first = 0
+        for at, rows in enumerate(self.rows):
+            if at not in self.errors:
+                found += range(first, first + rows)
+            first += rows
+        return found
+
+
+class Online:
+    """The process's end of its door."""
+
+    def __init__(self, packets: Packets, model: Callable[[], Model], activity: Activity) -> None:
+        self._packets, self._model, self._activity = packets, model, activity
+        self._known: Contract | None = None  # the contract to which the next two belong
+        self._rules, self._ports = "", list[tuple[str, np.dtype[Any], list[int]]]()
+        self._checked: tuple[Contract, Contract] | None = None  # a contract, and what requests made of it
+        self._passes = 0.0
+        self._ends_s = math.inf  # of the present question
+        self._speed = ChunkSize()
+        self._json = msgspec.json.Encoder()
+
+    def fileno(self) -> int:
+        return self._packets.fileno()
+
+    def answer(self) -> bool:
+        """Answer the next question. Returns False if there is none. Raises Ended."""
+        packet = self._packets.receive()
+        if packet is None:
+            return False
+        if packet.descriptors:
+            close_all(packet.descriptors)
+        question = decode_question(packet.head)
+        began_s = time.monotonic()
+        self._activity.begin(began_s)
+        answered, data = self._answered(question, packet.data, began_s)
+        self._activity.end(time.monotonic() - began_s)
+        # A gateway that reads nothing has ended or hangs. Its clients have lost their answers
+        # anyway.
+        self._packets.send(encode(answered), data)
+        return True
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _answered(self, question: Question, data: memoryview, began_s: float) -> tuple[Answered, Sequence[Bytes]]:
+        model, self._ends_s = self._model(), began_s + question.left_s
+        stored, model.before_call = model.contract, self._before_call
+        before = model.contract = self._checked[1] if self._checked and self._checked[0] is stored else stored
+        try:
+            batch = self._unpacked(question, data, model) if isinstance(question, Ask) else _read(question, data, model)
+            outputs, parts = self._outputs(question, model, batch)
+            if not model.contract.merged and not model.contract.whole:
+                _note_rows_apart(model, batch)
+        finally:
+            if model.contract is not before:
+                self._keep(stored, model.contract, time.monotonic() - began_s)
+            model.contract, model.before_call = stored, None
+        errors, rows, refused = batch.errors, batch.rows, []
+        if errors:
+            refused = [Refusal(at, one.code, one_line(str(one), characters_max=1000)) for at, one in errors.items()]
+            rows = [0 if at in errors else count for at, count in enumerate(rows)]
+        took_s, apart = time.monotonic() - began_s, len(outputs) > len(stored.outputs)
+        return Answered(question.id, rows, took_s, refused, outputs, batch.notes, apart=apart), parts
+
+    def _keep(self, stored: Contract, checked: Contract, took_s: float) -> None:
+        """Remember what a check has shown. One request's few rows may pass by chance, so a pass
+        counts only for that request until several have passed."""
+        has_passed = checked.whole or (checked.batched and not checked.missing_apart)
+        self._passes += max(1.0, took_s) if has_passed else 0
+        if not has_passed or self._passes >= PASSES:
+            self._checked = stored, checked
+
+    def _before_call(self) -> None:
+        """Raises DeadlineExceeded."""
+        now_s = time.monotonic()
+        if now_s >= self._ends_s:
+            raise DeadlineExceeded("the time was over before the model had answered")
+        self._activity.begin(now_s)  # the model's timeout is for each call
+
+    def _outputs(self, question: Question, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
+        try:
+            if question.tensors:
+                return self._tensors(model, batch, question.apart)
+            return [], [self._values(model, batch)]
+        except (DeadlineExceeded, ModelFailed) as error:
+            # The deadline is that of the last request. A failure that comes here is no row's own.
+            for at in range(len(batch.rows)):
+                batch.errors.setdefault(at, from_code(error.code, str(error)))
+            return [], []
+
+    def _unpacked(self, question: Ask, data: memoryview, model: Model) -> Batch:
+        contract = model.contract
+        if self._known is not contract:
+            self._known, self._rules = contract, rules_of(contract)
+            # The numbers come little-endian. An open axis takes what there is.
+            self._ports = [
+                (port.name, np.dtype(port.type).newbyteorder("<"), [-1 if n is None else n for n in port.row_shape])
+                for port in contract.inputs
+                if port.type != TEXT
+            ]
+        if question.rules != self._rules:
+            why = Conflict("the model was just replaced by one with other inputs: send the request again")
+            return Batch(question.rows, [], dict.fromkeys(range(len(question.rows)), why))
+        try:
+            found = self._arrays(question, data)
+        except ValueError as error:
+            wrong = DecodeError(f"these bytes are no rows for the model: {error}")
+            return Batch(question.rows, [], dict.fromkeys(range(len(question.rows)), wrong))
+        places = range(sum(question.rows))
+        batch = Batch(question.rows, [(Group(places, found, {}), places)], {})
+        if not contract.merged and len(batch.rows) > 1:
+            batch.groups[:] = [merging.part(*batch.groups[0], first, last) for first, last in batch.spans()]
+        return batch
+
+    def _arrays(self, question: Ask, data: memoryview) -> dict[str, Array]:
+        """The values of each input. Raises ValueError."""
+        count, at = sum(question.rows), 0
+        found: dict[str, Array] = {}
+        for (name, kind, shape), size in zip(self._ports, question.sizes, strict=True):
+            # A copy, because the data does not lie where the processor wants it, and is not ours
+            # for long.
+            array = np.frombuffer(data[at : at + size], kind).copy()
+            found[name] = array.reshape(count, *shape)
+            at += size
+        return found
+
+    def _values(self, model: Model, batch: Batch) -> bytes:
+        """A line of JSON for each row of the requests that are not refused."""
+        values: list[object] = [None] * sum(batch.rows)
+        sizes = [0] * len(batch.rows)
+        for group, places in self._parts(model, batch):
+            for place, answer in zip(places, _answers(model, batch, group, places), strict=True):
+                if isinstance(answer, Bad):
+                    batch.refuse(place, ModelFailed, answer.error)
+                else:
+                    values[place] = answer.output
+            if len(places) < len(values):  # else all is there already
+                self._weigh(batch, values, places, sizes)
+        try:
+            return self._json.encode_lines([values[place] for place in batch.good()] if batch.errors else values)
+        except UNWRITABLE:
+            for place in batch.good():
+                try:
+                    self._json.encode(values[place])
+                except UNWRITABLE as error:
+                    batch.refuse(place, ModelFailed, f"an output cannot be written as JSON: {error}")
+            return self._json.encode_lines([values[place] for place in batch.good()])
+
+    def _weigh(self, batch: Batch, values: list[object], places: Sequence[int], sizes: list[int]) -> None:
+        """Refuse requests whose answers become too large, and forget these."""
+        try:
+            a_row = len(self._json.encode(values[places[0]]))
+        except UNWRITABLE:  # whoever writes all of them tells
+            return
+        for place in places:
+            sizes[batch.request(place)] += a_row
+        for request, size in enumerate(sizes):
+            if size > ANSWER_BYTES_MAX and request not in batch.errors:
+                first = sum(batch.rows[:request])
+                values[first : first + batch.rows[request]] = [None] * batch.rows[request]
+                batch.errors[request] = TooLarge(f"the answer is larger than {ANSWER_BYTES_MAX >> 20} MiB: {MORE}")
+
+    def _tensors(self, model: Model, batch: Batch, may_be_apart: bool) -> tuple[list[Output], list[bytes]]:
+        """The outputs of the requests that are not refused."""
+        try:
+            columns = self._columns(model, batch)
+        except ModelFailed:
+            self._values(model, batch)  # tells which requests are to blame
+            good = batch.good()
+            if not good:
+                return [], []
+            columns = self._columns(model, _only(batch, good))
+        else:
+            if batch.errors:
+                good = batch.good()
+                columns = [[column[place] for place in good] for column in columns]
+        named = list(zip((port.name for port in model.contract.outputs), columns, strict=True))
+        is_apart = may_be_apart and len(batch.rows) > 1 and any(map(tensors.depends_on_all_rows, columns))
+        if is_apart:
+            named = [(name, column[first:last]) for first, last in batch.spans() for name, column in named]
+        written = [tensors.written(name, column) for name, column in named]
+        return [output for output, _ in written], [content for _, content in written]
+
+    def _columns(self, model: Model, batch: Batch) -> list[Array | list[Any]]:
+        """For each output its part for each row. Raises ModelFailed if the model rejects any
+        row."""
+        count = sum(batch.rows)
+        if len(batch.groups) == 1 == count and not batch.errors:  # nothing is to cut or to put together
+            return model.tensors(batch.groups[0][0])
+        found: list[list[Any]] = [[None] * count for _ in model.contract.outputs]
+        for group, places in self._parts(model, batch):
+            columns = model.tensors(group)
+            if len(places) == len(found[0]) and isinstance(places, range):  # the usual case
+                return columns
+            for whole, part in zip(found, columns, strict=True):
+                for place, value in zip(places, part, strict=True):
+                    whole[place] = value
+        return list(found)
+
+    def _parts(self, model: Model, batch: Batch) -> Iterator[tuple[Group, Sequence[int]]]:
+        """Groups that take about CHUNK_S each, as far as they may be cut."""
+        size = model.contract.batch or 1
+        for group, places in batch.groups:
+            first = 0
+            while first < len(places):
+                began_s = time.monotonic()
+                if batch.errors and batch.request(places[first]) in batch.errors:
+                    first += 1
+                    continue
+                last = first + min(model.rows_max, -(-self._speed.rows(CHUNK_S) // size) * size)
+                if first == 0 and (last >= len(places) or not merging.may_cut(group, model.contract)):
+                    last = len(places)
+                    yield group, places
+                else:
+                    yield merging.part(group, places, first, last)
+                last = min(last, len(places))
+                self._speed.took(last - first, time.monotonic() - began_s)
+                first = last
+
+
+def _answers(model: Model, batch: Batch, group: Group, places: Sequence[int]) -> Sequence[RowOutput | Bad]:
+    try:
+        return model.answer(group)
+    except ModelFailed as error:  # it seems to reject all rows, but these may be mostly one request's
+        each = list(merging.apart(group, places, list(map(batch.request, places))))
+        if len(each) == 1:
+            return [Bad(str(error))] * len(places)
+    return [answer for one in each for answer in _answers(model, batch, *one)]
+
+
+def _note_rows_apart(model: Model, batch: Batch) -> None:
+    """Tell callers whose rows did not meet: the model's own library would have let them."""
+    note = batching_note(model.contract)
+    for group, places in batch.groups if note else ():
+        if (
+            len(places) > 1
+            and model.keeps_apart(group)
+            and note not in batch.notes.get(at := batch.request(places[0]), "")
+        ):
+            batch.notes[at] = "; ".join(filter(None, (batch.notes.get(at), note)))
+
+
+def _read(question: AskBody, data: memoryview, model: Model) -> Batch:
+    rows: list[int] = []
+    found: list[Groups] = []
+    errors: dict[int, IdunnoError] = {}
+    notes: dict[int, str] = {}
+    at = 0
+    for request, size in enumerate(question.sizes):
+        first = sum(rows)
+        try:
+            count, groups, note = _opened(data[at : at + size], question.kind, model)
+            if note:
+                notes[request] = one_line(note, characters_max=NOTE_CHARACTERS_MAX)
+            found.append([(group, [first + place for place in group.places]) for group in groups])
+            rows.append(count)
+        except Exception as error:  # noqa: BLE001 - a mistake in a reader must not end the others' requests
+            rows.append(0)
+            errors[request] = _reason(error)
+        at += size
+    return Batch(rows, merging.calls(found, model.contract), errors, notes)
+
+
+def _reason(error: Exception) -> IdunnoError:
+    """A new error, because the trace of the old one would keep the request's bytes in memory."""
+    if isinstance(error, Unavailable):  # a reader is not installed: a client would ask again in vain
+        return InvalidArgument(str(error))
+    if isinstance(error, IdunnoError):
+        return from_code(error.code, str(error))
+    if isinstance(error, OSError):
+        return DiskFailed(f"the request cannot be read: {error.strerror}")
+    if isinstance(error, MemoryError):
+        return TooLarge(f"there is no memory for these rows: {MORE}")
+    last = traceback.extract_tb(error.__traceback__)[-1]
+    place = f"{os.path.basename(last.filename)} line {last.lineno}"
+    return InternalError(f"idunno failed to read the request ({type(error).__name__} in {place}): please report that")
+
+
+def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Group], str]:
+    """How many rows a file has, the rows, and what the client must know of them. Raises
+    IdunnoError, OSError."""
+    file = memory_file("request")
+    try:
+        write(file, 0, [content])
+        source = open_source(f"/proc/self/fd/{file}", kind, rules=rules_of(model.contract), contract=model.contract)
+        try:
+            count = source.count()
+            if count > ROWS_MAX:
+                raise TooLarge(f"the request has {count} rows, and may have {ROWS_MAX}: {MORE}")
+            groups: list[Group] = []
+            budget, rows, untrained = Budget(BYTES_MAX), 0, ""
+            while rows < count:
+                chunk = source.read(rows, count, budget)
+                found, bad = feeds(chunk, model.contract)
+                for place, error in sorted(bad.items()):
+                    raise InvalidArgument(_of_row(error.error, rows + place, count))
+                groups += [Group([rows + place for place in group.places], group.rows, group.whole) for group in found]
+                untrained = untrained or model.note(lambda: chunk)  # noqa: B023 - called at once
+                rows += len(chunk.ids)
+            return count, groups, "; ".join(filter(None, (source.note, untrained)))
+        finally:
+            source.close()
+    finally:
+        os.close(file)
+
+
+def _only(batch: Batch, good: Sequence[int]) -> Batch:
+    """The batch with only these rows, numbered anew."""
+    new = {place: at for at, place in enumerate(good)}
+    groups: Groups = []
+    for group, places in batch.groups:
+        kept = [at for at, place in enumerate(places) if place in new]
+        rows = {name: array[kept] for name, array in group.rows.items()}
+        if kept:
+            groups.append((Group(range(len(kept)), rows, group.whole), [new[places[at]] for at in kept]))
+    return Batch([len(good)], groups, {})
+
+
+def _of_row(error: str, row: int, rows: int) -> str:
+    """The error of a row is worded to follow the row's name, which a lone row lacks."""
+    if rows > 1:
+        return f"row {row}: {error}"
+    return f"the query {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error

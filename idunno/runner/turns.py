@@ -1,0 +1,40 @@
+# idunno/runner/turns.py: whose turn it is in a model's process.
+#
+# Rule 1: people's requests go first. But a chunk of a task is due as soon as requests have had
+#         SHARE times as long as the last chunk took.
+# Rule 2: while there are requests, chunks are short. No request waits for longer than one of them.
+from __future__ import annotations
+
+import math
+from typing import Final
+
+SHARE: Final = 9.0
+"""Tasks get a tenth of the time, however many requests there are."""
+CHUNK_S: Final = 0.25
+"""About how long a chunk takes: a task that nobody wants any more ends after the one that it is
+in."""
+SHORT_CHUNK_S: Final = 0.02
+RECENT_S: Final = 10.0
+"""So long after a request others are expected."""
+
+
+class Turns:
+    """Times are those of one steady clock."""
+
+    def __init__(self) -> None:
+        self._answered_s = -math.inf
+        self._due_s = -math.inf
+
+    def answered(self, now_s: float) -> None:
+        self._answered_s = now_s
+
+    def worked(self, took_s: float, now_s: float) -> None:
+        """A chunk has taken so long."""
+        self._due_s = now_s + SHARE * took_s
+
+    def is_due(self, now_s: float) -> bool:
+        """Whether the next chunk goes before requests that wait."""
+        return now_s >= self._due_s
+
+    def chunk_s(self, now_s: float) -> float:
+        return SHORT_CHUNK_S if now_s - self._answered_s < RECENT_S else CHUNK_S

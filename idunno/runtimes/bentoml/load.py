@@ -1,0 +1,155 @@
+# idunno/runtimes/bentoml/load.py: bentos of BentoML 1, run by BentoML without its server.
+#
+# Rule 1: a query is what a client sends to the entry point: an object with its arguments. For an
+#         only argument the value will do. Services that it depends on run in the same process.
+# Rule 2: a table's row will do for an only array or DataFrame. An array gets its values in their
+#         order: as they are, and as a batch of one row if the entry point fails with that.
+from __future__ import annotations
+
+import inspect
+import math
+import os
+import shutil
+import tarfile
+import tempfile
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+
+from idunno.base.errors import ModelFailed
+from idunno.models.columns import listed
+from idunno.models.kinds.interface import Form, Predictor, Setup
+from idunno.models.signature import JSON, Port
+from idunno.runtimes.bentoml import bundles as bentoml_bundles
+from idunno.runtimes.bentoml.find import BUNDLE
+from idunno.runtimes.python.load import enter, waited
+
+ALONE: Final = "an entry point of BentoML gets each request alone"
+ARRAYS: Final = ("ndarray", "NDArray", "Tensor")
+ONE_EACH: Final[dict[str, Form]] = {"JSON": "values", "Text": "texts", "Image": "pictures"}
+"""The inputs of BentoML 1.0 and 1.1 that hold one query."""
+
+
+def load(setup: Setup) -> Predictor:
+    if (setup.entry / BUNDLE).is_file():
+        return bentoml_bundles.load(setup)
+    folder = Path(tempfile.mkdtemp())  # BentoML writes beside the models of a bento
+    if setup.entry.is_dir():
+        shutil.copytree(setup.entry, folder, copy_function=os.symlink, dirs_exist_ok=True)
+    else:
+        with tarfile.open(setup.entry) as archive:
+            archive.extractall(folder, filter="data")
+    os.environ.update(BENTOML_HOME=tempfile.mkdtemp(), BENTOML_DO_NOT_TRACK="true")
+    import bentoml
+
+    enter(folder / "src")
+    service = bentoml.load(str(folder))
+    name = _chosen(setup.api, service.apis)
+    return _of_runners(service, service.apis[name]) if hasattr(service, "runners") else _of_class(service, name)
+
+
+def _chosen(api: str, apis: Collection[str]) -> str:
+    if api not in apis and (api or len(apis) != 1):
+        raise ModelFailed(f"the bento has the entry points {', '.join(apis)}: name one by --api")
+    return api or next(iter(apis))
+
+
+def _of_class(service: Any, name: str) -> Predictor:
+    instance, api = service(), service.apis[name]
+    for hook, member in inspect.getmembers(service.inner, callable):
+        if getattr(member, "__bentoml_startup_hook__", False):
+            waited(getattr(instance, hook))()
+    method = waited(getattr(instance, name))
+    if api.is_stream:
+        raise ModelFailed(f"{name} answers with a stream, which is not served: name another entry point by --api")
+    fields = api.input_spec.model_fields
+    needed = [key for key, field in fields.items() if field.is_required()] or list(fields)[:1]
+    context = {api.ctx_param: service.context} if api.ctx_param else {}
+    takes = getattr(fields[needed[0]].annotation, "__name__", "") if len(needed) == 1 else ""
+    if takes == "Image":
+        return _one_each(lambda picture: method(**{needed[0]: picture}, **context), "pictures")
+
+    def answer(query: Any) -> Any:
+        if getattr(api.input_spec, "__root_input__", False):
+            checked = api.input_spec.model_validate(query)
+            return method(getattr(checked, "root", checked), **context)
+        if len(needed) == 1 and not (isinstance(query, dict) and needed[0] in query):
+            if api.batchable:  # the query is one item of the batch
+                return answer({needed[0]: [query]})[0]
+            query = {needed[0]: query}
+        checked = api.input_spec.model_validate(query)
+        arguments = {key: getattr(checked, key) for key in fields}
+        more = arguments.pop("kwargs", {})
+        return method(**arguments, **more, **context)
+
+    port = Port("arguments", JSON, (None,), 0, "arguments")
+    rows = TableRows(answer, takes, fields, is_batched=api.batchable)
+    return Predictor(lambda batch: list(map(rows.answer, batch)), "values", [port], one_at_a_time=ALONE, note=rows.note)
+
+
+class TableRows:
+    """`answer` takes other queries. `takes`: the name of the only argument's type. `is_batched`:
+    `answer` makes a batch of each query by itself."""
+
+    def __init__(
+        self, answer: Callable[[Any], Any], takes: str, arguments: Collection[str], *, is_batched: bool
+    ) -> None:
+        self._answer, self._arguments, self._is_batched = answer, frozenset(arguments), is_batched
+        self._takes_array, self._takes_frame = takes in ARRAYS, takes == "DataFrame"
+
+    def answer(self, query: Any) -> Any:
+        if self._takes_array and self._has_columns(query):
+            query = list(query.values())
+        if self._takes_frame and self._has_columns(query) and not self._is_batched:
+            return self._as_batch(query)
+        if not (self._takes_array and isinstance(query, list) and _are_cells(query)):
+            return self._answer(query)
+        row = [math.nan if cell is None else cell for cell in query]
+        try:
+            return self._answer(row)
+        except Exception:
+            with suppress(Exception):  # the first error is the one to tell
+                if not self._is_batched:
+                    return self._as_batch(row)
+            raise
+
+    def note(self, batch: Sequence[Any]) -> str:
+        orders = dict.fromkeys(tuple(query) for query in batch if self._takes_array and self._has_columns(query))
+        said = " and as ".join(map(listed, list(orders)[:2]))
+        return said and f"the entry point's array names no columns: it got them in the input's order, as {said}"
+
+    def _has_columns(self, query: Any) -> bool:
+        return isinstance(query, dict) and self._arguments.isdisjoint(query) and _are_cells(query.values())
+
+    def _as_batch(self, row: Any) -> Any:
+        result = self._answer([row])
+        has_rows = isinstance(result, list) or (bool(getattr(result, "shape", None)) and not hasattr(result, "iloc"))
+        return result[0] if has_rows and len(result) == 1 else result
+
+
+def _are_cells(values: Collection[Any]) -> bool:
+    return bool(values) and not any(isinstance(value, list | dict) for value in values)
+
+
+def _of_runners(service: Any, api: Any) -> Predictor:
+    for runner in service.runners:
+        runner.init_local(quiet=True)
+    function, takes = waited(api.func), type(api.input).__name__
+    if takes == "NumpyNdarray":
+        return Predictor(lambda batch: function(np.asarray(batch, api.input._dtype)))
+    if takes == "PandasDataFrame":
+        return Predictor(function, "frame")
+    if takes not in ONE_EACH:
+        raise ModelFailed(f"{api.name} takes {takes}, which is not served: name another by --api, or write a model.py")
+    checked = getattr(api.input, "_pydantic_model", None)
+    return _one_each(function if checked is None else lambda query: function(checked(**query)), ONE_EACH[takes])
+
+
+def _one_each(function: Callable[[Any], Any], form: Form) -> Predictor:
+    def predict(batch: Sequence[Any]) -> list[Any]:
+        return list(map(function, batch))
+
+    return Predictor(predict, form, one_at_a_time=ALONE)

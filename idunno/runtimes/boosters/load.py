@@ -1,0 +1,145 @@
+# idunno/runtimes/boosters/load.py: models of XGBoost and LightGBM.
+#
+# Rule 1: a model answers as the class that saved it: an XGBClassifier stops at its best iteration
+#         and has labels, an XGBRegressor or XGBRanker only stops there, a Booster does neither.
+# Rule 2: a column of categories is read by the names that the model has stored. Without them, it
+#         takes their numbers: names in another order would be other categories.
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+from idunno.base.errors import ModelFailed
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.signature import TEXT, Port
+from idunno.runtimes.common.categories import Categories
+from idunno.runtimes.common.row_wise import why_independent
+from idunno.runtimes.common.tables import answers_of, labels_of, number_column, numbers
+
+
+def load_xgboost(setup: Setup) -> Predictor:
+    model = xgboost_model(setup.entry)
+    if (booster := inside(model)) is None and not setup.api:
+        return of_booster(model, as_estimator=model.attr("scikit_learn") is not None)
+    if booster is None:
+        raise ModelFailed(
+            f"{setup.entry.name} was saved by a Booster or ranker, which has only predict: leave --api out"
+        )
+    return replace(with_inputs(booster, answers_of(model, setup.api)), labels=labels_of(model))
+
+
+def xgboost_model(path: Path) -> Any:
+    import xgboost
+
+    booster = xgboost.Booster(model_file=str(path))
+    saver = json.loads(booster.attr("scikit_learn") or "{}").get("_estimator_type")
+    if saver not in ("classifier", "regressor"):
+        return booster
+    model = (xgboost.XGBClassifier if saver == "classifier" else xgboost.XGBRegressor)(enable_categorical=True)
+    model.load_model(str(path))
+    return model
+
+
+def load_lightgbm(setup: Setup) -> Predictor:
+    import lightgbm
+
+    # Read as text: LightGBM ends the process at the line ends of Windows.
+    return of_booster(lightgbm.Booster(model_str=setup.entry.read_text("utf-8")))
+
+
+def inside(model: Any) -> Any:
+    """The Booster of an estimator of either library; None for other models."""
+    if type(model).__module__.startswith("xgboost.") and hasattr(model, "get_booster"):
+        return model.get_booster()
+    return getattr(model, "booster_", None) if type(model).__module__.startswith("lightgbm.") else None
+
+
+def of_booster(booster: Any, *, as_estimator: bool = False) -> Predictor:
+    """`as_estimator`: predict as XGBoost's estimators do. Those need scikit-learn, which a model's
+    own requirements may lack."""
+    if _is_lightgbm(booster):
+        return with_inputs(booster, booster.predict)
+    import xgboost
+
+    predict = partial(booster.predict, iteration_range=(0, _best_rounds(booster) if as_estimator else 0))
+    return with_inputs(booster, lambda batch: predict(xgboost.DMatrix(batch, enable_categorical=True)))
+
+
+def _best_rounds(booster: Any) -> int:
+    """The boosting rounds up to the best iteration; 0 for all. A linear model has no rounds."""
+    is_linear = json.loads(booster.save_config())["learner"]["gradient_booster"]["name"] == "gblinear"
+    return 0 if is_linear else int(booster.attr("best_iteration") or -1) + 1
+
+
+def with_inputs(booster: Any, answer: Callable[[Any], Any]) -> Predictor:
+    """`answer` gets the batch that `booster` takes. Raises ModelFailed."""
+    if _is_lightgbm(booster):
+        names, width = booster.feature_name(), booster.num_feature()
+        categories = _of_lightgbm(booster)
+        if names == [f"Column_{at}" for at in range(width)] and not categories:
+            names = []
+    else:
+        names, width = booster.feature_names or [], booster.num_features()
+        categories = _of_xgboost(booster)
+    if not categories:
+        return replace(numbers(answer, width, names), independent=why_independent(booster))
+    texts = {name for name, known in categories.items() if any(isinstance(one, str) for one in known)}
+    ports = [Port(name, TEXT, (None,), 0, "text") if name in texts else number_column(name) for name in names]
+    predict = partial(_with_categories, answer, categories, not _is_lightgbm(booster))
+    return Predictor(predict, "frame", ports, note=Categories(categories).note, independent=why_independent(booster))
+
+
+def _with_categories(
+    answer: Callable[[Any], Any], categories: Mapping[str, Sequence[Any]], strict: bool, frame: Any
+) -> Any:
+    """XGBoost is `strict`: it refuses a category that it does not know. LightGBM takes it for a
+    gap."""
+    import pandas
+
+    for name, known in categories.items():
+        places = {one: at for at, one in enumerate(known)}
+        if strict and (unknown := [cell for cell in frame[name].dropna() if cell not in places]):
+            raise ValueError(f"{name} has the category {unknown[0]!r}, which the model does not know")
+        frame[name] = pandas.Categorical.from_codes([places.get(cell, -1) for cell in frame[name]], list(known))
+    return answer(frame)
+
+
+def _is_lightgbm(booster: Any) -> bool:
+    return type(booster).__module__.startswith("lightgbm.")
+
+
+def _of_lightgbm(booster: Any) -> dict[str, Sequence[Any]]:
+    """The categories by column. Raises ModelFailed."""
+    known = booster.pandas_categorical or []
+    places = booster.params.get("categorical_feature") or booster.params.get("categorical_column") or []
+    if known and len(known) != len(places):
+        raise ModelFailed("the model does not say which of its columns had categories of pandas: write a model.py")
+    return {booster.feature_name()[int(at)]: one for at, one in zip(sorted(places), known, strict=False)}
+
+
+def _of_xgboost(booster: Any) -> dict[str, Sequence[Any]]:
+    """The categories by column. XGBoost stores them since 3.1."""
+    if "c" not in (booster.feature_types or ()) or not booster.feature_names:
+        return {}
+    stored = json.loads(booster.save_raw("json"))["learner"]["gradient_booster"]
+    encodings = stored.get("gbtree", stored)["model"].get("cats", {}).get("enc")
+    if not encodings:
+        raise ModelFailed("the model has columns of categories, but not their names: save it with XGBoost 3.1 or later")
+    found: dict[str, Sequence[Any]] = {}
+    for name, kind, one in zip(booster.feature_names, booster.feature_types, encodings, strict=True):
+        if kind == "c" and "offsets" in one:
+            text, ends = bytes(byte % 256 for byte in one["values"]), one["offsets"]
+            if not text.isascii():  # it counts letters, and cuts the bytes there
+                raise ModelFailed(
+                    f"XGBoost has stored the categories of {name} damaged, as it does with letters outside ASCII: rename "
+                    "them before the training, or write a model.py"
+                )
+            found[name] = [text[start:end].decode() for start, end in pairwise(ends)]
+        elif kind == "c":
+            found[name] = one["values"]
+    return found

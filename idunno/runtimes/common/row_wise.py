@@ -1,0 +1,93 @@
+# idunno/runtimes/common/row_wise.py: the library classes that are known to work row by row, so that
+# rows of different requests may share a call.
+#
+# Rule 1: a model counts only if every step in it is listed. A subclass is not its base class.
+# Rule 2: left out on purpose: what iterates until the whole batch converges (NMF, IterativeImputer,
+#         LatentDirichletAllocation), and what draws random numbers (DummyClassifier).
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import numpy as np
+
+REASON: Final = "its library works row by row"
+_CLASSES: Final = {
+    "xgboost": "Booster XGBClassifier XGBRanker XGBRegressor XGBRFClassifier XGBRFRegressor",
+    "lightgbm": "Booster LGBMClassifier LGBMRanker LGBMRegressor",
+    "sklearn": """
+        ColumnTransformer FeatureUnion FrozenEstimator Pipeline TransformedTargetRegressor
+        GridSearchCV HalvingGridSearchCV HalvingRandomSearchCV RandomizedSearchCV
+
+        Binarizer KBinsDiscretizer LabelBinarizer LabelEncoder MaxAbsScaler MinMaxScaler Normalizer OneHotEncoder
+        OrdinalEncoder PolynomialFeatures PowerTransformer QuantileTransformer RobustScaler SplineTransformer
+        StandardScaler TargetEncoder KNNImputer MissingIndicator SimpleImputer
+        CountVectorizer DictVectorizer FeatureHasher HashingVectorizer TfidfTransformer TfidfVectorizer
+        GenericUnivariateSelect RFE RFECV SelectFdr SelectFpr SelectFromModel SelectFwe SelectKBest SelectPercentile
+        SequentialFeatureSelector VarianceThreshold
+        FactorAnalysis FastICA IncrementalPCA PCA TruncatedSVD Nystroem RBFSampler PLSRegression
+
+        ARDRegression BayesianRidge ElasticNet ElasticNetCV GammaRegressor HuberRegressor Lars Lasso LassoCV LassoLars
+        LinearRegression LogisticRegression LogisticRegressionCV MultiTaskElasticNet MultiTaskLasso
+        PassiveAggressiveClassifier PassiveAggressiveRegressor Perceptron PoissonRegressor QuantileRegressor
+        RANSACRegressor Ridge RidgeCV RidgeClassifier RidgeClassifierCV SGDClassifier SGDRegressor TheilSenRegressor
+        TweedieRegressor KernelRidge LinearDiscriminantAnalysis QuadraticDiscriminantAnalysis
+        LinearSVC LinearSVR NuSVC NuSVR OneClassSVM SVC SVR
+        BernoulliNB CategoricalNB ComplementNB GaussianNB MultinomialNB MLPClassifier MLPRegressor
+        KNeighborsClassifier KNeighborsRegressor NearestCentroid KMeans MiniBatchKMeans GaussianMixture
+
+        DecisionTreeClassifier DecisionTreeRegressor ExtraTreeClassifier ExtraTreeRegressor
+        AdaBoostClassifier AdaBoostRegressor BaggingClassifier BaggingRegressor ExtraTreesClassifier
+        ExtraTreesRegressor GradientBoostingClassifier GradientBoostingRegressor HistGradientBoostingClassifier
+        HistGradientBoostingRegressor IsolationForest RandomForestClassifier RandomForestRegressor
+        StackingClassifier StackingRegressor VotingClassifier VotingRegressor
+
+        CalibratedClassifierCV IsotonicRegression _SigmoidCalibration _TemperatureScaling
+        FixedThresholdClassifier TunedThresholdClassifierCV ClassifierChain RegressorChain
+        MultiOutputClassifier MultiOutputRegressor OneVsOneClassifier OneVsRestClassifier
+    """,
+}
+_LISTED: Final = frozenset((library, name) for library, names in _CLASSES.items() for name in names.split())
+_BOOSTING: Final = "GradientBoosting"
+"""In the names of classes whose parts are internals of the library, apart from `init`."""
+_CALLED: Final = ("kernel", "metric", "weights")
+"""Parameters that may be a function of the user, which then gets the whole batch."""
+
+
+def why_independent(model: Any) -> str:
+    """For Predictor.independent."""
+    return REASON if _is_listed(model) and all(map(_is_listed, _steps(model, set()))) else ""
+
+
+def _library(value: Any) -> str:
+    return type(value).__module__.partition(".")[0]
+
+
+def _is_listed(step: Any) -> bool:
+    library, name = _library(step), type(step).__name__
+    if (library, name) == ("sklearn", "FunctionTransformer"):
+        return step.func is None and step.inverse_func is None  # a ColumnTransformer's "passthrough"
+    return (library, name) in _LISTED and not any(callable(vars(step).get(key)) for key in _CALLED)
+
+
+def _steps(value: Any, seen: set[int]) -> Iterator[Any]:
+    """The estimators and transformers in a value, at any depth."""
+    if isinstance(value, str | int | float | type) or id(value) in seen:
+        return
+    seen.add(id(value))
+    parts: Any = ()
+    if isinstance(value, dict):
+        parts = value.values()
+    elif isinstance(value, list | tuple):
+        parts = value
+    elif isinstance(value, np.ndarray):
+        parts = value.flat if value.dtype.kind == "O" else ()
+    else:
+        if any(hasattr(type(value), method) for method in ("fit", "predict")):
+            yield value
+        if _BOOSTING in type(value).__name__:
+            parts = [getattr(value, "init", None)]
+        elif _library(value) == "sklearn":
+            parts = getattr(value, "__dict__", {}).values()
+    for part in parts:
+        yield from _steps(part, seen)

@@ -1,0 +1,53 @@
+# idunno/runtimes/mlflow/find.py: recognises the folder of a model of MLflow.
+#
+# Rule 1: the flavour onnx is left to the kind onnx, which needs no packages.
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.kinds.contents import first, yaml_value
+from idunno.models.kinds.files import REQUIREMENTS, files_in
+from idunno.models.kinds.interface import Found, Kind
+from idunno.models.kinds.requirements import lines_of, merged, pinned
+from idunno.models.kinds.unknown import BY_CODE
+
+DESCRIPTION: Final = "MLmodel"
+
+
+def find(path: Path, api: str) -> Found | None:
+    folder = path.parent if path.name == DESCRIPTION else path
+    below = [*folder.glob(f"*/{DESCRIPTION}"), *folder.glob(f"artifacts/*/{DESCRIPTION}")]
+    if not (folder / DESCRIPTION).is_file():
+        if len(below) != 1 or any(folder.glob("*.py")) or any(folder.glob("**/*.onnx")):
+            return None
+        folder = below[0].parent  # of a run, or of a logged model
+    said = (folder / DESCRIPTION).read_bytes()
+    loader = yaml_value(said, "loader_module")
+    if loader == "mlflow.onnx" and path == folder:
+        return None
+    if not loader:
+        raise InvalidArgument(f"{folder / DESCRIPTION} has no flavour python_function: {BY_CODE}")
+    python = yaml_value(said, "python_version").split(".")[:2]
+    notes = []
+    if python not in ([""], [str(part) for part in sys.version_info[:2]]) and b"cloudpickle" in said:
+        notes.append(
+            f"{folder} was pickled by Python {'.'.join(python)}: its own functions run only on nodes of that one"
+        )
+    return Found(files_in(folder), requirements=requirements(folder), notes=notes)
+
+
+def requirements(folder: Path) -> list[str]:
+    """Those of requirements.txt. Folders from before MLflow 1.18 have them only in conda.yaml."""
+    if (folder / REQUIREMENTS).is_file():
+        return lines_of((folder / REQUIREMENTS).read_bytes())
+    conda = (folder / "conda.yaml").read_bytes() if (folder / "conda.yaml").is_file() else b""
+    lines = re.findall(r"- +(\S.*)", first(rb"- pip:\s*\n((?: +- .*\n?)+)", conda))
+    version = yaml_value((folder / DESCRIPTION).read_bytes(), "mlflow_version")
+    return merged([line.strip() for line in lines], [pinned("mlflow", version)])
+
+
+KIND: Final = Kind("mlflow", find, "idunno.runtimes.mlflow.load:load")

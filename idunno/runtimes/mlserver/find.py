@@ -1,0 +1,93 @@
+# idunno/runtimes/mlserver/find.py: recognises the folder of a model of MLServer.
+#
+# Rule 1: models of its runtimes for scikit-learn, XGBoost, LightGBM and MLflow are served by our
+#         own kinds, without MLServer. Every other runtime is run by the package mlserver.
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.columns import listed
+from idunno.models.kinds.files import files_in
+from idunno.models.kinds.interface import Found, Kind
+from idunno.models.kinds.requirements import with_packages
+from idunno.runtimes.boosters import find as boosters
+from idunno.runtimes.mlflow import find as mlflow
+from idunno.runtimes.sklearn import find as sklearn
+
+SETTINGS: Final = "model-settings.json"
+USUAL_FILES: Final = {
+    "mlserver_sklearn": ("model.joblib", "model.pickle", "model.pkl"),
+    "mlserver_xgboost": ("model.bst", "model.json", "model.ubj"),
+    "mlserver_lightgbm": ("model.bst",),
+    "mlserver_mlflow": (mlflow.DESCRIPTION,),
+}
+"""What these runtimes look for in a folder."""
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    package: str
+    """Of the runtime."""
+    model: Path
+    """The file or folder that `uri` names."""
+    extra: dict[str, Any]
+
+
+def find(path: Path, api: str) -> Found | None:
+    folder = path.parent if path.name == SETTINGS else path
+    if not (folder / SETTINGS).is_file():
+        below = sorted(one.parent for one in folder.glob(f"*/{SETTINGS}"))
+        if len(below) > 1:
+            raise InvalidArgument(
+                f"{folder} has {len(below)} models of MLServer, {listed([one.name for one in below])}: deploy each of "
+                "these folders, or all by `idunno up --models`"
+            )
+        if not below:
+            return None
+        folder = below[0]
+    return Found(with_packages(files_in(folder), _requirements(folder, settings_of(folder))))
+
+
+def settings_of(folder: Path) -> Settings:
+    """Raises InvalidArgument."""
+    file = folder / SETTINGS
+    try:
+        said = json.loads(file.read_bytes())
+        package, parameters = said["implementation"].partition(".")[0], said.get("parameters") or {}
+        uri = (parameters.get("uri") or ".").removeprefix("file://")
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        raise InvalidArgument(f"{file} is not JSON that names an implementation: {error!r}") from None
+    model = folder / uri
+    if package not in USUAL_FILES:  # its own code may mean anything by `uri`
+        return Settings(package, model, {})
+    if "://" in uri or Path(uri).is_absolute() or ".." in Path(uri).parts or not model.exists():
+        raise InvalidArgument(f"{file} names {uri}, which is not in its folder: put the model there, and correct `uri`")
+    if model.is_dir():
+        names = USUAL_FILES[package]
+        model = next((model / name for name in names if (model / name).is_file()), model)
+        if model.is_dir():
+            raise InvalidArgument(f"{model} has no {' or '.join(names)}: name the model's file as `uri` in {SETTINGS}")
+    return Settings(package, model, parameters.get("extra") or {})
+
+
+def _requirements(folder: Path, settings: Settings) -> list[str]:
+    match settings.package:
+        case "mlserver_sklearn":
+            return sklearn.requirements(settings.model)
+        case "mlserver_xgboost":
+            return boosters.xgboost_requirements(settings.model)
+        case "mlserver_lightgbm":
+            return list(boosters.LIGHTGBM_REQUIREMENTS)
+        case "mlserver_mlflow":
+            return mlflow.requirements(settings.model.parent)
+        case package if package.startswith("mlserver_") and not any(folder.glob(f"{package}*")):
+            return ["mlserver", package]
+        case _:
+            return ["mlserver"]
+
+
+KIND: Final = Kind("mlserver", find, "idunno.runtimes.mlserver.load:load")

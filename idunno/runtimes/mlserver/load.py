@@ -1,0 +1,119 @@
+# idunno/runtimes/mlserver/load.py: models of MLServer.
+#
+# Rule 1: its runtimes for tables answer `predict`, with a column for a single value, and
+#         classifiers `predict_proba` too.
+# Rule 2: another runtime gets a request of the Open Inference Protocol as its client wrote it. A
+#         row is made into one, and is answered by the values of the outputs.
+from __future__ import annotations
+
+import inspect
+import json
+import os
+import tempfile
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.signature import JSON, Port
+from idunno.runtimes.boosters import load as boosters
+from idunno.runtimes.common.tables import labels_of
+from idunno.runtimes.mlflow import load as mlflow
+from idunno.runtimes.mlserver.find import SETTINGS, settings_of
+from idunno.runtimes.python.load import enter, waited
+from idunno.runtimes.sklearn import load as sklearn
+
+DATATYPES: Final = {"b": "BOOL", "i": "INT64", "f": "FP64"}
+"""By numpy's kinds. All others are BYTES."""
+
+
+def load(setup: Setup) -> Predictor:
+    settings = settings_of(setup.entry)
+    enter(setup.entry)
+    match settings.package:
+        case "mlserver_sklearn":
+            model = sklearn.unpacked(settings.model)
+        case "mlserver_xgboost":
+            model = boosters.xgboost_model(settings.model)
+        case "mlserver_lightgbm":
+            return _as_predict(boosters.load_lightgbm(replace(setup, entry=settings.model)))
+        case "mlserver_mlflow":
+            return mlflow.of_folder(settings.model.parent, is_new=setup.contract is None)
+        case _:
+            return _of_runtime(setup.entry)
+    if type(model).__name__ == "Booster":  # whose file MLServer loads as an XGBRegressor
+        return _as_predict(boosters.of_booster(model, as_estimator=settings.package == "mlserver_xgboost"))
+    names = [settings.extra.get("predict_fn", "predict")]
+    if names == ["predict"] and hasattr(model, "predict_proba") and labels_of(model):
+        names.append("predict_proba")
+    return sklearn.of_estimator(model, lambda batch: {name: _column(getattr(model, name)(batch)) for name in names})
+
+
+def _as_predict(predictor: Predictor) -> Predictor:
+    return replace(predictor, predict=lambda batch: {"predict": _column(predictor.predict(batch))})
+
+
+def _column(values: Any) -> Any:
+    return values.reshape(-1, 1) if isinstance(values, np.ndarray) and values.ndim == 1 else values
+
+
+def _of_runtime(folder: Path) -> Predictor:
+    os.environ.setdefault("MLSERVER_METRICS_DIR", tempfile.gettempdir())
+    from mlserver.context import model_context
+    from mlserver.repository.load import load_model_settings
+
+    settings = load_model_settings(str(folder / SETTINGS))
+    with model_context(settings):
+        model = settings.implementation(settings)
+        waited(model.load)()
+    model.ready = True
+
+    def predict(batch: Sequence[Any]) -> list[Any]:
+        with model_context(settings):
+            return list(map(partial(_answer, model), batch))
+
+    port = Port("request", JSON, (None,), 0, "request")
+    return Predictor(predict, "values", [port], one_at_a_time="a runtime of MLServer gets each request alone")
+
+
+def _answer(model: Any, query: Any) -> Any:
+    from mlserver.types import InferenceRequest
+
+    inputs = query.get("inputs") if isinstance(query, dict) else None
+    is_request = isinstance(inputs, list) and all(isinstance(one, dict) and "datatype" in one for one in inputs)
+    request = InferenceRequest.model_validate(query if is_request else _request(query, model))
+    response = waited(model.predict)(request)
+    response.id = request.id
+    written = json.loads(response.model_dump_json(exclude_none=True))
+    if is_request:
+        return written
+    outputs = {one["name"]: _row(one) for one in written["outputs"]}
+    return outputs if len(outputs) != 1 else outputs.popitem()[1]
+
+
+def _request(row: Any, model: Any) -> dict[str, Any]:
+    """A request with one row, for the inputs that the model's settings name. `decode_args` finds
+    them by the names of the arguments."""
+    datatypes = {one.name: one.datatype for one in model.settings.inputs}
+    arguments = inspect.signature(model.predict).parameters if hasattr(model.predict, "__wrapped__") else ()
+    first = [*datatypes, *arguments, "input"][0]
+    inputs = []
+    for name, value in row.items() if isinstance(row, dict) else [(first, row)]:
+        array = np.asarray([json.dumps(value) if isinstance(value, dict) else value])
+        datatype = datatypes.get(name) or DATATYPES.get(array.dtype.kind, "BYTES")
+        tensor = {"name": name, "datatype": datatype, "shape": list(array.shape), "data": array.reshape(-1).tolist()}
+        is_text = array.dtype.kind == "U" and name not in datatypes
+        inputs.append(tensor | {"parameters": {"content_type": "str"}} if is_text else tensor)
+    return {"inputs": inputs}
+
+
+def _row(output: dict[str, Any]) -> Any:
+    """The values of an output, without the axis of its only row."""
+    data, shape = np.asarray(output["data"], object), output["shape"]
+    if data.size != np.prod(shape):  # the shape of a text may be its length
+        return output["data"]
+    return data.reshape(shape[1:] if shape[:1] == [1] else shape).tolist()

@@ -1,0 +1,186 @@
+# idunno/runtimes/onnx/files.py: reads an .onnx file without its values: its operators, and the data
+# files that it names. Exporters keep large weights there: torch.onnx.export writes `dog.onnx.data`
+# beside `dog.onnx`.
+#
+# Rule 1: the walk over the file's protobuf goes only where tensors can be, and skips their values.
+#         So a file of 2 GB, mapped into memory, takes as long as a small one.
+# Rule 2: the file is not judged here. Where it is no valid protobuf the walk ends, and the worker
+#         that loads the model says what is wrong with it.
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from idunno.base.disk import Buffer
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import check_file_name
+
+DATA_FILES_MAX: Final = 900
+"""A model in a cluster has at most 1,000 files. Exporters write one, or one for each tensor."""
+DEPTH_MAX: Final = 100
+"""Of graphs within graphs, the bodies of loops and conditions. Real ones have fewer than ten."""
+
+_TENSOR: Final = "tensor"
+_INSIDE: Final[dict[str, dict[int, str]]] = {
+    "model": {7: "graph", 20: "training", 25: "function"},
+    "training": {1: "graph", 2: "graph"},
+    "graph": {1: "node", 5: _TENSOR, 15: "sparse"},
+    "function": {7: "node"},
+    "node": {5: "attribute"},
+    "attribute": {5: _TENSOR, 6: "graph", 10: _TENSOR, 11: "graph", 22: "sparse", 23: "sparse"},
+    "sparse": {1: _TENSOR, 2: _TENSOR},
+}
+"""The messages of onnx.proto in which a tensor can be: for each, the numbers of the fields that
+lead there, and the message in each."""
+_DOC_STRING, _GRAPH = 6, 7  # of the model
+_NODE, _INITIALIZER, _GRAPH_INPUT = 1, 5, 11  # of the graph
+_TENSOR_NAME: Final = 8
+_INPUT_NAME: Final = 1
+_AXES: Final = (2, 1, 2, 1)  # from an input by its type, tensor and shape
+_LENGTH: Final = 1  # of an axis
+_INPUT, _OUTPUT, _OPERATOR, _ATTRIBUTE = 1, 2, 4, 5  # of a node
+_EXTERNAL_DATA: Final = 13  # of a tensor: pairs of a key and a value
+_DATA_LOCATION: Final = 14
+_EXTERNAL: Final = 1  # the value of _DATA_LOCATION for values in another file
+
+
+def data_files(content: Buffer) -> list[str]:
+    """The names of the data files that a model needs, relative to the model's own folder.
+
+    `content` is the whole .onnx file. Raises InvalidArgument for a name that leaves the folder, and
+    for too many names.
+    """
+    names: dict[str, None] = {}  # keeps their order
+    with memoryview(content) as view:
+        for name in _places(view):
+            if name in names:
+                continue
+            names[name] = None
+            if len(names) > DATA_FILES_MAX:
+                raise InvalidArgument(
+                    f"the model's weights are in more than {DATA_FILES_MAX} files: save them in one, by "
+                    "onnx.save(model, path, save_as_external_data=True)"
+                )
+    return list(dict.fromkeys(_inside(name) for name in names))
+
+
+def _inside(name: str) -> str:
+    plain = name.removeprefix("./")
+    try:
+        return check_file_name(plain)
+    except InvalidArgument:
+        raise InvalidArgument(
+            f"the model keeps weights in {name[:80]!r}, outside its own folder: save it again with its data beside it"
+        ) from None
+
+
+def _places(view: memoryview) -> Iterator[str]:
+    """The location of each tensor that is kept outside the file."""
+    todo = [("model", 0, len(view), 0)]
+    while todo:
+        message, start, end, depth = todo.pop()
+        if message == _TENSOR:
+            location = _location(view, start, end)
+            if location is not None:
+                yield location
+        elif depth < DEPTH_MAX:
+            inside = _INSIDE[message]
+            found = [
+                (inside[number], first, last, depth + (message == "attribute"))
+                for number, _, first, last in fields(view, start, end)
+                if number in inside
+            ]
+            todo.extend(reversed(found))
+
+
+def _location(view: memoryview, start: int, end: int) -> str | None:
+    """Where a tensor's values are; None if they are in the tensor itself."""
+    location, external = None, False
+    for number, value, first, last in fields(view, start, end):
+        if number == _DATA_LOCATION:
+            external = value == _EXTERNAL
+        elif number == _EXTERNAL_DATA:
+            entry = {key: bytes(view[a:b]) for key, _, a, b in fields(view, first, last)}
+            if entry.get(1) == b"location":
+                location = entry.get(2, b"").decode(errors="surrogateescape")
+    return location if external else None
+
+
+def nodes(view: memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], list[tuple[int, int]]]]:
+    """The operator of each node, its inputs and outputs, and where its attributes are. They come in
+    an order in which each value is made before it is taken."""
+    for part, _, begin, stop in fields(view, 0, len(view)):
+        if part != _GRAPH:
+            continue
+        for number, _, start, end in fields(view, begin, stop):
+            if number != _NODE:
+                continue
+            operator, takes, gives, attributes = b"", list[bytes](), list[bytes](), list[tuple[int, int]]()
+            for field, _, first, last in fields(view, start, end):
+                if field == _INPUT:
+                    takes.append(bytes(view[first:last]))
+                elif field == _OUTPUT:
+                    gives.append(bytes(view[first:last]))
+                elif field == _OPERATOR:
+                    operator = bytes(view[first:last])
+                elif field == _ATTRIBUTE:
+                    attributes.append((first, last))
+            yield operator, takes, gives, attributes
+
+
+def description(view: memoryview) -> str:
+    return "".join(str(view[at:end], errors="replace") for at, end in _below(view, 0, len(view), _DOC_STRING))
+
+
+def first_shape(view: memoryview) -> list[int]:
+    """Of the model's first input; 0 stands for any length. Old models list their weights, too."""
+    weights = {bytes(view[at:end]) for at, end in _below(view, 0, len(view), _GRAPH, _INITIALIZER, _TENSOR_NAME)}
+    for place in _below(view, 0, len(view), _GRAPH, _GRAPH_INPUT):
+        if all(bytes(view[at:end]) not in weights for at, end in _below(view, *place, _INPUT_NAME)):
+            axes = _below(view, *place, *_AXES)
+            return [sum(value for number, value, _, _ in fields(view, *axis) if number == _LENGTH) for axis in axes]
+    return []
+
+
+def _below(view: memoryview, start: int, end: int, *path: int) -> Iterator[tuple[int, int]]:
+    """Where the fields are to which these numbers lead, from message to message."""
+    for number, _, first, last in fields(view, start, end):
+        if number == path[0]:
+            yield from _below(view, first, last, *path[1:]) if path[1:] else [(first, last)]
+
+
+def fields(view: memoryview, start: int, end: int) -> Iterator[tuple[int, int, int, int]]:
+    """The fields of the message in view[start:end]: number, value (of a number), and where its
+    bytes begin and end. It ends early where the message is not valid."""
+    at = start
+    while at < end:
+        tag, at = _varint(view, at, end)
+        value, first = 0, at
+        match tag & 7:  # how the value is written
+            case 0:
+                value, at = _varint(view, at, end)
+            case 1:
+                at += 8
+            case 2:
+                length, first = _varint(view, at, end)
+                at = first + length
+            case 5:
+                at += 4
+            case _:
+                return
+        if at > end:
+            return
+        yield tag >> 3, value, first, at
+
+
+def _varint(view: memoryview, at: int, end: int) -> tuple[int, int]:
+    """A number and the place after it. Past `end` if it is cut off."""
+    value = shift = 0
+    while at < end and shift < 70:
+        byte = view[at]
+        at += 1
+        value |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            return value, at
+        shift += 7
+    return value, end + 1

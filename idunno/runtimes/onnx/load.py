@@ -1,0 +1,218 @@
+# idunno/runtimes/onnx/load.py: ONNX models on the CPU, by onnxruntime.
+#
+# Rule 1: a chunk is one run of the session. If its rows have different shapes (an input with open
+#         axes), each shape is one run.
+# Rule 2: files besides the model (external data) are read only inside the model's folder:
+#         onnxruntime checks it.
+from __future__ import annotations
+
+import mmap
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from copy import copy
+from functools import cached_property
+from typing import Any, Final
+
+import msgspec
+import onnxruntime as ort
+
+from idunno.base.errors import ModelFailed
+from idunno.inputs.common.rows import Array, Bad, Chunk
+from idunno.inputs.legacy import feeds as first_feeds
+from idunno.inputs.tensors.feeds import feeds
+from idunno.models.kinds.interface import Setup
+from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Contract, Port
+from idunno.runner.batching import invariance as batch_proof
+from idunno.runner.batching.batched_model import BatchedModel, rows_max, small_files
+from idunno.runner.interface import outputs
+from idunno.runner.interface.model import Answered, BatchRejected
+from idunno.runner.interface.signature import TYPES, Argument, contract_of, in_rows, with_right_labels
+from idunno.runtimes.onnx import memory as onnx_memory
+from idunno.runtimes.onnx import warnings as onnx_notes
+from idunno.runtimes.onnx.categories import categories_known
+from idunno.runtimes.onnx.errors import reason
+from idunno.runtimes.onnx.files import description
+from idunno.runtimes.onnx.session import open_session
+
+_QUIET: Final = ort.RunOptions()
+"""A failed run is told by its exception. onnxruntime would write it to stderr as well, and a batch
+may be tried a thousand times (rejections.py)."""
+_QUIET.log_severity_level = 4
+
+
+def load(setup: Setup) -> OnnxModel:
+    return OnnxModel(str(setup.folder), setup.threads, setup.contract, prove=setup.prove, watchdog=setup.watchdog)
+
+
+class OnnxModel(BatchedModel):
+    """A session on one model file. Implements runtimes.Model.
+
+    `contract`: what an earlier load of this version has settled. Without one it is made here.
+    """
+
+    def __init__(
+        self,
+        folder: str,
+        threads: int,
+        contract: Contract | None = None,
+        *,
+        prove: bool = True,
+        watchdog: Callable[[], AbstractContextManager[None]] = nullcontext,
+    ) -> None:
+        self._folder, self._path, self._watchdog = folder, _model_file(folder), watchdog
+        path = self._path
+        name = os.path.basename(path)
+        options = onnx_memory.session_options()
+        options.intra_op_num_threads = threads
+        options.log_severity_level = 3  # errors only: users need no warnings of the optimizer
+        # Threads that spin after a run would take the cores from the other models of this machine.
+        options.add_session_config_entry("session.intra_op.allow_spinning", "0")
+        try:
+            self._session = open_session(path, options)
+        except Exception as error:
+            raise ModelFailed(f"{name} cannot be loaded: {reason(error, folder)}") from error
+        self._names = [output.name for output in self._session.get_outputs()]
+        self._measured: frozenset[str] = frozenset()
+        if contract is None or contract.batched is None:
+            takes = self._session.get_inputs()
+            arguments = takes, self._session.get_outputs(), small_files(folder), _categories(path, takes)
+            made, self._measured = contract_of(*arguments)
+            if contract is None:
+                contract = self._proved(made, self._measured) if prove else batch_proof.after_a_death(made)
+                if contract.batched is False and made.batched is None:
+                    other, measured = contract_of(*arguments, second=True)
+                    if other.inputs != made.inputs and (proved := self._proved(other, measured)).batched:
+                        contract = proved
+                if contract.batch > 1 and made.batched is None:
+                    if _scales_together(path):
+                        why = "numbers are scaled by the largest of a run, so neighbours would change answers"
+                        contract = msgspec.structs.replace(contract, batched=False, merged=False, why=why)
+                    elif contract.batched is False:
+                        one, _ = contract_of(*arguments, whole=True)
+                        if not one.batch:
+                            why = f"a run answers one query: {contract.why}"
+                            contract = msgspec.structs.replace(one, batched=False, merged=False, why=why)
+                contract = with_right_labels(contract)
+                with _mapped(path) as view:
+                    said = description(view)[:DESCRIPTION_CHARACTERS_MAX]
+                contract = msgspec.structs.replace(contract, description=said)
+        self.settle(contract)
+        self._rows_max = rows_max(contract)
+
+    def predict(self, chunk: Chunk, rules: str) -> list[Answered | Bad]:
+        first = not rules and first_feeds.fits(self.contract)
+        groups, bad = (first_feeds.feeds if first else feeds)(chunk, self.contract)
+        if not groups and (rows := in_rows(self.contract, len(bad))) is not None:
+            model = copy(self)
+            model.contract = rows
+            return model.predict(chunk, rules)
+        return self._in_places(groups, bad, len(chunk.ids))
+
+    def note(self, read: Callable[[], Chunk]) -> str:
+        return self._notes.about(self.contract, read)
+
+    @cached_property
+    def _notes(self) -> onnx_notes.Notes:
+        with _mapped(self._path) as view:
+            return onnx_notes.Notes(view, self.contract)
+
+    def free_memory(self) -> None:
+        onnx_memory.free_unused()
+
+    # -- running -----------------------------------------------------------------------------------
+
+    def _answers(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
+        results = self._run(rows, whole, count)
+        ran = self.contract.batch or count
+        ports = self.contract.outputs
+        each = outputs.values if not self.contract.top_k else self._labelled
+        listed = [each(result, port, ran)[:count] for result, port in zip(results, ports, strict=True)]
+        if len(listed) == 1:
+            return listed[0]
+        if len(listed) == 2:  # mostly a label and its probabilities: a quarter of the time
+            (one, other), (values, others) = self._names, listed
+            return [{one: value, other: more} for value, more in zip(values, others, strict=True)]
+        return [dict(zip(self._names, together, strict=True)) for together in zip(*listed, strict=True)]
+
+    def _labelled(self, result: Any, port: Port, rows: int) -> list[Any]:
+        return outputs.best(outputs.parts(result, port, rows), port, self.contract)
+
+    def _run(
+        self,
+        rows: Mapping[str, Array],
+        whole: Mapping[str, Array],
+        count: int,
+        options: ort.RunOptions = _QUIET,
+    ) -> list[Any]:
+        """The outputs of a run, as onnxruntime gives them. Raises BatchRejected."""
+        given = self._given(rows, whole, count)
+        try:
+            return self._session.run(self._names, given, options)  # type: ignore[no-any-return]
+        except Exception as error:
+            raise BatchRejected(count, reason(error, self._folder)) from error
+
+    # -- whether queries may run together ----------------------------------------------------------
+
+    def _proved(self, made: Contract, measured: frozenset[str]) -> Contract:
+        """The contract after made-up queries were tried. Raises InvalidArgument if model.toml says
+        what cannot be."""
+        self.contract = made  # for `_run`
+        options = ort.RunOptions()
+        options.log_severity_level = 4  # that made-up queries fail is no error
+        # A session keeps nothing from run to run, so unlike code it can be stopped without harm.
+        timer = threading.Timer(batch_proof.PROOF_S, setattr, (options, "terminate", True))
+
+        def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
+            try:
+                with self._watchdog():
+                    return self._run(rows, whole, count, options)
+            except ModelFailed:
+                if options.terminate:
+                    raise batch_proof.OutOfTime from None
+                raise
+
+        timer.start()
+        try:
+            proved = batch_proof.prove(made, run, measured, time.perf_counter)
+        finally:
+            timer.cancel()
+        return batch_proof.as_said(made, proved)
+
+
+def _scales_together(path: str) -> bool:
+    """Whether the model is quantized by the numbers of each run (`quantize_dynamic`)."""
+    with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        return content.find(b"DynamicQuantizeLinear") >= 0
+
+
+def _categories(path: str, inputs: Sequence[Argument]) -> Mapping[str, frozenset[str]]:
+    """By input of text those that the model knows."""
+    texts = [one.name for one in inputs if TYPES.get(one.type) == TEXT]
+    if not texts:
+        return {}
+    with _mapped(path) as view:
+        return categories_known(view, texts)
+
+
+@contextmanager
+def _mapped(path: str) -> Iterator[memoryview]:
+    with (
+        open(path, "rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
+        memoryview(content) as view,
+    ):
+        yield view
+
+
+def _model_file(folder: str) -> str:
+    """The model in its folder: model.onnx, or otherwise the only .onnx file. Raises ModelFailed."""
+    names = sorted(name for name in os.listdir(folder) if name.endswith(".onnx"))
+    if "model.onnx" in names:
+        names = ["model.onnx"]
+    if len(names) != 1:
+        found = f"has {len(names)} .onnx files" if names else "has no .onnx file"
+        raise ModelFailed(f"the model's folder {found}: name the one to load model.onnx")
+    return os.path.join(folder, names[0])

@@ -1,0 +1,125 @@
+# idunno/runtimes/python/load.py: a module with `load(folder)` and `predict(batch)`.
+#
+# Rule 1: the annotation of `batch` says what the batch is. It is read as a text, so a module need
+#         not import what it names. One that is not understood is refused.
+from __future__ import annotations
+
+import importlib.util
+import inspect
+import os
+import re
+import sys
+from collections.abc import Callable
+from functools import cache, partial
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+from idunno.base.errors import ModelFailed
+from idunno.models.kinds.interface import Form, Predictor, Setup
+from idunno.models.signature import Port
+
+_ARRAY: Final = r"(?:ndarray|ndarray\[.*\]|array|arraylike)"
+FORMS: Final[dict[str, Form]] = {
+    rf"|{_ARRAY}|list\[{_ARRAY}\]|list\[list\[(float|int)\]\]": "array",
+    rf"(dict|mapping)\[str,{_ARRAY}\]": "arrays",
+    r"dataframe": "frame",
+    r"list\[str\]": "texts",
+    r"list\[image\]": "pictures",
+    r"list\[bytes\]": "bytes",
+    r"any|object|list|list\[.*\]": "values",
+}
+"""By annotation, in small letters and without the names of modules. The first that fits counts."""
+POSSIBLE: Final = "np.ndarray, dict[str, np.ndarray], pd.DataFrame, list[str], list[Image], list[bytes] or list[dict]"
+
+
+def load(setup: Setup) -> Predictor:
+    module = imported(setup.entry, setup.folder)
+    loader = getattr(module, "load", None)
+    model = None if loader is None else waited(loader)(*[setup.folder][: len(inspect.signature(loader).parameters)])
+    predict = getattr(module, setup.api or "predict", None)
+    if predict is None:
+        predict = getattr(model, setup.api or "predict", model)
+    elif callable(predict) and len(_needed(predict)) == 2:
+        first, second = _needed(predict)
+        name = first.name if second.name == "model" else second.name
+        return predictor(lambda batch: predict(**{first.name: model, second.name: model, name: batch}), predict, name)
+    if not callable(predict):
+        raise ModelFailed(
+            f"{setup.entry.name} has no function predict(batch), and its load returns nothing that has one"
+        )
+    if len(_needed(predict)) != 1:
+        raise ModelFailed(f"predict of {setup.entry.name} must take (batch), or (model, batch)")
+    return predictor(predict, predict, _needed(predict)[0].name)
+
+
+def predictor(call: Callable[[Any], Any], function: Callable[..., Any], parameter: str) -> Predictor:
+    """`call` gets the batch that the annotation of a parameter of `function` asks for. Raises
+    ModelFailed."""
+    annotation = inspect.signature(function).parameters[parameter].annotation
+    if isinstance(annotation, str):  # perhaps the name of an alias
+        annotation = getattr(function, "__globals__", {}).get(annotation, annotation)
+    written = "" if annotation is inspect.Parameter.empty else inspect.formatannotation(annotation).replace("'", "")
+    plain = re.sub(r"\w+\.(?=\w)|\s|\"", "", written).lower()
+    plain = re.sub(r"^(sequence|iterable)\b", "list", plain)
+    form = next((form for pattern, form in FORMS.items() if re.fullmatch(pattern, plain)), None)
+    if form is None or written.startswith(("pl.", "polars.")):
+        raise ModelFailed(f"predict takes {parameter}: {written}, but a batch of queries is {POSSIBLE}")
+    call = waited(call)
+    if form != "array":
+        return Predictor(call, form)
+    said = re.search(r"u?int\d+|float\d+|bool|\[int\]", plain)
+    type_ = "float64" if said is None else said[0].replace("[int]", "int64")
+    if plain.startswith("list"):
+        call = partial(_with_list, call, plain.startswith("list[list"))
+    return Predictor(call, form, [Port("input", type_, (None, None), 0, loose=True)] if said else ())
+
+
+def _with_list(call: Callable[[Any], Any], nested: bool, batch: Any) -> Any:
+    return call(batch.tolist() if nested else list(batch))
+
+
+def _needed(function: Callable[..., Any]) -> list[inspect.Parameter]:
+    """The parameters without a default."""
+    parameters = inspect.signature(function).parameters.values()
+    return [one for one in parameters if one.default is one.empty and one.kind is not one.VAR_KEYWORD]
+
+
+def waited(function: Callable[..., Any]) -> Callable[..., Any]:
+    """The function, whose result is waited for if it is asynchronous."""
+
+    def call(*arguments: Any, **named: Any) -> Any:
+        result = function(*arguments, **named)
+        return _loop().run_until_complete(result) if inspect.isawaitable(result) else result
+
+    return call
+
+
+@cache
+def _loop() -> Any:
+    """One for all calls: what a model makes in `load` may belong to it."""
+    import asyncio
+
+    return asyncio.new_event_loop()
+
+
+def enter(folder: Path) -> None:
+    """Let a model's code find its files and modules as if it had been started in `folder`."""
+    os.chdir(folder)
+    sys.dont_write_bytecode = True
+    sys.path.insert(0, str(folder))
+
+
+def imported(path: Path, folder: Path) -> ModuleType:
+    """The module in `path`, by its own name if that is free: pickles may ask for it."""
+    enter(folder)
+    taken = path.stem in sys.modules or path.stem in sys.stdlib_module_names
+    name = f"model_{path.stem}" if taken else path.stem
+    spec = importlib.util.spec_from_file_location(name, path)
+    if spec is None or spec.loader is None:
+        raise ModelFailed(f"{path.name} is not a module of Python")
+    module = sys.modules[name] = importlib.util.module_from_spec(spec)
+    # If it has run as a script to pickle its model, the pickle looks for its classes in __main__.
+    vars(sys.modules["__main__"])["__getattr__"] = partial(getattr, module)
+    spec.loader.exec_module(module)
+    return module

@@ -1,0 +1,40 @@
+# idunno/runtimes/pytorch/find.py: recognises exported programs of PyTorch, and TorchScript.
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.kinds.contents import first, head, members
+from idunno.models.kinds.files import REQUIREMENTS, found_file, only_file
+from idunno.models.kinds.interface import Found, Kind
+from idunno.models.kinds.requirements import pinned
+from idunno.models.kinds.unknown import BY_CODE
+
+SUFFIXES: Final = (".pt2", ".pt", ".pth", ".torchscript", ".jit")
+PROGRAM: Final = r"(.*/)?(models/[^/]+\.json|serialized_exported_program\.json)"
+SCRIPT: Final = r"[^/]+/constants\.pkl"
+LARGE: Final = (
+    "PyTorch from PyPI brings several GB for GPUs: let the nodes' pip know an index of builds for processors, or install "
+    "it on the nodes and give the model an empty requirements.txt"
+)
+
+
+def find(path: Path, api: str) -> Found | None:
+    model = only_file(path, lambda one: one.suffix.lower() in SUFFIXES)
+    if model is None:
+        return None
+    parts = members(model, f"{PROGRAM}|{SCRIPT}") if head(model, 2) == b"PK" else {}
+    if not parts:
+        raise InvalidArgument(
+            f"{model} is what torch.save writes, without the model's code: save it with torch.export.save, or {BY_CODE}"
+        )
+    version = first(rb'"torch_version": *"(.*?)"', b"".join(parts.values()))
+    found = found_file(path, model, [pinned("torch", version)], api)
+    return (
+        found if any(file.name == REQUIREMENTS for file in found.files) else replace(found, notes=[*found.notes, LARGE])
+    )
+
+
+KIND: Final = Kind("pytorch", find, "idunno.runtimes.pytorch.load:load")

@@ -1,0 +1,221 @@
+# idunno/runtimes/sklearn/load.py: estimators and pipelines of scikit-learn, and whatever else in a
+# pickle has `predict`.
+#
+# Rule 1: the steps that get a column first say whether it holds numbers or text. If one of them is
+#         not known, the table's own cells say it for all columns.
+# Rule 2: a classifier answers its label and its probabilities, each by the library's own method.
+# Rule 3: a first step of the user's own does not say what it takes, so it is tried.
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+from msgspec import structs
+
+from idunno.base.errors import ModelFailed
+from idunno.models.kinds.contents import head
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.signature import JSON, TEXT, Port
+from idunno.runtimes.boosters import load as boosters
+from idunno.runtimes.common.categories import Categories
+from idunno.runtimes.common.row_wise import why_independent
+from idunno.runtimes.common.tables import answers_of, labels_of, number_column, numbers
+from idunno.runtimes.python.load import enter
+
+_NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "Imputer")
+
+
+def load(setup: Setup) -> Predictor:
+    enter(setup.folder)  # for modules of the user's own steps
+    model = unpacked(setup.entry)
+    if type(model).__name__ == "Booster":
+        return boosters.of_booster(model)
+    return of_estimator(model, answers_of(model, setup.api))
+
+
+def unpacked(path: Path) -> Any:
+    """This runs the file's code."""
+    if head(path, 2) == b"PK":
+        import skops.io
+
+        return skops.io.load(path, trusted=skops.io.get_untrusted_types(file=path))
+    import joblib
+
+    try:
+        return joblib.load(path)
+    except AttributeError as error:
+        if "__main__" not in str(error):
+            raise
+        raise ModelFailed(
+            f"{path.name} needs code of the script that saved it ({str(error).partition(' on ')[0]}): move that into a "
+            "module beside it, save the model again, and deploy the folder"
+        ) from error
+
+
+def of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
+    """`answer` gets the batch that `model` takes."""
+    predictor = _of_estimator(model, answer)
+    if getattr(getattr(_steps(model)[-1], "cluster_centers_", None), "dtype", None) == np.float32:
+        # KMeans takes only the type that it was trained with.
+        inputs = [structs.replace(one, type="float32") if one.type == "float64" else one for one in predictor.inputs]
+        predictor = replace(predictor, inputs=inputs)
+    return replace(predictor, labels=labels_of(model), independent=why_independent(model))
+
+
+def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
+    first = _steps(model)[0]
+    if (booster := boosters.inside(first)) is not None:
+        return boosters.with_inputs(booster, answer)
+    if hasattr(first, "build_analyzer"):
+        return Predictor(answer, "texts")
+    if type(first).__name__ in ("DictVectorizer", "FeatureHasher"):
+        return Predictor(answer, "values")
+    names = list(map(str, getattr(model, "feature_names_in_", ())))
+    if not names:
+        width = getattr(model, "n_features_in_", None)
+        if width is None and _takes_texts(model):
+            return Predictor(answer, "texts")
+        if width is None and _takes_table(_steps(model)):
+            return Predictor(answer, "frame")
+        places = _columns(model, list(map(str, range(width or 0))))
+        if places is None or all(port.type != TEXT for port in places.values()):
+            return numbers(answer, width)
+        return Predictor(lambda frame: answer(frame.to_numpy(object)), "frame")
+    ports, known = _columns(model, names), dict(_known(_steps(model), names))
+    categories = Categories(known)
+    note = categories.note if known else None
+    if ports is None:
+        used = [Port("table", JSON, (None,), 0, "columns", tuple(names))]
+    elif len(ports) == len(names) and all(port.type != TEXT for port in ports.values()):
+        return replace(numbers(answer, len(names), names), note=note)
+    else:
+        used = [ports[name] for name in names if name in ports]
+    # The columns that the model drops are gaps.
+    return Predictor(lambda rows: answer(categories.as_trained(rows).reindex(columns=names)), "frame", used, note=note)
+
+
+def _takes_texts(model: Any) -> bool:
+    try:
+        return bool(np.shape(_applied(model, ["a text", "another one", "a third"]))[0] == 3)
+    except Exception:  # noqa: BLE001 - it takes something else
+        return False
+
+
+def _takes_table(steps: Sequence[Any]) -> bool:
+    """Whether the first step needs named columns, or passes its rows on to a step that does."""
+    first, second = steps[0], steps[:2][-1]
+    try:
+        made = _applied(first, np.ones((2, getattr(second, "n_features_in_", 1))))
+    except Exception as error:  # noqa: BLE001 - numbers of another width, unless it has looked for a name
+        return isinstance(error, AttributeError | LookupError) and "out of bounds" not in str(error)
+    return hasattr(second, "feature_names_in_") and not hasattr(made, "columns")
+
+
+def _applied(step: Any, batch: Any) -> Any:
+    return step.predict(batch) if hasattr(step, "predict") else step.transform(batch)
+
+
+def _steps(model: Any) -> list[Any]:
+    """The steps that queries pass, in their order."""
+    model = getattr(model, "best_estimator_", model)
+    if not hasattr(model, "steps"):
+        return [model]
+    return [inner for _, step in model.steps if step not in (None, "passthrough") for inner in _steps(step)] or [model]
+
+
+def _known(steps: Sequence[Any], names: Sequence[str]) -> Iterator[tuple[str, list[Any]]]:
+    """The categories of the columns that reach an encoder unchanged. `names`: the table's name for
+    each column that the first step gets, and "" for those that an earlier step has made."""
+    first, *others = steps
+    if not type(first).__module__.startswith("sklearn."):
+        return
+    passed = list(names) if _only_fills(first, others, names) else []
+    if hasattr(first, "categories_"):
+        yield from ((name, one.tolist()) for name, one in zip(names, first.categories_, strict=False) if name)
+    elif hasattr(first, "transformers_"):
+        for label, part, _ in first.transformers_:
+            taken = [names[at] for at in getattr(first, "_transformer_to_input_indices", {}).get(label, ())]
+            yield from _known(_steps(part), taken) if taken else ()
+            width = first.output_indices_[label].stop - first.output_indices_[label].start
+            is_same = width == len(taken) and (_passes(part) or type(part).__name__ == "SimpleImputer")
+            passed += taken if is_same else [""] * width
+    elif hasattr(first, "feature_names_in_"):  # an ensemble, whose members may get the same table
+        for inner in _estimators(list(vars(first).values())):
+            if np.array_equal(getattr(inner, "feature_names_in_", ()), first.feature_names_in_):
+                yield from _known(_steps(inner), names)
+    if others and any(passed):
+        yield from _known(others, passed)
+
+
+def _estimators(value: Any) -> list[Any]:
+    if isinstance(value, list | tuple):
+        return [inner for one in value for inner in _estimators(one)]
+    return [value.estimator] if hasattr(value, "calibrators") else [value] if hasattr(value, "fit") else []
+
+
+def _passes(part: Any) -> bool:
+    return bool(part == "passthrough" or getattr(part, "func", "") is None)
+
+
+def _only_fills(step: Any, later: Sequence[Any], names: Sequence[str]) -> bool:
+    """Whether the next step gets the same columns, with their gaps filled."""
+    width = getattr(later[0], "n_features_in_", None) if later else None
+    return type(step).__name__ == "SimpleImputer" and width == len(names)
+
+
+def _columns(model: Any, names: Sequence[str]) -> dict[str, Port] | None:
+    """An input for each column that the model uses. None: their types are not known."""
+    first, *others = _steps(model)
+    if type(first).__name__ == "SimpleImputer" and first.statistics_.dtype.kind == "O":
+        if not _only_fills(first, others, names):
+            return None
+        first, *others = others
+    if hasattr(first, "transformers_"):
+        return _of_parts(first, names, passes_numbers=not others or _takes_numbers(others[0]))
+    if hasattr(first, "build_analyzer"):
+        return {name: Port(name, TEXT, (None,), 0, "text", missing="") for name in names}
+    if hasattr(first, "categories_") and type(first).__module__.startswith("sklearn."):
+        ports = [_category(name, known) for name, known in zip(names, first.categories_, strict=True)]
+        return None if None in ports else {port.name: port for port in ports if port is not None}
+    return {name: number_column(name) for name in names} if _takes_numbers(first) else None
+
+
+def _of_parts(model: Any, names: Sequence[str], *, passes_numbers: bool) -> dict[str, Port] | None:
+    """The same for a ColumnTransformer. `passes_numbers`: the step behind it takes nothing else."""
+    found: dict[str, Port] = {}
+    for _, part, chosen in model.transformers_:
+        chosen = [chosen] if isinstance(chosen, str | int) else chosen
+        if isinstance(chosen, slice) or any(isinstance(one, bool | np.bool_) for one in chosen):
+            return None
+        columns = [one if isinstance(one, str) else names[one] for one in chosen]
+        if part == "drop" or not columns:
+            continue
+        if _passes(part) and not passes_numbers:
+            return None
+        ports = {name: number_column(name) for name in columns} if _passes(part) else _columns(part, columns)
+        if ports is None or any(found.setdefault(name, port).type != port.type for name, port in ports.items()):
+            return None
+    return found
+
+
+def _category(name: str, known: Any) -> Port | None:
+    if known.dtype.kind in "iuf":
+        return number_column(name)
+    words = {word for word in known if isinstance(word, str)}
+    if not words or any(not isinstance(word, str) and word == word for word in known):  # only NaN is a gap
+        return None
+    return Port(name, TEXT, (None,), 0, "text", bare=all(word == word.strip() for word in words))
+
+
+def _takes_numbers(step: Any) -> bool:
+    if not hasattr(step, "get_params") or getattr(step, "is_categorical_", None) is not None:
+        return False
+    inner = [one for one in step.get_params(deep=True).values() if hasattr(one, "fit")]
+    if hasattr(step, "categories_") or any(word in type(one).__name__ for one in inner for word in _NOT_ONLY_NUMBERS):
+        return False
+    return type(step).__name__ != "FunctionTransformer" and all(
+        type(one).__module__.startswith("sklearn.") for one in (step, *inner)
+    )

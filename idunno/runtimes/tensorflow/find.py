@@ -1,0 +1,46 @@
+# idunno/runtimes/tensorflow/find.py: recognises SavedModels of TensorFlow, and files of Keras.
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models import model_toml
+from idunno.models.kinds.contents import first, members
+from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_file, toml_files
+from idunno.models.kinds.interface import Found, Kind
+from idunno.models.kinds.requirements import pinned, without_gpu
+from idunno.models.kinds.unknown import BY_CODE
+
+GRAPH: Final = "saved_model.pb"
+
+
+def find_saved_model(path: Path, api: str) -> Found | None:
+    """Of the numbered versions in a folder of TensorFlow Serving, the last one counts."""
+    folder = path.parent if path.name == GRAPH else path
+    versions = [graph.parent for graph in folder.glob(f"*/{GRAPH}") if graph.parent.name.isdecimal()]
+    if (folder / GRAPH).is_file():
+        files = files_in(folder)
+    elif versions:
+        files = files_in(max(versions, key=lambda one: int(one.name))) + toml_files(folder / model_toml.NAME)
+        files += [model_file(folder / REQUIREMENTS, REQUIREMENTS)] if (folder / REQUIREMENTS).is_file() else []
+    else:
+        return None
+    return Found(files, api=api, requirements=without_gpu("tensorflow"))  # which reads those of earlier releases
+
+
+def find_keras(path: Path, api: str) -> Found | None:
+    model = only_file(path, lambda one: one.suffix.lower() in (".keras", ".h5", ".hdf5"))
+    if model is None:
+        return None
+    if model.name.endswith(".weights.h5"):
+        raise InvalidArgument(f"{model} holds weights without their model: use model.save('model.keras'), or {BY_CODE}")
+    said = members(model, "metadata.json") if model.suffix.lower() == ".keras" else {}
+    version = first(rb'"keras_version": *"(.*?)"', b"".join(said.values()))
+    if version.startswith("2."):  # then it had the version of TensorFlow
+        return found_file(path, model, without_gpu(f"tensorflow=={version.rpartition('.')[0]}.*"))
+    return found_file(path, model, [pinned("keras", version), *without_gpu("tensorflow")])
+
+
+SAVED_MODEL: Final = Kind("tensorflow", find_saved_model, "idunno.runtimes.tensorflow.load:load_saved_model")
+KERAS: Final = Kind("keras", find_keras, "idunno.runtimes.tensorflow.load:load_keras")

@@ -1,0 +1,79 @@
+# idunno/runtimes/tensorflow/load.py: SavedModels of TensorFlow, and models of Keras.
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from idunno.base.errors import ModelFailed
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.signature import TEXT, Port
+from idunno.runtimes.python.load import enter
+
+USUAL: Final = "serving_default"
+
+
+def load_saved_model(setup: Setup) -> Predictor:
+    import tensorflow
+
+    model = tensorflow.saved_model.load(str(setup.entry))
+    names = [name for name in model.signatures if not name.startswith("__")]
+    name = setup.api or (names[0] if len(names) == 1 else USUAL)
+    if name not in names:
+        how = f"name one of {', '.join(names)} by --api" if names else "save it with `signatures`, or by model.export"
+        raise ModelFailed(f"the model has no signature {name}: {how}")
+    _, inputs = model.signatures[name].structured_input_signature
+
+    def predict(batch: Mapping[str, Any]) -> Any:
+        # By way of `model`: a signature alone does not keep its variables.
+        given = {
+            key: tensorflow.constant(array, inputs[key].dtype)
+            for key, array in zip(inputs, batch.values(), strict=True)
+        }
+        outputs = {key: _array(tensor) for key, tensor in sorted(model.signatures[name](**given).items())}
+        return outputs if len(outputs) > 1 else outputs.popitem()[1]
+
+    shapes = {key: None if spec.shape.rank is None else spec.shape.as_list() for key, spec in inputs.items()}
+    ports = [_port(key, spec.dtype.name, shapes[key]) for key, spec in inputs.items()]
+    return Predictor(predict, "arrays", ports, is_graph=True)
+
+
+def _array(tensor: Any) -> Any:
+    """TensorFlow has texts as bytes."""
+    import numpy
+
+    array = numpy.asarray(tensor)
+    return numpy.char.decode(array.astype(bytes), errors="replace") if array.dtype.kind in "OS" else array
+
+
+def load_keras(setup: Setup) -> Predictor:
+    import keras
+
+    enter(setup.folder)  # for modules with the user's own layers
+    model = keras.models.load_model(str(setup.entry), compile=False, safe_mode=False)  # Lambda layers: it is confined
+    inputs = getattr(model, "inputs", None)
+    if not inputs:  # a subclass of Model
+        return Predictor(lambda batch: model(batch, training=False), "array", [_port("input", "float32", None)])
+    import tensorflow
+
+    structure = model.input if len(inputs) > 1 or isinstance(getattr(model, "input", None), dict) else inputs[0]
+
+    def predict(batch: Mapping[str, Any]) -> Any:
+        given = tensorflow.nest.pack_sequence_as(structure, list(map(tensorflow.constant, batch.values())))
+        result = model(given, training=False)
+        return dict(zip(model.output_names, result, strict=True)) if isinstance(result, list | tuple) else result
+
+    names = sorted(structure) if isinstance(structure, dict) else [one.name for one in inputs]
+    names = ["input"] if len(names) == 1 and not isinstance(structure, dict) else names
+    flat = tensorflow.nest.flatten(structure)
+    ports = [
+        _port(name, getattr(one.dtype, "name", one.dtype), list(one.shape))
+        for name, one in zip(names, flat, strict=True)
+    ]
+    return Predictor(predict, "arrays", ports, is_graph=True)
+
+
+def _port(name: str, type_: str, shape: list[int | None] | None) -> Port:
+    type_ = {"string": TEXT, "bfloat16": "float32"}.get(type_, type_)
+    if shape is None:
+        return Port(name, type_, (None, None), 0, loose=True)
+    return Port(name, type_, tuple(shape), 0 if len(shape) > 1 or shape == [None] else None)

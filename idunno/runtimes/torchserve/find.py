@@ -1,0 +1,51 @@
+# idunno/runtimes/torchserve/find.py: recognises model archives of TorchServe, packed or not.
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.kinds.contents import members
+from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, only_file
+from idunno.models.kinds.interface import Found, Kind
+from idunno.models.kinds.requirements import lines_of, merged, with_packages
+from idunno.runtimes.pytorch.find import LARGE
+
+MANIFEST: Final = "MAR-INF/MANIFEST.json"
+BROUGHT: Final = {
+    "torchvision": rb"torchvision|vision_handler|image_classifier|image_segmenter|object_detector",
+    "captum": rb"(import|from) captum",
+}
+"""What the images of TorchServe had beside PyTorch, and how code shows that it needs it."""
+
+
+def find(path: Path, api: str) -> Found | None:
+    if (path / MANIFEST).is_file():
+        found = Found(files_in(path))
+        texts = {file.name: file.path.read_bytes() for file in found.files if file.path and _is_text(file.name)}
+    elif (archive := only_file(path, lambda one: one.suffix.lower() == ".mar")) is not None:
+        found, texts = found_file(path, archive), members(archive, _TEXTS)
+    else:
+        return None
+    try:
+        model = json.loads(texts[MANIFEST])["model"]
+        code = b"\n".join([model["handler"].encode(), *(text for name, text in texts.items() if name.endswith(".py"))])
+    except (ValueError, KeyError, TypeError, AttributeError):
+        raise InvalidArgument(f"{path} has no {MANIFEST} with a handler: make it with torch-model-archiver") from None
+    brought = ["torchserve", "torch", "pyyaml", *(name for name, sign in BROUGHT.items() if re.search(sign, code))]
+    needed = merged(lines_of(texts.get(model.get("requirementsFile", ""), b"")), brought)
+    notes = [] if any(file.name == REQUIREMENTS for file in found.files) else [LARGE]
+    return replace(found, files=with_packages(found.files, needed), notes=[*found.notes, *notes])
+
+
+_TEXTS: Final = rf"{MANIFEST}|.*\.py|[^/]*\.txt"
+
+
+def _is_text(name: str) -> bool:
+    return re.fullmatch(_TEXTS, name) is not None
+
+
+KIND: Final = Kind("torchserve", find, "idunno.runtimes.torchserve.load:load")

@@ -1,0 +1,92 @@
+# idunno/sandbox/child/confine.py: a process shuts itself in, on Linux, without any privilege.
+#
+# Rule 1: Landlock decides about files, and seccomp about the rest (system_calls.py).
+# Rule 2: all of it holds, or `confine` raises. Nothing is left out in silence.
+# Rule 3: root keeps its user id, because its Python often lies where nobody else may read. It loses
+#         all capabilities but that to read, which Landlock limits.
+from __future__ import annotations
+
+import ctypes
+import os
+import stat
+import struct
+import sys
+from collections.abc import Iterable
+from typing import Final
+
+from idunno.sandbox.child import system_calls
+
+_CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
+_PR_GET_SECCOMP, _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS = 21, 22, 38
+_EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR = 1, 2, 4, 8
+_NOT_MADE: Final = _EXECUTE | 1 << 6 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 15
+"""Programs, devices, sockets and pipes: the node opens what a process leaves behind."""
+_CAP_DAC_READ_SEARCH: Final = 1 << 2
+
+
+def why_not() -> str:
+    """Why this system cannot confine a process; "" if it can."""
+    if not sys.platform.startswith("linux"):
+        return "its system is not Linux"
+    if (machine := os.uname().machine) not in system_calls.MACHINES or struct.calcsize("P") != 8:
+        return f"the sandbox does not know its processor ({machine}, {8 * struct.calcsize('P')} bits)"
+    if ctypes.CDLL(None).prctl(_PR_GET_SECCOMP, 0, 0, 0, 0) < 0:
+        return "its kernel has no seccomp"
+    if _landlock_version() < 1:
+        return "its kernel has no Landlock (Linux 5.13 or later, with `landlock` in lsm=)"
+    return ""
+
+
+def confine(*, read: Iterable[str], listed: Iterable[str], write: str, network: bool) -> None:
+    """From now on this process reads only below `read`, sees only names below `listed`, and writes
+    only below `write`. Raises OSError; then the process must end."""
+    if len(os.listdir("/proc/self/task")) != 1:
+        raise OSError("a process with a second thread cannot be confined")
+    _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+    _restrict_files(read, listed, write)
+    _drop_capabilities()
+    code = ctypes.create_string_buffer(system_calls.program(os.uname().machine, os.getpid(), network=network))
+    _call("prctl", _PR_SET_SECCOMP, 2, struct.pack("HP", len(code) // 8, ctypes.addressof(code)), 0, 0)
+
+
+def _landlock_version() -> int:
+    return int(ctypes.CDLL(None).syscall(_CREATE_RULESET, None, 0, 1))
+
+
+def _restrict_files(read: Iterable[str], listed: Iterable[str], write: str) -> None:
+    version = _landlock_version()
+    known = (1 << (13 if version < 2 else 14 if version < 3 else 15 if version < 5 else 16)) - 1
+    ruleset = _call("syscall", _CREATE_RULESET, struct.pack("Q", known), 8, 0)
+    rules = [
+        *((path, _READ_FILE | _READ_DIR) for path in (*read, "/proc/self")),
+        *((path, _READ_DIR) for path in listed),
+        (write, known & ~_NOT_MADE),
+        (os.devnull, _READ_FILE | _WRITE_FILE),
+    ]
+    for path, rights in rules:
+        try:
+            place = os.open(path, os.O_PATH | os.O_CLOEXEC)
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
+            continue  # the process could not have read it anyway
+        if not stat.S_ISDIR(os.fstat(place).st_mode):
+            rights &= _READ_FILE | _WRITE_FILE
+        _call("syscall", _ADD_RULE, ruleset, 1, struct.pack("=Qi", rights, place), 0)
+        if not path.startswith("/proc/"):  # procfs may forget an inode, and its rule, unless it is held
+            os.close(place)
+    _call("syscall", _RESTRICT_SELF, ruleset, 0)
+    os.close(ruleset)
+
+
+def _drop_capabilities() -> None:
+    header, sets = ctypes.create_string_buffer(struct.pack("Ii", 0x20080522, 0)), ctypes.create_string_buffer(24)
+    _call("capget", header, sets)
+    kept = struct.unpack_from("I", sets)[0] & _CAP_DAC_READ_SEARCH
+    _call("capset", header, struct.pack("6I", kept, kept, 0, 0, 0, 0))
+
+
+def _call(function: str, *arguments: object) -> int:
+    result: int = getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments)
+    if result < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, f"the process cannot be confined: {function}({arguments[0]}): {os.strerror(code)}")
+    return result

@@ -1,0 +1,83 @@
+# idunno/sandbox/child/launcher.py: how every process for a model, an installer or a training begins:
+# `python -I -S launcher.py MODULE PLAN ARGUMENT...` confines itself, and calls `main` of the
+# module.
+#
+# Rule 1: the interpreter is the node's own. An environment has none, because a wheel could replace
+#         it.
+# Rule 2: nothing that a user has sent runs before the process is confined, not even a .pth file.
+# Rule 3: a confined process cannot store bytecode. So it imports the node's own code before, if it
+#         has no environment that would have to go first.
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import resource
+import site
+import sys
+from typing import Final, NamedTuple
+
+PACKAGES: Final = "IDUNNO_PACKAGES"
+"""The variable with the folder of a process's environment, if it has one."""
+
+
+class Plan(NamedTuple):
+    parent: int
+    prefix: str
+    """`sys.prefix` of the node."""
+    path: list[str]
+    """Where the node finds modules."""
+    environment: str
+    """The folder with the packages to use instead; "": none."""
+    is_confined: bool
+    read: list[str]
+    listed: list[str]
+    write: str
+    network: bool
+    file_bytes_max: int
+
+
+def launch() -> None:
+    module, plan = sys.argv[1], Plan(*json.loads(sys.argv[2]))
+    del sys.argv[1:3]
+    standard = list(sys.path)
+    sys.prefix = sys.exec_prefix = plan.prefix
+    site.setquit()
+    for stream in (sys.stdout, sys.stderr):  # one write for each line, not one for each word
+        stream.reconfigure(line_buffering=True, write_through=False)  # type: ignore[union-attr]
+    worker = os.path.dirname(os.path.abspath(__file__))
+    sys.path.append(os.path.dirname(os.path.dirname(worker)))
+    from idunno.base.open_files import lower_limit
+    from idunno.ipc.parent import die_with
+    from idunno.sandbox.child import packages
+    from idunno.sandbox.child.confine import confine
+
+    die_with(plan.parent)
+    lower_limit()
+    _compile(worker)
+    if plan.environment:
+        packages.import_from_node("msgspec", plan.path)  # the protocol must not depend on a model's
+    else:
+        packages.use_node_packages(plan.path)
+        importlib.import_module(module)
+    for limit, most in ((resource.RLIMIT_CORE, 0), (resource.RLIMIT_FSIZE, plan.file_bytes_max)):
+        hard = resource.getrlimit(limit)[1]
+        resource.setrlimit(limit, (most if hard == resource.RLIM_INFINITY else min(most, hard),) * 2)
+    if plan.is_confined:
+        confine(read=plan.read, listed=plan.listed, write=plan.write, network=plan.network)
+    if plan.environment:
+        os.environ[PACKAGES] = plan.environment
+        packages.use_environment(plan.environment, standard, plan.path)
+    importlib.import_module(module).main()
+
+
+def _compile(folder: str) -> None:
+    """Store the bytecode of the runtimes, which only confined processes import."""
+    if os.access(folder, os.W_OK):
+        import compileall
+
+        compileall.compile_dir(folder, quiet=2)
+
+
+if __name__ == "__main__":
+    launch()

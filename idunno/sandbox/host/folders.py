@@ -1,0 +1,99 @@
+# idunno/sandbox/host/folders.py: how files get into the folder of a confined process, and out of
+# it. These functions wait for the disk: call them in a thread.
+#
+# Rule 1: a file goes in as a hard link, so that it costs no time and no space.
+# Rule 2: what the process has left may be anything. No link in it is followed, and no depth of
+#         folders keeps it from being removed.
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+ENTRY_BYTES: Final = 16 * 1024
+"""What each file counts besides its content. So the limit of the disk bounds their number, too."""
+_NO_LINKS: Final = (errno.EXDEV, errno.EPERM, errno.EOPNOTSUPP, errno.EMLINK)
+
+
+def link(source: str, target: str) -> None:
+    """Let the file or folder `source` appear as `target`. Files that are there already stay."""
+    os.makedirs(os.path.dirname(target), exist_ok=True)
+    if not os.path.isdir(source):
+        _link_file(source, target)
+        return
+    for folder, _, names in os.walk(source):
+        there = os.path.normpath(os.path.join(target, os.path.relpath(folder, source)))
+        os.makedirs(there, exist_ok=True)
+        for name in names:
+            _link_file(os.path.join(folder, name), os.path.join(there, name))
+
+
+def _link_file(source: str, target: str) -> None:
+    try:
+        os.link(source, target)
+    except FileExistsError:
+        return
+    except OSError as error:
+        if error.errno not in _NO_LINKS:
+            raise
+        from shutil import copy2
+
+        copy2(source, target)
+
+
+def take(source: str, target: str, size: int) -> bool:
+    """Move a file out of a process's own folder. Returns False, and leaves nothing at `target`,
+    unless it is a plain file of that size."""
+    try:
+        os.rename(source, target)
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return False
+    found = os.lstat(target)
+    if stat.S_ISREG(found.st_mode) and found.st_size == size and found.st_mode & stat.S_IRUSR:
+        return True
+    remove(target)
+    return False
+
+
+def entries(folder: str) -> Iterator[tuple[str, os.stat_result]]:
+    """All that lies below the folder. Raises OSError for a folder that cannot be looked into."""
+    left = [folder]
+    while left:
+        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(left.pop()) as found:
+            for entry in found:
+                with suppress(FileNotFoundError):  # its process has just removed it
+                    yield entry.path, entry.stat(follow_symlinks=False)
+                if entry.is_dir(follow_symlinks=False):
+                    left.append(entry.path)
+
+
+def stored_bytes(folder: str) -> int:
+    return sum(found.st_blocks * 512 + ENTRY_BYTES for _, found in entries(folder))
+
+
+def remove(path: str) -> None:
+    """Remove the file or folder, if there is one."""
+    if os.path.islink(path) or not os.path.isdir(path):
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        return
+    os.chmod(path, 0o700)
+    # Each folder is moved up before it is emptied, so that no path grows long.
+    names = (os.path.join(path, f"{os.urandom(8).hex()}-{number}") for number in itertools.count())
+    left = [path]
+    while left:
+        folder = left.pop()
+        for entry in list(os.scandir(folder)):
+            if entry.is_dir(follow_symlinks=False):
+                os.chmod(entry.path, 0o700)
+                left.append(next(names))
+                os.rename(entry.path, left[-1])
+            else:
+                os.unlink(entry.path)
+        if folder != path:
+            os.rmdir(folder)
+    os.rmdir(path)

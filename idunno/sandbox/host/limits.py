@@ -1,0 +1,126 @@
+# idunno/sandbox/host/limits.py: the node watches how much memory, disk and threads a confined
+# process takes, and how much it prints.
+#
+# Rule 1: memory is what is resident. A limit of the address space would stop runtimes that reserve
+#         much and use little, and a cgroup needs rights that a node seldom has.
+# Rule 2: the nearer a process is to a limit, the sooner it is looked at again.
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from idunno.sandbox.host.folders import stored_bytes
+
+MEMORY_BYTES_PER_S: Final = 6 * 1024**3
+DISK_BYTES_PER_S: Final = 2 * 1024**3
+"""How fast a process can fill them."""
+SOONEST_S: Final = 0.01
+BUSY_S: Final = 0.2
+IDLE_S: Final = 1.0
+"""Between two looks at a process that has computed since the last one, and at one that has not."""
+DISK_KEPT_BYTES: Final = 1024**3
+"""No process takes the last of the disk, which the node's log needs."""
+DISK_LEAST_BYTES: Final = 16 * 1024**2
+"""So much a process may always have."""
+PRINTED_S: Final = 10.0
+PRINTED_BYTES_MAX: Final = 20_000_000
+PRINTED_LINES_MAX: Final = 200_000
+"""In PRINTED_S. A line for each batch stays below that."""
+
+
+class Limits(NamedTuple):
+    memory_bytes: int = 1 << 62
+    disk_bytes: int = 4 * 10**9
+    threads: int = max(256, 8 * (os.cpu_count() or 1))
+
+
+class Printed:
+    """How much a process has printed lately."""
+
+    def __init__(self) -> None:
+        self._until_s, self._bytes, self._lines = 0.0, 0, 0
+
+    def add(self, data: bytes, now_s: float) -> str:
+        """Returns the limit that the process has passed, or ""."""
+        if now_s >= self._until_s:
+            self._until_s, self._bytes, self._lines = now_s + PRINTED_S, 0, 0
+        self._bytes += len(data)
+        self._lines += data.count(b"\n")
+        if self._bytes > PRINTED_BYTES_MAX:
+            return f"it printed more than {megabytes(PRINTED_BYTES_MAX)} in {PRINTED_S:g} s"
+        if self._lines > PRINTED_LINES_MAX:
+            return f"it printed more than {PRINTED_LINES_MAX:,} lines in {PRINTED_S:g} s"
+        return ""
+
+
+async def passed_limit(pid: int, folder: str, limits: Limits) -> str:
+    """Watch the process, which writes below `folder`, until it has to end. Returns why; "" if it is
+    ending by itself."""
+    loop = asyncio.get_running_loop()
+    ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
+    while True:
+        try:
+            before, (ticks, resident, threads) = ticks, _usage(pid)
+        except (FileNotFoundError, ProcessLookupError, KeyError):
+            # Without its first thread a process shows no memory, so it must not go on.
+            return ""
+        except OSError:  # the node has no descriptor left now
+            await asyncio.sleep(BUSY_S)
+            continue
+        is_stale = is_stale or ticks != before
+        if is_stale and loop.time() >= disk_due_s:
+            try:
+                in_files, stored, free = await asyncio.to_thread(_files, pid, folder)
+            except OSError as error:
+                return f"its folder cannot be measured: {error.strerror}"
+            most = min(limits.disk_bytes, max(DISK_LEAST_BYTES, stored + free - DISK_KEPT_BYTES))
+            if stored > most:
+                why = "sandbox_disk in node.toml" if most == limits.disk_bytes else "the disk is nearly full"
+                return f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(most)} ({why})"
+            is_stale, disk_due_s = False, loop.time() + min(IDLE_S, (most - stored) / DISK_BYTES_PER_S)
+        left = limits.memory_bytes - resident - in_files
+        if left < 0:
+            return (
+                f"it took {megabytes(resident + in_files)} of memory, and may take "
+                f"{megabytes(limits.memory_bytes)} (model_memory in node.toml)"
+            )
+        if threads > limits.threads:
+            return f"it began {threads} threads, and may have {limits.threads}"
+        await asyncio.sleep(max(SOONEST_S, min(IDLE_S if ticks == before else BUSY_S, left / MEMORY_BYTES_PER_S)))
+
+
+def megabytes(count: int) -> str:
+    return f"{count / 1e6:,.0f} MB"
+
+
+def _usage(pid: int) -> tuple[int, int, int]:
+    """The ticks that the process has computed, its bytes of memory, and its threads."""
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        ticks = sum(map(int, file.read().rpartition(b")")[2].split()[11:13]))
+    with open(f"/proc/{pid}/status", "rb") as file:
+        status = dict(line.split(b":", 1) for line in file)
+    kilobytes = sum(int(status[name].split()[0]) for name in (b"RssAnon", b"RssShmem", b"VmSwap", b"VmPTE"))
+    return ticks, kilobytes * 1024, int(status[b"Threads"])
+
+
+def _files(pid: int, folder: str) -> tuple[int, int, int]:
+    """The bytes of the process in memory files, its bytes on the disk, and the free bytes of the
+    disk."""
+    nameless: dict[tuple[int, int], tuple[bool, int]] = {}
+    with suppress(FileNotFoundError, PermissionError):  # the process is ending
+        for descriptor in os.listdir(f"/proc/{pid}/fd"):
+            with suppress(FileNotFoundError):
+                path = f"/proc/{pid}/fd/{descriptor}"
+                found, name = os.stat(path), os.readlink(path)
+                is_memory = name.startswith("/memfd:")
+                # An input that has left the cache has no name either, but the process has not
+                # written it.
+                if stat.S_ISREG(found.st_mode) and not found.st_nlink and (is_memory or name.startswith(folder)):
+                    nameless[found.st_dev, found.st_ino] = is_memory, found.st_blocks * 512
+    in_memory = sum(size for is_memory, size in nameless.values() if is_memory)
+    on_disk = sum(size for is_memory, size in nameless.values() if not is_memory)
+    disk = os.statvfs(folder)
+    return in_memory, on_disk + stored_bytes(folder), disk.f_bavail * disk.f_frsize

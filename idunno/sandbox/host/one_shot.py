@@ -1,0 +1,57 @@
+# idunno/sandbox/host/one_shot.py: runs one step of idunno's own in a sandbox, because the step
+# reads what users have sent: to resolve requirements, to unpack a wheel, or to find the model that
+# a script wrote.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+from idunno.base.errors import ModelFailed
+from idunno.base.os_errors import reason
+from idunno.ipc.last_lines import LastLines
+from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.hosting.process import ending
+
+STEP_S: Final = 3_600.0
+"""Enough to download the 3 GB of PyTorch with CUDA at 1 MB/s."""
+
+
+@asynccontextmanager
+async def finished(
+    sandboxes: Sandboxes,
+    module: str,
+    arguments: Sequence[str],
+    *,
+    failure: str,
+    read: Sequence[str],
+    limits: Limits | None = None,
+    network: bool = False,
+    variables: Mapping[str, str] | None = None,
+    lines: LastLines | None = None,
+) -> AsyncIterator[str]:
+    """Run `main` of the module to its end, and give the folder into which it has written. `lines`
+    gets what it prints on standard error. Raises ModelFailed, whose text begins with `failure`."""
+    lines = lines or LastLines()
+    try:
+        sandbox = await sandboxes.start(
+            module, arguments, read=read, network=network, variables=variables, limits=limits
+        )
+    except OSError as error:
+        raise ModelFailed(f"{failure}: no process can be started: {reason(error)}") from error
+    try:
+        assert sandbox.pipes.stderr is not None
+        try:
+            async with asyncio.timeout(STEP_S):
+                await lines.read(sandbox.pipes.stderr)
+                await sandbox.pipes.exited.wait()
+        except TimeoutError:
+            raise ModelFailed(f"{failure} within {STEP_S:g} s: {lines.last()}") from None
+        if status := sandbox.transport.get_returncode():
+            how = sandbox.passed or (lines.last(after="ERROR: ") if status > 0 else "") or ending(status)
+            raise ModelFailed(f"{failure}: {how}")
+        yield sandbox.own
+    finally:
+        await sandbox.close()

@@ -1,0 +1,205 @@
+# idunno/sandbox/host/sandboxes.py: starts the confined processes of a node, and keeps them within their
+# limits.
+#
+# Rule 1: a process has a folder of its own below sandboxes/, for as long as it lives. It reads what
+#         the node puts into `given`, and writes into `own`. So it can be confined before anybody
+#         knows what it will be given, and never sees the files of other models or jobs.
+# Rule 2: where the system cannot confine, the same processes run without that, and `unconfined`
+#         says why. Whoever starts one decides whether its code may run so.
+# Rule 3: the environment variables of a process come from a short list, so that no secret of the
+#         node reaches it.
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import logging
+import os
+import signal
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from idunno.sandbox.child import launcher
+from idunno.sandbox.child.readable import holder_of, node_python
+from idunno.sandbox.host import folders
+from idunno.sandbox.host.limits import Limits, Printed, passed_limit
+
+log = logging.getLogger("idunno.worker")
+
+FOLDER: Final = "sandboxes"
+PRINT_PAUSE_S: Final = 0.003
+"""After each read of what a process prints, so that it cannot keep the node's loop busy. Its pipe
+holds some 250 lines meanwhile."""
+INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
+VARIABLES: Final = {
+    # numpy's own thread pool would cost each process a stack per core: the runtime has its own.
+    "OPENBLAS_NUM_THREADS": "1",
+    "OMP_NUM_THREADS": "1",
+    # Without this, onnxruntime makes an identifier of this machine when it is imported, and reports
+    # to its makers.
+    "ORT_DISABLE_TELEMETRY": "1",
+}
+_THIS_RUN: Final = os.urandom(4).hex()
+_NUMBERS: Final = itertools.count(1)
+
+
+class Pipes(asyncio.subprocess.SubprocessStreamProtocol):
+    """The process's pipes as streams, and an event for its exit.
+
+    `Process.wait` would be too late: it may wait for a grandchild that holds a pipe open.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(limit=64 * 1024, loop=loop)
+        self.exited = asyncio.Event()
+        self.printed: Callable[[bytes], None] = lambda data: None
+
+    def pipe_data_received(self, fd: int, data: bytes | str) -> None:
+        super().pipe_data_received(fd, data)
+        if fd == 2 and isinstance(data, bytes):
+            self.printed(data)
+
+    def process_exited(self) -> None:
+        super().process_exited()
+        self.exited.set()
+
+
+class Sandbox:
+    """One process and its folder. `close` it."""
+
+    def __init__(self, folder: str, transport: asyncio.SubprocessTransport, pipes: Pipes, limits: Limits) -> None:
+        self.transport, self.pipes = transport, pipes
+        self.given, self.own = f"{folder}/given", f"{folder}/own"
+        self.passed = ""
+        """The limit for which the process was ended, as a sentence."""
+        self._folder, self._printed = folder, Printed()
+        pipes.printed = self._has_printed
+        self._watch = asyncio.create_task(self._keep_within(limits), name="limits of a process")
+        self._removal: asyncio.Task[None] | None = None
+
+    def kill(self) -> None:
+        if not self.pipes.exited.is_set():
+            with suppress(ProcessLookupError):
+                os.killpg(self.transport.get_pid(), signal.SIGKILL)
+
+    async def close(self) -> None:
+        """End the process, and remove its folder."""
+        self.kill()
+        self._watch.cancel()
+        self._removal = self._removal or asyncio.create_task(self._remove(), name="end of a sandbox")
+        await asyncio.shield(self._removal)
+
+    async def _remove(self) -> None:
+        await self.pipes.exited.wait()
+        await asyncio.wait([self._watch])
+        self.transport.close()
+        await asyncio.to_thread(_remove, self._folder)
+
+    async def _keep_within(self, limits: Limits) -> None:
+        try:
+            self._end(await passed_limit(self.transport.get_pid(), self.own, limits))
+        except Exception:
+            log.exception("limits of a process not watched")
+            self._end("its limits could not be watched")
+
+    def _end(self, passed: str) -> None:
+        if not self.pipes.exited.is_set():
+            self.passed = self.passed or passed
+            self.kill()
+
+    def _has_printed(self, data: bytes) -> None:
+        loop, pipe = asyncio.get_running_loop(), self.transport.get_pipe_transport(2)
+        if passed := self._printed.add(data, loop.time()):
+            self._end(passed)
+        if pipe is not None and not pipe.is_closing():
+            pipe.pause_reading()  # type: ignore[attr-defined]
+            loop.call_later(PRINT_PAUSE_S, lambda: pipe.is_closing() or pipe.resume_reading())  # type: ignore[attr-defined]
+
+
+class Sandboxes:
+    """`directory`: the node's. `is_on`: the operator wants processes to be confined."""
+
+    def __init__(self, directory: str, limits: Limits | None = None, *, is_on: bool = True) -> None:
+        from idunno.sandbox.child.confine import why_not  # it needs ctypes
+
+        self.directory, self.limits = os.path.realpath(directory), limits or Limits()
+        self._variables = {name: os.environ[name] for name in INHERITED if name in os.environ}
+        self._python = node_python(self._variables.get("LD_LIBRARY_PATH", ""))
+        self._is_confined = is_on and not why_not()
+        self._is_swept = False
+        self.unconfined = why_not() if is_on else "its node.toml says sandbox = false"
+        """Why code cannot be kept from the node's secrets here; "" if it can."""
+        if not self.unconfined and (holder := holder_of(self.directory, self._python.read)):
+            self.unconfined = f"its directory lies below {holder}, which every model may read"
+
+    async def start(
+        self,
+        module: str,
+        arguments: Sequence[str] = (),
+        *,
+        inherited: Sequence[int] = (),
+        environment: str = "",
+        read: Sequence[str] = (),
+        network: bool = False,
+        variables: Mapping[str, str] | None = None,
+        limits: Limits | None = None,
+    ) -> Sandbox:
+        """Start a process that calls `main` of the module. Raises OSError.
+
+        `inherited`: descriptors. `environment`: the folder with its packages; "": it has the
+        node's. `read`: what else it may read.
+        """
+        loop, limits = asyncio.get_running_loop(), limits or self.limits
+        folder = f"{self.directory}/{FOLDER}/{_THIS_RUN}-{next(_NUMBERS)}"
+        own = f"{folder}/own"
+        plan = launcher.Plan(
+            parent=os.getpid(),
+            prefix=sys.prefix,
+            path=self._python.path,
+            environment=environment,
+            is_confined=self._is_confined,
+            read=[*self._python.read, f"{folder}/given", *filter(None, [environment, *read])],
+            listed=self._python.listed,
+            write=own,
+            network=network,
+            file_bytes_max=2 * limits.disk_bytes,  # the watcher comes first, and says more
+        )
+        # Without the last, joblib warns at each start that it cannot have more processes.
+        places = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0"}
+        sweeps, self._is_swept = not self._is_swept, True
+        try:
+            await asyncio.to_thread(_make, folder, sweeps=sweeps)
+            transport, pipes = await loop.subprocess_exec(
+                lambda: Pipes(loop),
+                *(sys.executable, "-I", "-S", "-u", launcher.__file__, module, json.dumps(plan), *arguments),
+                pass_fds=inherited,
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE,
+                env={**self._variables, **VARIABLES, **places, **(variables or {})},
+                cwd=own,
+                start_new_session=True,
+            )
+        except BaseException:
+            await asyncio.to_thread(_remove, folder)
+            raise
+        return Sandbox(folder, transport, pipes, limits)
+
+
+def _make(folder: str, *, sweeps: bool) -> None:
+    """`sweeps`: remove what an earlier process of the node has left."""
+    for name in ("given", "own"):
+        os.makedirs(f"{folder}/{name}", 0o700)
+    for left in Path(folder).parent.iterdir() if sweeps else ():
+        if not left.name.startswith(_THIS_RUN):
+            _remove(str(left))
+
+
+def _remove(folder: str) -> None:
+    try:
+        folders.remove(folder)
+    except OSError as error:  # the next start of the node tries again
+        log.warning("folder of a process not removed", extra={"path": folder, "error": str(error)})

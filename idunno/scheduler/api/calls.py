@@ -1,0 +1,325 @@
+# idunno/scheduler/api/calls.py: the calls of clients about models and jobs. They are promised:
+# fields may be added, and none goes or changes.
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.base.structs import AsDataclass
+from idunno.wire.calls import Empty, Method, Role
+
+# -- models ----------------------------------------------------------------------------------------
+
+
+class FileVersion(msgspec.Struct, frozen=True):
+    """A file of a model that the client has already put into the store."""
+
+    path: str
+    name: str
+    version: int
+
+
+class DeployModel(msgspec.Struct, frozen=True):
+    model: str
+    runtime: str
+    files: list[FileVersion]
+    request: str
+    workers: int = 0
+    batch_size: int = 0
+    weight: float = 1.0
+    workers_min: int = 0
+    workers_max: int = 0
+    # The version is tried beside the one that serves, with so many percent of the requests; 0: as a
+    # shadow.
+    trial: int | None = None
+
+
+class ModelWorker(msgspec.Struct, AsDataclass, frozen=True):
+    node: str  # name
+    state: str  # assigned | ready | failed | away
+    error: str = ""
+    loaded: bool = False  # a ready worker that has not loaded the model does so for its next task
+
+
+class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
+    model: str
+    version: int
+    state: str  # undeployed | deployed | failed
+    workers: list[ModelWorker]
+    batch_size: int
+    weight: float
+    runtime: str
+    reason: str = ""
+    failures: list[str] = []
+    outage_s: float = 0.0  # for how long nobody could answer while this version was set up
+    owner: str = ""
+    created: str = ""  # when the oldest version that is kept was deployed
+    updated: str = ""  # when this one was
+
+
+def outage_in_words(seconds: float) -> str:
+    return f"the only worker had no room for both versions, so nobody could answer for {seconds:.1f} s"
+
+
+class GetModel(msgspec.Struct, frozen=True):
+    """Without `seen`: the version that serves. With it: that version, until it is deployed or has
+    failed; wait (long poll) until it differs from `seen`, at most `wait_s`."""
+
+    model: str
+    wait_s: float = 0.0
+    seen: ModelInfo | None = None
+
+
+class ByModel(msgspec.Struct, frozen=True):
+    model: str
+
+
+class ListModels(msgspec.Struct, frozen=True):
+    after: str = ""  # names greater than this: for paging
+    own: bool = False  # as the asked node last heard of them, which needs no quorum
+
+
+class Models(msgspec.Struct, frozen=True):
+    """The models, sorted by name."""
+
+    models: list[ModelInfo]
+    more: bool = False  # True: ask again, with the last model's name as `after`
+
+
+class UndeployModel(msgspec.Struct, frozen=True):
+    model: str
+    request: str
+
+
+class RollbackModel(msgspec.Struct, frozen=True):
+    model: str
+    request: str
+    to: int = 0  # 0: the version before
+
+
+class LoadModel(msgspec.Struct, frozen=True):
+    """`loaded` False: the model answers nothing until it is loaded again. Unfinished jobs go on."""
+
+    model: str
+    loaded: bool
+    request: str
+
+
+class Versions(msgspec.Struct, frozen=True):
+    """Those that can serve, rising: the present one, and the earlier ones whose files are kept."""
+
+    versions: list[int]
+
+
+class BatchSize(msgspec.Struct, frozen=True):
+    model: str
+    batch_size: int
+    request: str
+
+
+class PredictFile(msgspec.Struct, frozen=True):
+    """Answer the rows of a file at once. Its content is the caller's stream."""
+
+    model: str
+    version: int = 0  # 0: the one that serves
+    kind: str = ""  # as of job inputs: a hint, because the first bytes decide
+    traceparent: str = ""  # of W3C Trace Context
+    may_wait: bool = False  # the caller's timeout is only a default: see Prediction.needs_s
+
+
+class Prediction(msgspec.Struct, frozen=True):
+    """The stream has a line of JSON for each row: what a job writes as its `output`."""
+
+    model: str
+    version: int
+    rows: int
+    note: str = ""
+    variants: list[str] = []  # of an application: the models that have answered
+    default: str = ""  # why the answers are an application's default; "": they are not
+    request: str = ""  # its id, for a trace
+    needs_s: float = 0.0  # nothing was asked, since the model may take longer: send it again with this timeout
+
+
+DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")
+GET_MODEL: Final = Method("model.get", GetModel, ModelInfo, Role.READER)
+MODELS: Final = Method("model.ls", ListModels, Models, Role.READER)
+UNDEPLOY: Final = Method("model.undeploy", UndeployModel, Empty, Role.USER, known_by="request")
+ROLLBACK: Final = Method("model.rollback", RollbackModel, ModelInfo, Role.USER, known_by="request")
+LOAD: Final = Method("model.load", LoadModel, ModelInfo, Role.USER, known_by="request")
+VERSIONS: Final = Method("model.versions", ByModel, Versions, Role.READER)
+PREDICT: Final = Method("model.predict", PredictFile, Prediction, Role.USER, provisional=True)
+BATCH_SIZE: Final = Method("model.batch-size", BatchSize, ModelInfo, Role.USER, known_by="request")
+
+# -- jobs ------------------------------------------------------------------------------------------
+
+
+JOB_ID_CHARS: Final = 32
+"""The length of the ids that our clients make. A shorter text may be the beginning of an id, in
+calls that only look at a job."""
+
+
+class Submit(msgspec.Struct, frozen=True):
+    job: str  # the request id: a retry finds the job
+    model: str
+    input_name: str  # in SDFS
+    input_version: int
+    input_kind: str
+    batch_size: int = 0
+
+
+class TaskCounts(msgspec.Struct, AsDataclass, frozen=True):
+    ready: int = 0
+    waiting: int = 0
+    success: int = 0
+    failed: int = 0
+
+
+class JobInfo(msgspec.Struct, AsDataclass, frozen=True):
+    job: str
+    client: str
+    model: str
+    state: str  # planning | running | success | failed | cancelled
+    queries: int
+    done: int  # queries answered, with an output or an error of their own
+    errors: int  # of those, with an error
+    tasks: TaskCounts
+    submitted: str
+    finished: str | None
+    seconds: float
+    reason: str = ""  # why it failed, or what it waits for
+    note: str = ""  # what the user must hear about how the input was read
+    # When the finished job is forgotten with its results; None: when somebody forgets it.
+    kept_until: str | None = None
+    is_request: bool = False  # it is a durable request
+
+
+class GetJob(msgspec.Struct, frozen=True):
+    """Wait (long poll) until the job has changed since `seen`, at most `wait_s`."""
+
+    job: str
+    wait_s: float = 0.0
+    seen: JobInfo | None = None
+
+
+class ListJobs(msgspec.Struct, frozen=True):
+    all: bool = False
+
+
+class Jobs(msgspec.Struct, frozen=True):
+    """The jobs in the order in which they were submitted. If there are more than JOBS_SHOWN
+    (scheduler/handlers/jobs.py), only the newest, and `more`."""
+
+    jobs: list[JobInfo]
+    more: bool = False
+
+
+class JobRequest(msgspec.Struct, frozen=True):
+    job: str
+    request: str = ""
+    first: int = 0  # OUTPUTS only: begin with the task that holds this query
+
+
+class OutputInfo(msgspec.Struct, AsDataclass, frozen=True):
+    """A task's part of the results. A failed task has no file: `error` is the result of each of its
+    queries."""
+
+    task: int
+    first: int
+    last: int
+    name: str = ""
+    size: int = 0
+    error: str = ""
+    errors: int = -1  # errors among the queries in the file; -1: the answering node does not say
+
+
+class Outputs(msgspec.Struct, frozen=True):
+    """The tasks that have ended, in the order of the input."""
+
+    job: JobInfo
+    outputs: list[OutputInfo]
+    # True: there are later tasks; ask again with the last one's `last` as `first`.
+    more: bool = False
+
+
+SUBMIT: Final = Method("job.submit", Submit, JobInfo, Role.USER, known_by="job")
+GET_JOB: Final = Method("job.get", GetJob, JobInfo, Role.READER)
+JOBS: Final = Method("job.ls", ListJobs, Jobs, Role.READER)
+CANCEL: Final = Method("job.cancel", JobRequest, JobInfo, Role.USER, known_by="request")
+FORGET: Final = Method("job.forget", JobRequest, Empty, Role.USER, known_by="request")
+OUTPUTS: Final = Method("job.outputs", JobRequest, Outputs, Role.READER)
+
+# -- the operator's questions ----------------------------------------------------------------------
+
+
+class ModelRate(msgspec.Struct, AsDataclass, frozen=True):
+    model: str
+    rate: float  # queries/s over the last 10 s
+    queries_done: int
+    workers: int
+    waiting: int  # queries not yet answered
+
+
+class Rates(msgspec.Struct, AsDataclass, frozen=True):
+    models: list[ModelRate]
+    spread: float
+
+
+class Times(msgspec.Struct, AsDataclass, frozen=True):
+    """Processing time of a query, in seconds."""
+
+    model: str
+    count: int
+    mean: float
+    std: float
+    median: float
+    p90: float
+    p95: float
+    p99: float
+
+
+class WorkerRow(msgspec.Struct, AsDataclass, frozen=True):
+    node: str
+    role: str
+    models: list[str]
+    task: str | None  # "JOB/TASK" running now
+    since: str | None
+    state: str = "active"
+    paused: str = ""  # by whom, since when and until when; "" when the node gets work
+    loaded: list[str] = []  # those of `models` that are loaded now; tasks load the others
+    memory_used: int = 0  # bytes that the loaded models need
+    memory: int = 0  # bytes that the node may use for models
+
+
+class ListAssignments(msgspec.Struct, frozen=True):
+    after: str = ""  # only nodes with greater names than this: for paging
+
+
+class Assignments(msgspec.Struct, frozen=True):
+    """The workers, sorted by name."""
+
+    workers: list[WorkerRow]
+    more: bool = False  # True: ask again, with the last worker's name as `after`
+
+
+class Explain(msgspec.Struct, frozen=True):
+    what: str
+
+
+class Decision(msgspec.Struct, AsDataclass, frozen=True):
+    time: str  # when the last of them was made
+    about: str
+    why: str
+    times: int = 1  # how many decisions differed only in their numbers
+
+
+class Explanation(msgspec.Struct, AsDataclass, frozen=True):
+    what: str
+    waits_for: str
+    decisions: list[Decision]  # newest first
+
+
+RATES: Final = Method("stats.rates", Empty, Rates, Role.READER)
+TIMES: Final = Method("stats.times", ByModel, Times, Role.READER)
+ASSIGNMENTS: Final = Method("stats.assignments", ListAssignments, Assignments, Role.READER)
+EXPLAIN: Final = Method("stats.explain", Explain, Explanation, Role.READER)

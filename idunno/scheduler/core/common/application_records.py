@@ -1,0 +1,47 @@
+# idunno/scheduler/core/common/application_records.py: an application as clients see it, and as the
+# replicated machine keeps it.
+from __future__ import annotations
+
+import math
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, check_application
+from idunno.scheduler.api.applications import Application, Stage
+
+
+def record_of(application: Application) -> ApplicationRecord:
+    """Raises InvalidArgument."""
+    record = ApplicationRecord(
+        name=application.name,
+        stages=msgspec.convert(msgspec.to_builtins(application.stages), tuple[StageRecord, ...]),
+        labels=tuple(sorted(application.labels.items())),
+        input_type=application.input_type,
+        latency_us=thousandths("the latency bound", application.latency_ms),
+        default="" if application.default is None else msgspec.json.encode(application.default).decode(),
+        cache_s=application.cache_s,
+        durable=application.durable,
+    )
+    check_application(record)
+    return record
+
+
+def application_of(record: ApplicationRecord) -> Application:
+    return Application(
+        name=record.name,
+        stages=msgspec.convert(msgspec.to_builtins(record.stages), list[Stage]),
+        labels=dict(record.labels),
+        input_type=record.input_type,
+        latency_ms=record.latency_us / 1000,
+        default=msgspec.json.decode(record.default or "null"),
+        cache_s=record.cache_s,
+        durable=record.durable,
+        owner=record.owner,
+    )
+
+
+def thousandths(what: str, value: float) -> int:
+    if not (math.isfinite(value) and 0 <= value < 1e12):
+        raise InvalidArgument(f"{what} cannot be {value:g}")
+    return round(value * 1000)

@@ -1,0 +1,29 @@
+# idunno/scheduler/core/common/config.py: the settings for operators, and the limits for what waits in the
+# scheduler.
+from __future__ import annotations
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.scheduler.core.placement.holders import SCHEDULER_WORKS
+
+
+class SchedulerConfig(msgspec.Struct, frozen=True, kw_only=True):
+    scheduler_works: str = "auto"
+    """Whether the scheduler holds models too: auto (if fewer than five nodes are present), always,
+    never."""
+    poll_max_s: float = 10.0
+    """The longest long poll: a third of the time after which a silent worker counts as lost."""
+    tick_s: float = 0.5
+    """How often leases, presence and deployments are checked even if nothing was heard: one
+    protocol period of membership."""
+    propose_s: float = 5.0
+    """How long one of the scheduler's own commands may take. After a failure the next tick decides
+    again."""
+    waiters_max: int = 1_000
+    """How many long polls about models and jobs may wait at once. Further ones are answered without
+    waiting."""
+
+    def __post_init__(self) -> None:
+        if self.scheduler_works not in SCHEDULER_WORKS:
+            raise InvalidArgument(f"scheduler_works={self.scheduler_works!r}: use one of {', '.join(SCHEDULER_WORKS)}")

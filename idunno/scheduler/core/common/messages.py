@@ -1,0 +1,182 @@
+# idunno/scheduler/core/common/messages.py: calls between workers and the scheduler. api.py has those of
+# clients.
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.records import Block, ModelFile, Timing
+from idunno.wire.calls import Empty, Method, Role
+
+
+class Lease(msgspec.Struct, frozen=True):
+    """A task that is handed to a worker. Task -1: count the queries of the job's input
+    (PlanDone)."""
+
+    job: str
+    task: int
+    attempt: int
+    model: str
+    model_version: int
+    first: int
+    last: int
+    input_kind: str
+    input_size: int
+    input_blocks: list[Block]
+    input_name: str
+    input_version: int
+    rules: str = ""  # of reading the input; "": the first release's
+    # Queries that failed alone on another worker: each is run alone first (deadly_queries.py).
+    deadly: list[int] = []
+
+
+class Assignment(msgspec.Struct, frozen=True):
+    """A model that the worker should hold ready. Every model has files. If none are named here, ask
+    for them with MODEL_FILES."""
+
+    model: str
+    version: int
+    runtime: str
+    files: list[ModelFile]
+    load: bool = True  # False: let others load the version first, because there is no room for two
+    owner: str = ""
+    is_untried: bool = False  # nobody has it ready, and it is to replace another: load it before reporting
+
+
+class AskFiles(msgspec.Struct, frozen=True):
+    node: NodeId
+    model: str
+    version: int
+
+
+class ModelFiles(msgspec.Struct, frozen=True):
+    files: list[ModelFile]
+
+
+class Held(msgspec.Struct, frozen=True):
+    job: str
+    task: int
+    attempt: int
+    computing_ms: int = 0  # for how long a process has been computing it
+    queued_ms: int = 0  # for how long it has been waiting for the model, a slot or a process
+
+
+class LoadedModel(msgspec.Struct, frozen=True):
+    """A model that is loaded on a worker, with what was measured there."""
+
+    model: str
+    version: int
+    memory: int  # bytes of one process
+    load_ms: int
+    query_us: int = 0  # the present cost of a query; 0: not measured yet
+    is_gone: bool = False  # it was loaded since the last poll, but is not any more
+    processes: int = 1
+
+
+class Kept(msgspec.Struct, frozen=True):
+    """A version that a worker keeps loaded for requests."""
+
+    model: str
+    version: int
+    processes: int
+
+
+class Poll(msgspec.Struct, frozen=True):
+    """A worker asks for tasks, and says what it has. The answer comes when there is something to
+    say, or after `wait_s`."""
+
+    node: NodeId
+    boot: int
+    free: int  # how many leases it would take now
+    ready: list[tuple[str, int]]  # (model, version) of which it takes tasks
+    held: list[Held]  # the tasks that it works on: a new scheduler takes these leases over
+    assignments_seen: int  # `assignments_mark` of the last answer
+    wait_s: float
+    # Those of `ready` that are loaded. None: the release of the worker loads all.
+    loaded: list[LoadedModel] | None = None
+    memory: int = 0  # bytes that it may use for models; 0: unknown
+    room: int = 0  # bytes of that which are free
+    unconfined: str = ""  # why it has no sandbox; "": it has one
+    kept: list[Kept] = []  # `keep` of the last answer
+    has_spare: bool = False  # it takes one lease more than `free` if that is urgent
+
+
+class PollAnswer(msgspec.Struct, frozen=True):
+    term: int
+    leases: list[Lease]
+    assignments_mark: int
+    assignments: list[Assignment] | None = None  # None: unchanged
+    drop: list[Held] = []  # held leases that are void: cancelled, or done by another worker
+    keep: list[Kept] = []
+
+
+class PlanDone(msgspec.Struct, frozen=True):
+    node: NodeId
+    job: str
+    queries: int
+    rules: str = ""  # by which they were counted
+    note: str = ""  # as in JobInfo
+    query_us: int = 0  # as in task_size.Cost
+    call_us: int = 0
+
+
+class TaskDone(msgspec.Struct, frozen=True):
+    """The body is the output's content if that is small. Otherwise `put` and `blocks` name what was
+    written."""
+
+    node: NodeId
+    job: str
+    task: int
+    put: str
+    size: int
+    blocks: list[Block]
+    done: int
+    errors: int
+    timing: Timing
+
+
+class AttemptFailed(msgspec.Struct, frozen=True):
+    node: NodeId
+    job: str
+    task: int
+    attempt: int
+    error: str
+    fatal: bool = False
+    deadly: list[int] = []  # queries that failed alone
+
+
+class WorkerReport(msgspec.Struct, frozen=True):
+    node: NodeId
+    model: str
+    version: int
+    error: str = ""  # "" means ready
+    displaced_ms: int = 0  # for how long its set-up left no room for another version of the model
+    is_final: bool = False  # other workers would fail alike
+
+
+class Demand(msgspec.Struct, frozen=True):
+    """The requests for a version that one gateway has counted in about a second."""
+
+    model: str
+    version: int
+    computed: list[tuple[int, int]] = []  # on its node: microseconds for each row, and rows that took so long
+    waited_us: int = 0  # by all rows together, in its queue
+    waiting: int = 0  # rows that are in its queue now
+    passed: int = 0  # rows that it gave to other nodes
+    processes_max: int = 1  # that would fill the cores of its node; the worker there adds this
+
+
+class Demands(msgspec.Struct, frozen=True):
+    node: NodeId
+    demands: list[Demand]
+
+
+POLL: Final = Method("worker.poll", Poll, PollAnswer, Role.NODE)
+MODEL_FILES: Final = Method("worker.model-files", AskFiles, ModelFiles, Role.NODE)
+PLAN_DONE: Final = Method("worker.plan-done", PlanDone, Empty, Role.NODE)
+TASK_DONE: Final = Method("worker.task-done", TaskDone, Empty, Role.NODE)
+ATTEMPT_FAILED: Final = Method("worker.attempt-failed", AttemptFailed, Empty, Role.NODE)
+WORKER_REPORT: Final = Method("worker.report", WorkerReport, Empty, Role.NODE)
+DEMAND: Final = Method("worker.demand", Demands, Empty, Role.NODE)

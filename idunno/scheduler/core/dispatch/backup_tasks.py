@@ -1,0 +1,117 @@
+# idunno/scheduler/core/dispatch/backup_tasks.py: slow tasks that a second worker works on, too.
+#
+# Rule 1: A task gets a second copy if a worker has nothing to do, has the model loaded, and would
+#         have done the task in a third of the time that the first worker has been computing it, as
+#         that worker says. Time for fetching, waiting and loading does not count.
+# Rule 2: The first result counts. While both copies live, the end of one only removes it: no
+#         attempt ends, and the task is not handed out again.
+# Rule 3: `leases` has one copy of each task. If that ends first, the other one takes its place.
+# Rule 4: After a copy has failed, the attempt gets no other. A task that hangs wherever it runs
+#         would else go from worker to worker, and never use up an attempt.
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from typing import Final, TypeAlias
+
+import msgspec
+
+from idunno.base.ids import NodeId
+from idunno.scheduler.core.common.messages import LoadedModel
+from idunno.scheduler.core.dispatch.leases import Lease, Worker
+from idunno.scheduler.core.dispatch.queues import JobHead
+
+SLOWER_BY: Final = 3
+SLOW_MS: Final = 2_000
+"""Shorter tasks are not worth it: the workers are asked once a second."""
+
+TaskKey: TypeAlias = tuple[str, int]  # job, task
+
+
+class SecondCopies:
+    def __init__(self, workers: dict[NodeId, Worker], leases: dict[TaskKey, Lease]) -> None:
+        self._workers, self._leases = workers, leases
+        self._copies: dict[TaskKey, Lease] = {}
+        # By worker: what a query of each loaded model costs there, in us.
+        self._costs: dict[NodeId, dict[tuple[str, int], int]] = {}
+
+    def polled(self, node: NodeId, loaded: Collection[LoadedModel]) -> None:
+        self._costs[node] = {(one.model, one.version): one.query_us for one in loaded if not one.is_gone}
+
+    def lost(self, node: NodeId) -> None:
+        self._costs.pop(node, None)
+
+    def at(self, job: str, task: int, node: NodeId) -> Lease | None:
+        """The copy of the task that `node` has."""
+        for lease in (self._leases.get((job, task)), self._copies.get((job, task))):
+            if lease is not None and lease.node == node:
+                return lease
+        return None
+
+    def add(self, lease: Lease, node: NodeId, now_ms: int) -> Lease | None:
+        """Let `node` work on the task, too. None: there are two copies already, or the task has
+        ended."""
+        key = (lease.head.job, lease.task)
+        if lease.ended or lease.reporting or key in self._copies:
+            return None
+        copy = msgspec.structs.replace(lease, node=node, since_ms=now_ms, computing_from_ms=None)
+        self._copies[key] = self._workers[node].leases[key] = copy
+        return copy
+
+    def leave(self, lease: Lease, *, has_failed: bool = False) -> bool:
+        """This copy has ended without a result. Returns whether it was only removed, because there
+        is another one."""
+        key = (lease.head.job, lease.task)
+        other = self._copies.pop(key, None)
+        if other is None:
+            return False
+        if other is not lease:
+            self._leases[key] = other
+        self._leases[key].has_failed |= has_failed
+        self._remove(key, lease)
+        return True
+
+    def end(self, job: str, task: int) -> Lease | None:
+        """The task is over. Returns the second copy, if there was one."""
+        copy = self._copies.pop((job, task), None)
+        if copy is not None:
+            self._remove((job, task), copy)
+        return copy
+
+    def idle(self) -> list[Worker]:
+        """The workers that have nothing to do."""
+        return [one for one in self._workers.values() if one.waiting and one.free and one.ready and not one.leases]
+
+    def offers(
+        self, version: Callable[[JobHead], int], may_take: Callable[[Worker, Lease, int], bool], now_ms: int
+    ) -> Iterator[tuple[Lease, int]]:
+        """New copies of slow tasks for workers that have nothing to do, each with the version of
+        the model that the worker will run."""
+        idle = self.idle()
+        for lease in self._slow(now_ms) if idle else ():
+            key = lease.head.model, version(lease.head)
+            for worker in idle:
+                cost_us = self._cost_us(worker, key)
+                if cost_us and lease.computes_for(now_ms) * 1000 >= SLOWER_BY * cost_us * lease.queries:
+                    copy = self.add(lease, worker.node, now_ms) if may_take(worker, lease, now_ms) else None
+                    if copy is not None:
+                        idle.remove(worker)
+                        yield copy, key[1]
+                        break
+
+    def _slow(self, now_ms: int) -> list[Lease]:
+        """The tasks that have been computed for long, the longest first."""
+        found = [one for one in self._leases.values() if one.computes_for(now_ms) >= SLOW_MS and not one.has_failed]
+        return sorted(found, key=lambda lease: lease.computes_for(now_ms), reverse=True)
+
+    def _cost_us(self, worker: Worker, key: tuple[str, int]) -> int:
+        """What a query costs on that worker; 0: it has not loaded the model, or nobody has measured
+        it."""
+        here = self._costs.get(worker.node, {}).get(key)
+        if here is None or key[1] not in worker.ready.get(key[0], ()):
+            return 0
+        return here or min((costs[key] for costs in self._costs.values() if costs.get(key)), default=0)
+
+    def _remove(self, key: TaskKey, lease: Lease) -> None:
+        worker = self._workers.get(lease.node)
+        if worker is not None and worker.leases.get(key) is lease:
+            del worker.leases[key]

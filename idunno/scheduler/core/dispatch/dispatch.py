@@ -1,0 +1,546 @@
+# idunno/scheduler/core/dispatch/dispatch.py: which worker works on which task: leases, polls, and tasks that
+# are given back.
+#
+# Rule 1: Leases are soft state of one leader in one term. Only the ledger says what is done and how
+#         many attempts have ended. This file never guesses that: `completed`, `ended` and `close`
+#         tell it once the change is applied.
+# Rule 2: A worker gets tasks only of models that it calls ready, and no more tasks than it has
+#         asked for, but for one that is urgent. As long as there is such a task, it gets one at
+#         every poll. The order among models, clients and jobs is in queues.py. A worker does not
+#         get tasks that failed on it while another worker may take them. While it is set aside, it
+#         gets one task now and then (health.py). A paused worker ends the tasks that it has, and
+#         counts as one that has no model ready.
+# Rule 3: The leases of a lost worker end at once. But a task is handed out again only when the end
+#         of its attempt is applied, so that the log counts the attempts of a poisonous task,
+#         whichever node leads.
+# Rule 4: A new leader withholds the tasks that the log calls ready, because workers may already
+#         have them. It waits until every awaited worker has said what it holds, but at most
+#         GRACE_MS. Handing out a task twice is harmless (a second completion changes nothing), but
+#         it is waste.
+# Rule 5: A task that waits at a worker for SLOW_MS, behind a slow one or for memory, is taken back
+#         if another worker has nothing to do. That ends no attempt.
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from idunno.base.errors import Conflict
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.records import Cut
+from idunno.scheduler.core.common.decisions import Decisions
+from idunno.scheduler.core.common.messages import Held
+from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS, SecondCopies
+from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
+from idunno.scheduler.core.dispatch.health import Health
+from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled, Worker
+from idunno.scheduler.core.dispatch.model_turns import ModelTurns
+from idunno.scheduler.core.dispatch.poison_rows import DeadlyQueries
+from idunno.scheduler.core.dispatch.queues import PLAN, JobHead, Pick, Queues, Ready, Tried
+from idunno.scheduler.core.dispatch.verdicts import Verdicts
+from idunno.scheduler.core.placement.kept_models import KeptModels
+
+GRACE_MS: Final = 3_000
+"""How long a new leader waits for workers that have not said what they hold. A worker polls again
+within the time that a new connection takes."""
+SILENT_MS: Final = 30_000
+"""A worker that has not polled for this long is lost, whatever membership says: three long polls of
+10 s."""
+URGED_MAX: Final = 4
+"""Models that are looked at for an urgent task, each time that a task ends."""
+LEASES_MAX: Final = 64
+"""The most leases that a poll may ask for. This bounds the answer, whatever the worker says."""
+
+
+class Dispatch:
+    """The dispatcher of one term. The same calls in the same order give the same outputs. Times are
+    in ms of one steady clock.
+
+    `wall_ms` is only written into decisions, for people to read.
+    """
+
+    def __init__(self, now_ms: int, awaited: Iterable[NodeId], decisions: Decisions, ready: Ready) -> None:
+        self.queues = Queues(ready)
+        self.turns = ModelTurns(self.queues.clock, self.queues.ready_of_model, ready.file_bytes)
+        self.kept = KeptModels(self.turns.need, self.turns.memory)
+        self._ready = ready
+        self.workers: dict[NodeId, Worker] = {}
+        self.leases: dict[tuple[str, int], Lease] = {}
+        self.copies = SecondCopies(self.workers, self.leases)
+        self.health = Health()
+        self.deadly = DeadlyQueries()
+        self.paused: frozenset[NodeId] = frozenset()
+        self._holders: dict[str, set[NodeId]] = {}  # model -> workers that have it ready
+        self.verdicts = Verdicts(
+            self.health, self.deadly, ready, self._holders, self._name, lambda node: node in self.paused, self._decided
+        )
+        self.decisions = decisions
+        self.wall_ms = 0
+        self._planning: dict[str, int] = {}  # client -> plannings under way
+        self._awaited = set(awaited)
+        self._grace_until_ms = now_ms + GRACE_MS
+        self.recovering = bool(self._awaited)
+
+    @property
+    def awaited(self) -> frozenset[NodeId]:
+        """The workers that have not said yet what they hold."""
+        return frozenset(self._awaited)
+
+    # -- jobs --------------------------------------------------------------------------------------
+
+    def open(self, head: JobHead, *, old: bool) -> None:
+        """Open a job that may have ready tasks. `old`: the job is older than this leader's term.
+        Call `wake` afterwards."""
+        self.queues.add_job(head, withheld=old and self.recovering)
+
+    def close(self, job: str) -> list[Output]:
+        """The job is finished, cancelled or gone. Hand out no more of its tasks, and tell the
+        workers that have some to stop."""
+        return self._void(job, sorted(self.queues.drop_job(job)))
+
+    def cut(self, job: str, cuts: tuple[Cut, ...]) -> list[Output]:
+        """The open job was cut anew. Call `wake` afterwards."""
+        void = self.queues.cut(job, cuts)
+        for lease in (self.leases[job, task] for task in void):
+            self.queues.refund(lease.head, lease.queries)
+        return self._void(job, void)
+
+    def completed(self, job: str, task: int, now_ms: int) -> list[Output]:
+        """The task has a result, whichever worker made it."""
+        self.queues.take(job, task)
+        lease = self.leases.get((job, task))
+        if lease is None:
+            return []
+        copy = self._end_copy(job, task)
+        node, told = lease.node, [] if lease.reporting else self._tell_void(lease)
+        self._end(lease)
+        worker = self.workers.get(node)
+        # The worker's poll may be waiting because the worker had enough tasks. Now it has one less.
+        return copy + (told or (self._serve(worker, now_ms) if worker is not None else []))
+
+    def ended(self, job: str, task: int, attempts: int, *, again: bool) -> list[Output]:
+        """`attempts` attempts of the task have ended, as applied. `again`: the task is ready for
+        another attempt. Call `wake` afterwards."""
+        lease = self.leases.get((job, task))
+        outputs: list[Output] = []
+        if lease is not None:
+            if lease.attempt >= attempts:
+                return []  # the lease is for a later attempt
+            # If the worker reported, it did work on the task, so a bad task still costs its client
+            # the turn.
+            if not lease.reporting:
+                self.queues.refund(lease.head, lease.queries)
+                outputs = self._tell_void(lease)
+            outputs += self._end_copy(job, task)
+            self._end(lease)
+        if again:
+            self.queues.put(job, task)
+        else:
+            self.queues.take(job, task)
+        return outputs
+
+    def reporting(self, job: str, task: int, node: NodeId) -> None:
+        """`node` has reported the end of the task, and the report is on its way into the log. The
+        task is not given back meanwhile."""
+        lease = self.copies.at(job, task, node)
+        if lease is not None:
+            lease.reporting = True
+
+    def leave(self, job: str, task: int, node: NodeId) -> bool:
+        """`node` has ended its work on the task without a result. Returns whether another worker
+        goes on with the same attempt."""
+        lease = self.copies.at(job, task, node)
+        return lease is not None and self.copies.leave(lease, has_failed=True)
+
+    def reported(self, job: str, task: int, node: NodeId) -> list[Output]:
+        """The proposal that `reporting` announced is over. If the lease is still here, the proposal
+        failed, and the worker will report again."""
+        lease = self.copies.at(job, task, node)
+        if lease is None or not lease.reporting:
+            return []
+        lease.reporting = False
+        worker = self.workers.get(node)
+        if (worker is not None and (job, task) in worker.leases) or self.copies.leave(lease):
+            return []
+        return [self._give_back(lease, f"worker {node} was lost while it reported")]
+
+    # -- workers -----------------------------------------------------------------------------------
+
+    def poll(self, polled: Polled, now_ms: int) -> list[Output]:
+        """Take in a worker's poll. The worker counts as waiting until an Answer for it comes out,
+        or until `poll_over`. Raises Conflict."""
+        outputs: list[Output] = []
+        self.poll_over(polled.node)
+        worker = self.workers.get(polled.node)
+        if worker is not None and polled.boot != worker.boot:
+            if polled.boot < worker.boot:
+                raise Conflict(
+                    f"node {polled.name} polled as process {polled.boot}, but its process "
+                    f"{worker.boot} is working already: is its data directory in use twice?"
+                )
+            outputs += self.lost(polled.node, f"worker {polled.name} was restarted")
+            worker = None
+        if worker is None:
+            worker = self.workers[polled.node] = Worker(polled.node, polled.name, polled.boot, polled.slots, now_ms)
+            self.kept.take_over(polled.node, polled.kept)
+        worker.heard_ms, worker.slots, worker.name = now_ms, max(1, polled.slots), polled.name
+        self.health.polled(polled.node, polled.boot)
+        ready: dict[str, set[int]] = {}
+        for model, version in polled.ready:
+            ready.setdefault(model, set()).add(version)
+        self._holds(worker, ready)
+        worker.free, worker.has_spare = max(0, min(LEASES_MAX, polled.free)), polled.has_spare
+        drop, gave_back = self._reconcile(worker, polled.held, now_ms)
+        at_work = [self._key(lease.head) for lease in worker.leases.values()]
+        self.copies.polled(worker.node, polled.loaded or ())
+        self.turns.polled(worker.node, polled.loaded, at_work, now_ms, memory=polled.memory, room=polled.room)
+        outputs += self._heard_from(worker.node, now_ms)
+        worker.waiting = True  # only now, because its answer must carry `drop`
+        outputs += self._serve(worker, now_ms, drop)
+        return outputs + self.wake(now_ms) if gave_back else outputs
+
+    def pause(self, nodes: frozenset[NodeId]) -> None:
+        """Exactly these nodes get no tasks from now on. Call `wake` afterwards."""
+        changed, self.paused = self.paused ^ nodes, nodes
+        for node in changed:
+            worker = self.workers.get(node)
+            if worker is not None:
+                self._holds(worker, worker.loaded)
+
+    def poll_over(self, node: NodeId) -> None:
+        """The node's poll was answered in another way, timed out, or was cut."""
+        worker = self.workers.get(node)
+        if worker is not None:
+            worker.waiting = False
+
+    def lost(self, node: NodeId, why: str) -> list[Output]:
+        """The worker is gone, or counts as gone. Give back all tasks that it held."""
+        worker = self.workers.pop(node, None)
+        outputs: list[Output] = []
+        self.turns.lost(node)
+        self.kept.lost(node)
+        self.copies.lost(node)
+        if worker is not None:
+            self._holds(worker, {})
+            # If the worker is alive after all, its poll must not wait on, because this scheduler
+            # has forgotten the worker.
+            outputs = [Answer(node)] if worker.waiting else []
+            held = list(worker.leases.values())
+            worker.leases.clear()
+            ended = [lease for lease in held if not lease.reporting and not self.copies.leave(lease)]
+            outputs += [self._give_back(lease, why) for lease in ended]
+            self._decided(f"{why}: {len(held)} of its tasks were given back", node)
+        return outputs
+
+    def not_awaited(self, node: NodeId, now_ms: int) -> list[Output]:
+        """The node failed, so a new leader need not wait for it to say what it holds."""
+        return self._heard_from(node, now_ms)
+
+    def tick(self, now_ms: int) -> list[Output]:
+        """End the grace period when it is over, and give back the tasks of silent workers. Call
+        this about once a second."""
+        outputs: list[Output] = []
+        self.turns.tick(now_ms)
+        self.turns.late.tick(lambda model: len(self._holders.get(model, ())), now_ms)
+        if self.recovering and now_ms >= self._grace_until_ms:
+            self._awaited.clear()
+            outputs += self._heard_from(None, now_ms)
+        silent = [w for w in self.workers.values() if now_ms - w.heard_ms > SILENT_MS]
+        for worker in sorted(silent, key=lambda w: w.node):
+            outputs += self.lost(worker.node, f"worker {worker.name} has not polled for {SILENT_MS // 1000} s")
+        return outputs + self._copy_slow_tasks(now_ms)
+
+    def wake(self, now_ms: int) -> list[Output]:
+        """Hand out tasks that have become ready: one to each waiting worker per round, the least
+        busy worker first. Workers that have loaded the model come before all others."""
+        self.turns.again_ms = None
+        given: dict[NodeId, list[tuple[Lease, int]]] = {}
+        for only_loaded in (True, False):
+            if not self.queues:
+                break
+            todo = [w for w in self.workers.values() if w.waiting and len(given.get(w.node, ())) < w.free]
+            todo.sort(key=lambda w: (len(w.leases), w.node))
+            while todo:
+                still = []
+                for worker in todo:
+                    granted = self._grant(worker, now_ms, only_loaded=only_loaded)
+                    if granted is not None:
+                        given.setdefault(worker.node, []).append(granted)
+                        if len(given[worker.node]) < worker.free:
+                            still.append(worker)
+                todo = still
+        if not given:
+            given = self._urge(now_ms)
+        for node in given:
+            self.workers[node].waiting = False
+        return [Answer(node, tuple(leases)) for node, leases in given.items()]
+
+    def at_hand(self, model: str) -> int:
+        """How many workers can begin with tasks of the model at once, because they have loaded
+        it."""
+        return sum(self.turns.has(node, model) for node in self._holders.get(model, ()))
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _serve(self, worker: Worker, now_ms: int, drop: tuple[Held, ...] = ()) -> list[Output]:
+        if not worker.waiting:
+            return []
+        leases: list[tuple[Lease, int]] = []
+        while len(leases) < worker.free and (granted := self._grant(worker, now_ms)) is not None:
+            leases.append(granted)
+        if not leases and not drop:
+            return []
+        worker.waiting = False
+        return [Answer(worker.node, tuple(leases), drop)]
+
+    def _urge(self, now_ms: int) -> dict[NodeId, list[tuple[Lease, int]]]:
+        """If it is the turn of a model that has no task at any worker, give one to a busy worker
+        that has loaded it. Otherwise a small job would wait twice for a worker to ask: to be
+        planned, and to be answered."""
+        for model in self.queues.clock.next_few(URGED_MAX) if len(self.queues.clock) > 1 else ():
+            if any(lease.head.model == model for lease in self.leases.values()):
+                continue
+            for node in sorted(self.turns.loaded_on(model)):
+                worker = self.workers[node]
+                if worker.waiting and worker.has_spare and (granted := self._grant(worker, now_ms, only=model)):
+                    return {node: [granted]}
+        return {}
+
+    def _grant(
+        self, worker: Worker, now_ms: int, *, only_loaded: bool = False, only: str = ""
+    ) -> tuple[Lease, int] | None:
+        """Lease the next task to `worker`. Returns the lease and the model version that the worker
+        will run, or None when there is no task for it. `only_loaded`: only of models that it has
+        loaded. `only`: only of this model, if it is loaded."""
+        order = self.turns.late.first(self.queues.order())
+        busy_with = {lease.head.model for lease in worker.leases.values()}
+        choices = self.turns.loaded if only_loaded or only else self.turns.choices
+        for model, versions, is_far in choices(worker.node, worker.ready, [only] if only else order, now_ms):
+            holders = self._holders[model]
+            if not self.health.may_take(worker.node, model, holders, busy_with, now_ms):
+                continue
+            if len(worker.leases) >= worker.slots and self._scarce(model):
+                # A busy worker's stock must not take tasks that another worker could start now.
+                continue
+
+            only_failed = is_far or self.kept.keeps_out(worker.node, (model, max(versions)), holders)
+
+            def may_retry(tried: Tried, model: str = model) -> bool:
+                holders = self._holders_of(model, tried.version)
+                return self.health.may_retry(worker.node, model, tried.failed_on, holders)
+
+            pick: Pick | None = None
+            while pick is None:
+                found = self.queues.peek(
+                    model, versions, self._planning, may_retry, worker.node, now_ms, only_failed=only_failed
+                )
+                if found is None:
+                    break
+                pick = self.queues.take(*found)
+            if pick is None:
+                continue
+            lease = self._lease(pick, worker, now_ms)
+            weight = self.queues.weight(model) / WEIGHT_ONE
+            self.turns.given(worker.node, self._key(pick.head), pick.queries / weight, now_ms)
+            if pick.task != PLAN:
+                self.turns.late.given(*self._key(pick.head), pick.queries, now_ms)
+            self._decided(
+                f"{lease.what} of job {pick.head.job}, attempt {pick.attempt + 1}, went to "
+                f"{worker.name}: {model} comes first of {len(order)} models with work, "
+                f"{self.queues.ready_of_model(model)} more of its tasks are ready, and it is "
+                f"{self.queues.clock.lag(model):.0f} queries behind the model that was served most",
+                model,
+                pick.head.job,
+                worker.node,
+            )
+            return lease, self._ready.version(model, pick.head.version)
+        return None
+
+    def _key(self, head: JobHead) -> tuple[str, int]:
+        return head.model, self._ready.version(head.model, head.version)
+
+    def _scarce(self, model: str) -> bool:
+        """Whether other workers can start all ready tasks of the model now."""
+        free = 0
+        for node in self._holders[model]:
+            worker = self.workers[node]
+            free += worker.waiting and len(worker.leases) < worker.slots and self.turns.has(node, model)
+        return self.queues.ready_of_model(model) <= free
+
+    def _holders_of(self, model: str, version: int) -> set[NodeId]:
+        """The workers that can do tasks of jobs of that version."""
+        version = self._ready.version(model, version)
+        return {node for node in self._holders[model] if version in self.workers[node].ready[model]}
+
+    def _holds(self, worker: Worker, loaded: dict[str, set[int]]) -> None:
+        """`worker` has exactly these models loaded from now on."""
+        worker.loaded = loaded
+        ready = loaded if worker.node not in self.paused else {}
+        for model in worker.ready.keys() - ready.keys():
+            self._holders[model].discard(worker.node)
+            if not self._holders[model]:
+                del self._holders[model]
+        for model in ready.keys() - worker.ready.keys():
+            self._holders.setdefault(model, set()).add(worker.node)
+        worker.ready = ready
+
+    def _lease(self, pick: Pick, worker: Worker, now_ms: int) -> Lease:
+        head = pick.head
+        lease = Lease(head, pick.task, pick.attempt, worker.node, now_ms, pick.queries)
+        self.leases[head.job, pick.task] = worker.leases[head.job, pick.task] = lease
+        self.queues.charge(pick)
+        if pick.task == PLAN:
+            self._planning[head.client] = self._planning.get(head.client, 0) + 1
+        return lease
+
+    def _end(self, lease: Lease) -> None:
+        key = (lease.head.job, lease.task)
+        del self.leases[key]
+        worker = self.workers.get(lease.node)
+        if worker is not None and worker.leases.get(key) is lease:
+            del worker.leases[key]
+        if lease.task == PLAN:
+            left = self._planning[lease.head.client] - 1
+            if left:
+                self._planning[lease.head.client] = left
+            else:
+                del self._planning[lease.head.client]
+
+    def _give_back(self, lease: Lease, why: str) -> EndAttempt:
+        lease.ended = True
+        return EndAttempt(lease.head.job, lease.task, lease.attempt, lease.node, why)
+
+    def _reconcile(self, worker: Worker, held: Iterable[Held], now_ms: int) -> tuple[tuple[Held, ...], bool]:
+        """Compare the tasks that `worker` holds with its leases. Returns the tasks that it must
+        drop, and whether some of its leases are ready for others again."""
+        gave_back = False
+        drop: list[Held] = []
+        kept: set[tuple[str, int]] = set()
+        for item in held:
+            key = (item.job, item.task)
+            lease = self.copies.at(*key, worker.node) or self.leases.get(key)
+            if lease is not None and lease.node != worker.node and lease.attempt == item.attempt and item.computing_ms:
+                # Under an older leader it had a second copy of the task, or this one is the second.
+                lease = self.copies.add(lease, worker.node, now_ms) or lease
+            if lease is not None:
+                if lease.node == worker.node and lease.attempt == item.attempt and not lease.ended:
+                    # Also after the worker counted as lost while its report was on the way.
+                    worker.leases[key] = lease
+                    lease.computing_from_ms = now_ms - item.computing_ms if item.computing_ms else None
+                    lease.queued_ms = item.queued_ms
+                    if self._take_back(lease):
+                        worker.free = 0  # or it would get the task again at once
+                        drop.append(item)
+                    else:
+                        kept.add(key)
+                else:
+                    drop.append(item)
+                continue
+            pick = self.queues.take(*key) if self._ready.attempts(*key) == item.attempt else None
+            if pick is None:
+                drop.append(item)
+                continue
+            self._lease(pick, worker, now_ms)
+            kept.add(key)
+            self._decided(
+                f"task {item.task} of job {item.job} stays with {worker.name}, which has worked "
+                "on it since before this leader",
+                pick.head.job,
+                worker.node,
+            )
+        for key, lease in list(worker.leases.items()):
+            if key not in kept and not lease.reporting:
+                # It is taken back, or the answer with this lease got lost. No worker has begun:
+                # no attempt ended, and the task is as ready as before.
+                if self.copies.leave(lease):
+                    continue
+                self._end(lease)
+                self.queues.refund(lease.head, lease.queries)
+                self.queues.put(*key)
+                gave_back = True
+        return tuple(drop), gave_back
+
+    def _take_back(self, lease: Lease) -> bool:
+        """Whether the task has waited for longer than an idle worker would take to begin it."""
+        if lease.queued_ms < SLOW_MS:
+            return False
+        model, version = self._key(lease.head)
+        is_worth_a_load = lease.queued_ms >= SLOW_MS + (self.turns.load_ms(model, version) or SILENT_MS)
+        now_ms = self.workers[lease.node].heard_ms
+        able = (one for one in self.copies.idle() if version in one.ready.get(model, ()))
+        near = (one for one in able if is_worth_a_load or self.turns.has(one.node, model))
+        if not any(self._may_help(one, lease, now_ms) for one in near):
+            return False
+        self._decided(
+            f"{lease.what} of job {lease.head.job} was taken back from {self._name(lease.node)}: it has waited there "
+            f"for {lease.queued_ms // 1000} s, and another worker is idle",
+            model,
+            lease.head.job,
+            lease.node,
+        )
+        return True
+
+    def _may_help(self, worker: Worker, lease: Lease, now_ms: int) -> bool:
+        """Whether the worker may have a task that another one has."""
+        model = lease.head.model
+        if worker.node in self._ready.failed_on(lease.head.job, lease.task):
+            return False
+        return self.health.may_take(worker.node, model, self._holders[model], set(), now_ms)
+
+    def _copy_slow_tasks(self, now_ms: int) -> list[Output]:
+        outputs: list[Output] = []
+        for copy, version in self.copies.offers(lambda head: self._key(head)[1], self._may_help, now_ms):
+            worker = self.workers[copy.node]
+            worker.waiting = False
+            outputs.append(Answer(worker.node, ((copy, version),)))
+            first = self.leases[copy.head.job, copy.task]
+            self._decided(
+                f"task {copy.task} of job {copy.head.job} went to {worker.name}, too: {self._name(first.node)} has "
+                f"computed it for {first.computes_for(now_ms) // 1000} s, and such tasks take less",
+                copy.head.model,
+                copy.head.job,
+                worker.node,
+                first.node,
+            )
+        return outputs
+
+    def _void(self, job: str, tasks: list[int]) -> list[Output]:
+        """End the leases of these tasks, and tell their workers."""
+        outputs: list[Output] = []
+        for task in tasks:
+            outputs += self._end_copy(job, task)
+            lease = self.leases[job, task]
+            self._end(lease)
+            outputs += self._tell_void(lease)
+        return outputs
+
+    def _end_copy(self, job: str, task: int) -> list[Output]:
+        """The task is over: end its second copy, if there is one."""
+        copy = self.copies.end(job, task)
+        return self._tell_void(copy) if copy is not None and not copy.reporting else []
+
+    def _heard_from(self, node: NodeId | None, now_ms: int) -> list[Output]:
+        if not self.recovering:
+            return []
+        if node is not None:
+            self._awaited.discard(node)
+        if self._awaited:
+            return []
+        self.recovering = False
+        self.queues.release()
+        return self.wake(now_ms)
+
+    def _tell_void(self, lease: Lease) -> list[Output]:
+        """Tell the worker that its task is void. It hears that now if its poll is open, otherwise
+        at its next poll, which names what it holds."""
+        worker = self.workers.get(lease.node)
+        if worker is None or not worker.waiting or lease.ended:
+            return []
+        worker.waiting = False
+        return [Answer(worker.node, (), (lease.held,))]
+
+    def _name(self, node: NodeId) -> str:
+        worker = self.workers.get(node)
+        return worker.name if worker is not None else node
+
+    def _decided(self, why: str, *about: str, error: str = "") -> None:
+        self.decisions.record(self.wall_ms, why, *about, error=error)

@@ -1,0 +1,174 @@
+# idunno/scheduler/core/dispatch/fairness.py: whose turn it is, so that each gets queries per second in
+# proportion to its weight.
+#
+# Rule 1: Each key (a model or a client) has a virtual time. Served queries advance it by queries /
+#         weight, and the key that is furthest behind goes first. Queries are counted, not tasks or
+#         seconds: a model whose query costs 50 times more gets 50 times more machine time.
+# Rule 2: Keys cannot hoard credit. A key that was idle comes back at the current virtual time
+#         (start-time fair queueing, Goyal et al. 1996, section 2). A key that could not be served
+#         lags by at most CREDIT_GRAINS of the largest tasks, its own or others'.
+# Rule 3: The same clock shares between models (by weight) and between the clients of a model
+#         (weight 1 each).
+# Rule 4: The first key, the key furthest ahead and the largest grain are at the ends of sorted
+#         lists. So a task costs a search in these lists, not a look at every key.
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator
+from typing import Final, Generic, TypeVar
+
+import msgspec
+
+K = TypeVar("K", bound=str)
+
+WEIGHT_ONE: Final = 1_000
+"""Weights are whole thousandths, as in the registry."""
+CREDIT_GRAINS: Final = 2
+"""Choosing the key that is furthest behind makes a lag of at most one task. Two leave room for a
+task that was given back."""
+IDLE_KEPT_MAX: Final = 256
+"""How many idle keys keep their debt. Beyond that the smallest debts are forgotten (each is about
+one task)."""
+
+
+class _Share(msgspec.Struct):
+    time: float = 0.0  # virtual: queries per weight 1
+    weight: int = WEIGHT_ONE
+    grain: float = 0.0  # how far the last task advanced `time`
+    active: bool = False
+
+
+class FairClock(Generic[K]):
+    """Virtual times of competing keys. They are soft state: with a new clock all keys are equal."""
+
+    def __init__(self) -> None:
+        self._shares: dict[K, _Share] = {}
+        self._order: list[tuple[float, K]] = []  # the active keys; the key furthest behind is first
+        self._grains: list[float] = []  # the grains of the active keys, rising
+        self._idle = 0
+        self._floor = 0.0  # the virtual time of the system; it never goes back
+        self.credit = 0.0  # how far a key may lag in any case, in queries per weight
+
+    def __len__(self) -> int:
+        """How many keys are active."""
+        return len(self._order)
+
+    def time(self, key: K) -> float:
+        share = self._shares.get(key)
+        return share.time if share is not None else self._floor
+
+    def is_active(self, key: K) -> bool:
+        share = self._shares.get(key)
+        return share is not None and share.active
+
+    def weight(self, key: K) -> int:
+        share = self._shares.get(key)
+        return share.weight if share is not None else WEIGHT_ONE
+
+    def wake(self, key: K, weight: int = WEIGHT_ONE) -> None:
+        """`key` has work from now on, or has another weight. A key that was idle joins at the
+        current virtual time."""
+        share = self._shares.get(key)
+        if share is None:
+            share = self._shares[key] = _Share()
+            self._idle += 1
+        share.weight = max(1, weight)
+        if not share.active:
+            self._raise_floor()
+            share.time = max(share.time, self._floor)
+            share.active = True
+            self._idle -= 1
+            self._enter(key, share)
+
+    def rest(self, key: K) -> None:
+        """`key` has no work now. It still owes what it was served beyond its share."""
+        share = self._shares.get(key)
+        if share is None or not share.active:
+            return
+        self._raise_floor()
+        self._leave(key, share)
+        share.active = False
+        self._idle += 1
+        if self._idle > IDLE_KEPT_MAX:
+            self._prune()
+
+    def charge(self, key: K, queries: int) -> None:
+        """`queries` were handed out for `key`."""
+        share = self._shares.get(key)
+        if share is None:
+            return
+        grain = queries * WEIGHT_ONE / share.weight
+        self._set(key, share, share.time + grain, grain)
+        self._raise_floor()
+
+    def refund(self, key: K, queries: int) -> None:
+        """`queries` were charged, but came back unanswered."""
+        share = self._shares.get(key)
+        if share is not None:
+            self._set(key, share, share.time - queries * WEIGHT_ONE / share.weight, share.grain)
+
+    def first(self) -> K:
+        """The active key that is furthest behind. Among equal keys it is the first by name, so that
+        the choice is repeatable. At least one key must be active."""
+        self._cap_credit()
+        return self._order[0][1]
+
+    def order(self) -> list[K]:
+        """The active keys. The key furthest behind comes first; equal keys are sorted by name."""
+        return list(self)
+
+    def __iter__(self) -> Iterator[K]:
+        """The same as `order`, for callers that mostly need the first key. Nothing may change
+        meanwhile."""
+        self._cap_credit()
+        return (key for _, key in self._order)
+
+    def next_few(self, most: int) -> list[K]:
+        """The keys whose turn it is, or will be after one more task of the first."""
+        if not self._order:
+            return []
+        time, first = self._order[0]
+        return [key for at, key in self._order[:most] if at <= time + self._shares[first].grain]
+
+    def lag(self, key: K) -> float:
+        """How far `key` is behind the active key that is furthest ahead, in queries per weight."""
+        return max(0.0, self._order[-1][0] - self.time(key)) if self._order else 0.0
+
+    def _set(self, key: K, share: _Share, time: float, grain: float) -> None:
+        if share.active:
+            self._leave(key, share)
+        share.time, share.grain = time, grain
+        if share.active:
+            self._enter(key, share)
+
+    def _enter(self, key: K, share: _Share) -> None:
+        insort(self._order, (share.time, key))
+        insort(self._grains, share.grain)
+
+    def _leave(self, key: K, share: _Share) -> None:
+        del self._order[bisect_left(self._order, (share.time, key))]
+        del self._grains[bisect_left(self._grains, share.grain)]
+
+    def _raise_floor(self) -> None:
+        if self._order:
+            self._floor = max(self._floor, self._order[0][0])
+
+    def _cap_credit(self) -> None:
+        if len(self._order) < 2:
+            return
+        least = self._order[-1][0] - max(self.credit, CREDIT_GRAINS * self._grains[-1])
+        late = 0  # how many keys lag further than that: rarely any
+        while self._order[late][0] < least:
+            key = self._order[late][1]
+            self._order[late] = (least, key)
+            self._shares[key].time = least
+            late += 1
+        if late:
+            self._order.sort()
+
+    def _prune(self) -> None:
+        idle: Iterable[tuple[float, K]] = sorted((s.time, k) for k, s in self._shares.items() if not s.active)
+        for position, (time, key) in enumerate(idle):
+            if time <= self._floor or position < IDLE_KEPT_MAX // 2:
+                del self._shares[key]
+                self._idle -= 1

@@ -1,0 +1,76 @@
+# idunno/scheduler/core/dispatch/late_models.py: models that go first although they are ahead of their share.
+#
+# Rule 1: Shares are counted in queries, and a task of a model with cheap queries may be hours ahead
+#         of a model with expensive ones. So no query counts as cheaper than a fiftieth of any
+#         other: a model with work gets a task at least as often as if its own queries cost so much.
+#         Other models are never late, however far ahead they are.
+# Rule 2: A model is looked at once a second, and then goes first once.
+# Rule 3: If a worker has to load it for that, it gets several tasks there. They count together, or
+#         each such turn would take it further ahead.
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from idunno.scheduler.core.dispatch.fairness import FairClock
+
+CHEAPER_BY: Final = 50
+TURN_MS: Final = 1_500
+"""So long after a model went first, its tasks belong to the same turn."""
+
+
+class _Last(msgspec.Struct, frozen=True):
+    """The task of a model that was handed out last, or those of its last turn."""
+
+    version: int
+    queries: int
+    given_ms: int
+    was_late: bool
+
+
+class LateModels:
+    def __init__(self, clock: FairClock[str], query_us: Callable[[str, int], int]) -> None:
+        """`query_us`: returns what a query of a model's version costs; 0: not known."""
+        self._clock, self._query_us = clock, query_us
+        self._last: dict[str, _Last] = {}
+        self._late: dict[str, None] = {}
+
+    def __contains__(self, model: str) -> bool:
+        return model in self._late
+
+    def given(self, model: str, version: int, queries: int, now_ms: int) -> None:
+        """A task of the model was handed out."""
+        last = self._last.get(model)
+        if last is not None and last.was_late and now_ms < last.given_ms + TURN_MS and model not in self._late:
+            self._last[model] = _Last(version, last.queries + queries, last.given_ms, was_late=True)
+        else:
+            self._last[model] = _Last(version, queries, now_ms, was_late=model in self._late)
+        self._late.pop(model, None)
+
+    def model_gone(self, model: str) -> None:
+        self._last.pop(model, None)
+        self._late.pop(model, None)
+
+    def tick(self, workers: Callable[[str], int], now_ms: int) -> None:
+        """`workers`: returns how many serve a model."""
+        order = self._clock.order()
+        weights = sum(map(self._clock.weight, order))
+        costs = {model: self._query_us(model, last.version) for model in order if (last := self._last.get(model))}
+        dearest_us = max((costs.get(model) or math.inf for model in order), default=0)
+        self._late = {
+            model: None
+            for model in order
+            if (last := self._last.get(model)) is not None
+            and 0 < CHEAPER_BY * costs[model] < dearest_us
+            and (now_ms - last.given_ms) * 1000 * max(1, workers(model)) * self._clock.weight(model)
+            >= CHEAPER_BY * costs[model] * last.queries * (weights - self._clock.weight(model))
+        }
+
+    def first(self, order: list[str]) -> list[str]:
+        """`order`, but with the late models before all others."""
+        if not self._late:
+            return order
+        return [*self._late, *(model for model in order if model not in self._late)]

@@ -1,0 +1,89 @@
+# idunno/scheduler/core/dispatch/leases.py: what the dispatcher knows of workers and their tasks, what it
+# hears, and what it wants to be done.
+from __future__ import annotations
+
+from typing import TypeAlias
+
+import msgspec
+
+from idunno.base.ids import NodeId
+from idunno.scheduler.core.common.messages import Held, Kept, LoadedModel
+from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
+
+
+class Lease(msgspec.Struct):
+    head: JobHead
+    task: int
+    attempt: int
+    node: NodeId
+    since_ms: int
+    queries: int
+    reporting: bool = False  # the end of the attempt is being written into the log
+    ended: bool = False  # the task was given back, but the end of the attempt is not applied yet
+    computing_from_ms: int | None = None  # since when the worker computes it, as it says
+    queued_ms: int = 0  # as in the worker's last poll
+    has_failed: bool = False  # another copy of this attempt has
+
+    @property
+    def held(self) -> Held:
+        return Held(job=self.head.job, task=self.task, attempt=self.attempt)
+
+    @property
+    def what(self) -> str:
+        return "planning" if self.task == PLAN else f"task {self.task}"
+
+    def computes_for(self, now_ms: int) -> int:
+        return now_ms - self.computing_from_ms if self.computing_from_ms is not None else 0
+
+
+class Worker(msgspec.Struct):
+    node: NodeId
+    name: str
+    boot: int
+    slots: int
+    heard_ms: int
+    loaded: dict[str, set[int]] = msgspec.field(default_factory=dict)  # model -> versions
+    ready: dict[str, set[int]] = msgspec.field(default_factory=dict)  # the same, or nothing during a pause
+    free: int = 0
+    has_spare: bool = False
+    waiting: bool = False  # a poll of the worker is unanswered
+    leases: dict[tuple[str, int], Lease] = msgspec.field(default_factory=dict)
+
+
+class Polled(msgspec.Struct, frozen=True):  # input
+    node: NodeId
+    name: str
+    boot: int
+    slots: int
+    free: int
+    ready: tuple[tuple[str, int], ...]
+    held: tuple[Held, ...]
+    # As in messages.Poll.
+    loaded: tuple[LoadedModel, ...] | None = None
+    memory: int = 0
+    room: int = 0
+    kept: tuple[Kept, ...] = ()
+    has_spare: bool = False
+
+
+class Answer(msgspec.Struct, frozen=True):  # output
+    """Answer the open poll of `node` with new leases, each with the model version that the worker
+    has, and with the leases it holds that are void."""
+
+    node: NodeId
+    leases: tuple[tuple[Lease, int], ...] = ()
+    drop: tuple[Held, ...] = ()
+
+
+class EndAttempt(msgspec.Struct, frozen=True):  # output
+    """Write into the log that this attempt ended without a result. Call `ended` when that is
+    applied."""
+
+    job: str
+    task: int
+    attempt: int
+    node: NodeId
+    error: str
+
+
+Output: TypeAlias = Answer | EndAttempt

@@ -1,0 +1,38 @@
+# idunno/scheduler/core/dispatch/poison_rows.py: the queries that failed alone on a worker, until their
+# tasks have a result (worker/tasks/poison_rows.py has the search).
+#
+# Rule 1: this is soft state of one leader. After a change of leader, one more attempt searches for
+#         them again.
+# Rule 2: who finds new ones has made progress. So such an attempt is never the task's last, up to
+#         QUERIES_MAX queries of the task.
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final
+
+QUERIES_MAX: Final = 256
+
+
+class DeadlyQueries:
+    def __init__(self) -> None:
+        self._found: defaultdict[str, dict[int, frozenset[int]]] = defaultdict(dict)
+
+    def of(self, job: str, task: int) -> list[int]:
+        return sorted(self._found[job].get(task, ())) if job in self._found else []
+
+    def add(self, job: str, task: int, queries: Iterable[int]) -> bool:
+        """Returns whether there are new ones, so that the task deserves another attempt."""
+        known = frozenset(self.of(job, task))
+        found = known.union(queries)
+        if found == known or len(found) > QUERIES_MAX:
+            return False
+        self._found[job][task] = found
+        return True
+
+    def drop(self, job: str, task: int | None = None) -> None:
+        """Forget them: all of the job, or those of a task."""
+        if task is None:
+            self._found.pop(job, None)
+        elif job in self._found:
+            self._found[job].pop(task, None)

@@ -1,0 +1,484 @@
+# idunno/scheduler/core/dispatch/queues.py: the tasks that are ready, in the order in which they are handed
+# out.
+#
+# Rule 1: The order is: models by virtual time, clients of a model by virtual time, jobs of a client
+#         by submission, tasks of a job by number.
+# Rule 2: Planning (PLAN) goes before all other work of its model, because the size of a job is
+#         unknown until it is planned. Each client has only one planning under way at a time, so
+#         that a flood of jobs delays no other client.
+# Rule 3: The cost of a choice grows with the number of models and clients that have work, never
+#         with the number of tasks.
+# Rule 4: A task is queued if the ledger calls it ready and no worker has it. So a job of a million
+#         tasks takes little memory here: a cursor, and the set of the tasks that were taken.
+# Rule 5: Tasks that failed are listed by the workers on which they failed. To find one for a worker
+#         costs a look at each list. A worker that is refused such tasks gets one when no other
+#         worker has taken any for PATIENCE_MS. The last attempt of a task is an exception: it waits
+#         for another worker.
+# Rule 6: A job belongs to one version of its model, and only workers that have this version get its
+#         tasks. All versions of a model share its turns.
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Callable, Collection, Iterable
+from functools import cache
+from typing import Final, NamedTuple, Protocol, TypeAlias
+
+import msgspec
+
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.records import Cut
+from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE, FairClock
+
+PLAN: Final = -1
+"""The task number that stands for counting the queries of a job's input."""
+PATIENCE_MS: Final = 30_000
+"""How long a task waits for a worker on which it has not failed yet."""
+
+FailedOn: TypeAlias = frozenset[NodeId]
+NOWHERE: Final[FailedOn] = frozenset()
+
+
+class Tried(NamedTuple):
+    """The failures of a queued task so far."""
+
+    failed_on: FailedOn
+    is_last: bool  # one more failure ends the task
+    version: int  # of the model, as in JobHead
+
+    @property
+    def is_new(self) -> bool:
+        return not self.failed_on and not self.is_last
+
+
+class JobHead(msgspec.Struct, frozen=True):
+    """The facts that decide the order. `order` rises with submission; `task_queries` is the size
+    of the planned tasks."""
+
+    job: str
+    model: str
+    client: str
+    order: int
+    task_queries: int
+    version: int = 0  # of the model, to which the job belongs
+    planned: bool = True  # False: the job has no tasks yet, and only its planning can be handed out
+    cuts: tuple[Cut, ...] = ()
+
+    def queries(self, task: int) -> int:
+        """The charge for the task."""
+        if task == PLAN:
+            return 1
+        return next((cut.task_queries for cut in reversed(self.cuts) if cut.task <= task), self.task_queries)
+
+
+class Pick(msgspec.Struct, frozen=True):
+    head: JobHead
+    task: int
+    attempt: int  # how many attempts of the task have ended before
+    queries: int  # the charge for the task
+
+
+class Ready(Protocol):
+    """The present state of the ledger. The caller that applies a change to it must tell the queues
+    at once, with `take`, `put` or `drop_job`."""
+
+    def attempts(self, job: str, task: int) -> int:
+        """How many attempts of the task, or of PLAN, have ended; -1: it is not ready."""
+        ...
+
+    def failed_on(self, job: str, task: int) -> FailedOn:
+        """The workers that have failed at the task. A worker that was lost has not failed."""
+        ...
+
+    def next(self, job: str, after: int) -> int:
+        """The lowest ready task above `after`; -1: there is none."""
+        ...
+
+    def count(self, job: str) -> int:
+        """How many tasks are ready. Planning does not count."""
+        ...
+
+    def version(self, model: str, version: int) -> int:
+        """The version of the model with which the jobs of `version` go on. Normally that is
+        `version` itself."""
+        ...
+
+    def file_bytes(self, model: str, version: int) -> int:
+        """The size of the files of that version; 0 if it is gone."""
+        ...
+
+
+class _Job(msgspec.Struct):
+    head: JobHead
+    withheld: bool
+    out: set[int] = msgspec.field(default_factory=set)  # ready, but taken: not queued
+    low: int = 0  # every queued task below this number is in `back`
+    # Queued tasks that were taken before.
+    back: dict[int, tuple[Tried, int]] = msgspec.field(default_factory=dict)
+    # The tasks of `back`, sorted by ended attempts: a task that failed more often waits longer. No
+    # list is empty.
+    lists: dict[Tried, list[tuple[int, int]]] = msgspec.field(default_factory=dict)
+    # How many tasks are queued, as the model's queue has counted them.
+    listed: dict[Tried, int] = msgspec.field(default_factory=dict)
+
+    def enter(self, task: int, tried: Tried, attempts: int) -> None:
+        self.back[task] = tried, attempts
+        insort(self.lists.setdefault(tried, []), (attempts, task))
+
+    def leave(self, task: int) -> Tried:
+        """Remove the task from `back`, if it is there. Returns where it failed, as far as is
+        known."""
+        tried, attempts = self.back.pop(task, (Tried(NOWHERE, False, self.head.version), -1))
+        if attempts >= 0:
+            tasks = self.lists[tried]
+            del tasks[bisect_left(tasks, (attempts, task))]
+            if not tasks:
+                del self.lists[tried]
+        return tried
+
+
+class _Failed(msgspec.Struct):
+    """A model's queued tasks that failed on the same workers."""
+
+    queued: int = 0
+    # Since when a worker has been refused these tasks while no other took one.
+    refused_ms: int | None = None
+
+
+# client -> (order, job) of its jobs, rising
+_Lists: TypeAlias = dict[str, dict[Tried, list[tuple[int, str]]]]
+
+
+class _Model(msgspec.Struct):
+    weight: int = WEIGHT_ONE
+    ready: int = 0  # tasks and plannings that are queued
+    clients: FairClock[str] = msgspec.field(default_factory=FairClock)
+    jobs: _Lists = msgspec.field(default_factory=dict)  # jobs with ready tasks
+    plans: _Lists = msgspec.field(default_factory=dict)
+    failed: dict[Tried, _Failed] = msgspec.field(default_factory=dict)
+
+
+class Queues:
+    def __init__(self, ready: Ready) -> None:
+        self._ready = ready
+        self.clock: FairClock[str] = FairClock()
+        self._jobs: dict[str, _Job] = {}
+        self._models: dict[str, _Model] = {}
+
+    # -- what there is -----------------------------------------------------------------------------
+
+    def head(self, job: str) -> JobHead | None:
+        known = self._jobs.get(job)
+        return known.head if known is not None else None
+
+    def is_ready(self, job: str, task: int) -> bool:
+        """Whether the task is queued or withheld."""
+        known = self._jobs.get(job)
+        return known is not None and task not in known.out and self._ready.attempts(job, task) >= 0
+
+    def ready_of_job(self, job: str) -> int:
+        """How many tasks and plannings are queued or withheld. A job that was not added yet counts
+        too."""
+        known = self._jobs.get(job)
+        if known is not None:
+            return self._queued(known)
+        return self._ready.count(job) + (self._ready.attempts(job, PLAN) >= 0)
+
+    def ready_of_model(self, model: str) -> int:
+        """How many tasks and plannings are queued. Withheld ones do not count."""
+        known = self._models.get(model)
+        return known.ready if known is not None else 0
+
+    def failed_on(self, job: str) -> FailedOn:
+        """The workers on which queued tasks of the job have failed."""
+        known = self._jobs.get(job)
+        return NOWHERE.union(*(tried.failed_on for tried in known.lists)) if known is not None else NOWHERE
+
+    def job_before(self, job: str) -> str:
+        """The job of the same model and client whose tasks are handed out before this one's; "" if
+        there is none."""
+        known = self._jobs.get(job)
+        if known is None or not known.listed or not known.head.planned:
+            return ""
+        _, first = min(jobs[0] for jobs in self._models[known.head.model].jobs[known.head.client].values())
+        return first if first != job else ""
+
+    def last_taken(self, job: str) -> int:
+        """The highest task of the job that a worker has; -1: there is none."""
+        known = self._jobs.get(job)
+        return max(known.out, default=-1) if known is not None else -1
+
+    def __bool__(self) -> bool:
+        return len(self.clock) > 0
+
+    # -- changes -----------------------------------------------------------------------------------
+
+    def set_weight(self, model: str, weight: int) -> None:
+        queue = self._models.setdefault(model, _Model())
+        queue.weight = weight
+        if queue.ready:
+            self.clock.wake(model, weight)
+
+    def drop_model(self, model: str) -> None:
+        """Forget a model that is gone and has no jobs any more."""
+        known = self._models.get(model)
+        if known is not None and not known.ready:
+            del self._models[model]
+
+    def add_job(self, head: JobHead, *, withheld: bool = False) -> None:
+        """Queue all ready tasks of the job. If the job is known already, replace its head, because
+        the task size was unknown before planning."""
+        known = self._jobs.get(head.job)
+        if known is None:
+            known = self._jobs[head.job] = _Job(head, withheld)
+        else:
+            self._list(known, {})
+            known.head = head
+        if not head.planned and PLAN not in known.out:
+            self._enter(known, PLAN)
+        self._relist(known)
+
+    def cut(self, job: str, cuts: tuple[Cut, ...]) -> list[int]:
+        """The job was cut anew. Returns which of its void tasks were taken."""
+        known = self._jobs[job]
+        known.head = msgspec.structs.replace(known.head, cuts=cuts)
+        void = [task for task in (*known.out, *known.back) if any(cut.void_from <= task < cut.task for cut in cuts)]
+        taken = sorted(known.out.intersection(void))
+        known.out.difference_update(void)
+        for task in void:
+            known.leave(task)
+        self._relist(known)
+        return taken
+
+    def put(self, job: str, task: int) -> None:
+        """Hand out a task again that was taken. A task that is still queued keeps its place."""
+        known = self._jobs.get(job)
+        if known is None:
+            return
+        if task in known.out or task in known.back:
+            known.out.discard(task)
+            self._enter(known, task)
+        self._relist(known)
+
+    def _enter(self, job: _Job, task: int) -> None:
+        """List the ready task by the workers on which it failed."""
+        job.leave(task)
+        attempts = self._ready.attempts(job.head.job, task)
+        if attempts >= 0:
+            failed_on, is_last = self._ready.failed_on(job.head.job, task), attempts == ATTEMPTS_ALLOWED - 1
+            tried = Tried(failed_on, is_last, job.head.version)
+            job.enter(task, tried, attempts)
+
+    def take(self, job: str, task: int) -> Pick | None:
+        """Remove a ready task, queued or withheld, because a worker has it or because it is done.
+
+        Returns None when the task is not here, or when the ledger says that it is not ready.
+        """
+        known = self._jobs.get(job)
+        if known is None:
+            return None
+        attempt = self._ready.attempts(job, task)
+        taken = attempt >= 0 and task not in known.out
+        tried, model = known.leave(task), self._models.get(known.head.model)
+        if taken:
+            known.out.add(task)
+            if model is not None and tried in model.failed:
+                model.failed[tried].refused_ms = None
+        elif attempt < 0:
+            known.out.discard(task)
+        self._relist(known)
+        return Pick(known.head, task, attempt, known.head.queries(task)) if taken else None
+
+    def drop_job(self, job: str) -> set[int]:
+        """Hand out no more tasks of the job. Returns which of its tasks were taken."""
+        known = self._jobs.pop(job, None)
+        if known is None:
+            return set()
+        self._list(known, {})
+        return known.out
+
+    def release(self) -> None:
+        """Queue all that was withheld."""
+        for known in self._jobs.values():
+            if known.withheld:
+                known.withheld = False
+                self._relist(known)
+
+    def charge(self, pick: Pick) -> None:
+        self.clock.charge(pick.head.model, pick.queries)
+        self._models.setdefault(pick.head.model, _Model()).clients.charge(pick.head.client, pick.queries)
+
+    def refund(self, head: JobHead, queries: int) -> None:
+        self.clock.refund(head.model, queries)
+        model = self._models.get(head.model)
+        if model is not None:
+            model.clients.refund(head.client, queries)
+
+    def weight(self, model: str) -> int:
+        known = self._models.get(model)
+        return known.weight if known is not None else WEIGHT_ONE
+
+    # -- choosing ----------------------------------------------------------------------------------
+
+    def order(self) -> list[str]:
+        """The models with queued tasks. The model that is furthest behind comes first."""
+        return self.clock.order()
+
+    def peek(
+        self,
+        model: str,
+        versions: Collection[int],
+        planning: Collection[str],
+        may_retry: Callable[[Tried], bool],
+        node: NodeId,
+        now_ms: int,
+        *,
+        only_failed: bool = False,
+    ) -> tuple[str, int] | None:
+        """The (job, task) that `model` would hand out next to `node`, or None.
+
+        `versions`: those that `node` has ready.
+        `planning`: clients that get no planning.
+        `may_retry`: whether `node` may take such a task that failed.
+        `only_failed`: only tasks that have failed before.
+        """
+        queue = self._models.get(model)
+        if queue is None or (only_failed and not queue.failed):
+            return None
+
+        runs = cache(lambda version: self._ready.version(model, version) in versions)
+
+        def is_refused(tried: Tried) -> bool:
+            if may_retry(tried):
+                return False
+            if tried.is_last:
+                return True
+            failed = queue.failed[tried]
+            failed.refused_ms = now_ms if failed.refused_ms is None else failed.refused_ms
+            return now_ms - failed.refused_ms < PATIENCE_MS
+
+        refused = {tried for tried in queue.failed if runs(tried.version) and is_refused(tried)}
+        while (found := self._first(queue, runs, planning, refused, node, only_failed)) is not None:
+            job, tried = self._jobs[found[0]], found[1]
+            if not job.head.planned:
+                return job.head.job, PLAN
+            if tried in job.lists:
+                return job.head.job, job.lists[tried][0][1]
+            task = self._lowest(job)
+            if self._ready.attempts(job.head.job, task) <= 0:
+                return job.head.job, task
+            # The task failed under an older leader, and enters its list only now.
+            self._enter(job, task)
+            self._relist(job)
+            refused |= {tried for tried in job.lists if not tried.is_new and is_refused(tried)}
+        return None
+
+    def _first(
+        self,
+        queue: _Model,
+        runs: Callable[[int], bool],
+        planning: Collection[str],
+        refused: set[Tried],
+        node: NodeId,
+        only_failed: bool,
+    ) -> tuple[str, Tried] | None:
+        """The job that gives `node` its next task, and the list that holds the task."""
+
+        def heads(listed: dict[Tried, list[tuple[int, str]]]) -> Iterable[tuple[tuple[int, str], int, Tried]]:
+            """Tasks that failed on other workers go first: that soon shows whether the task or the
+            worker is to blame."""
+            for tried, jobs in listed.items():
+                if tried not in refused and runs(tried.version) and not (only_failed and tried.is_new):
+                    yield jobs[0], 1 if tried.is_new else 2 if node in tried.failed_on else 0, tried
+
+        def best(found: Iterable[tuple[tuple[int, str], int, Tried]]) -> tuple[str, Tried] | None:
+            first = min(found, key=lambda one: one[:2], default=None)
+            return (first[0][1], first[2]) if first is not None else None
+
+        plan = best(one for client, listed in queue.plans.items() if client not in planning for one in heads(listed))
+        if plan is not None:
+            return plan
+        for client in queue.clients:
+            if (job := best(heads(queue.jobs[client]))) is not None:
+                return job
+        return None
+
+    def _lowest(self, job: _Job) -> int:
+        """The lowest queued task that was never taken. The job must have one."""
+        name = job.head.job
+        # Taken tasks mostly lie just above `low`. They are skipped only once, because `low` moves
+        # past them.
+        task = self._ready.next(name, job.low - 1)
+        while task in job.out or task in job.back:
+            task = self._ready.next(name, task)
+        assert task >= 0, f"job {name} has {job.listed} tasks queued, and none is found"
+        job.low = task
+        return task
+
+    # -- the lists ---------------------------------------------------------------------------------
+    # A job is in its client's lists exactly while some of it is queued. To keep that rule in one
+    # place, every change ends with `_relist`.
+
+    def _queued(self, job: _Job) -> int:
+        """How many tasks of the job are queued or withheld."""
+        name = job.head.job
+        ready = self._ready.count(name) if job.head.planned else int(self._ready.attempts(name, PLAN) >= 0)
+        return ready - len(job.out)
+
+    def _relist(self, job: _Job) -> None:
+        queued = 0 if job.withheld else self._queued(job)
+        if not queued:
+            self._list(job, {})
+            return
+        listed = {tried: len(tasks) for tried, tasks in job.lists.items()}
+        never_taken = queued - len(job.back)
+        if never_taken:
+            new = Tried(NOWHERE, False, job.head.version)
+            listed[new] = listed.get(new, 0) + never_taken
+        self._list(job, listed)
+
+    def _list(self, job: _Job, queued: dict[Tried, int]) -> None:
+        if queued == job.listed:
+            return
+        head, model = job.head, self._models.setdefault(job.head.model, _Model())
+        # Nearly always: the job stays in its lists.
+        new = Tried(NOWHERE, False, head.version)
+        if queued.keys() == job.listed.keys() == {new}:
+            model.ready += queued[new] - job.listed[new]
+            job.listed = queued
+            return
+        lists, entry = model.jobs if head.planned else model.plans, (head.order, head.job)
+        for tried in queued.keys() | job.listed.keys():
+            before, now = job.listed.get(tried, 0), queued.get(tried, 0)
+            model.ready += now - before
+            if not tried.is_new:
+                failed = model.failed.setdefault(tried, _Failed())
+                failed.queued += now - before
+                if not failed.queued:
+                    del model.failed[tried]
+            if bool(now) == bool(before):
+                continue
+            listed = lists.setdefault(head.client, {})
+            jobs = listed.setdefault(tried, [])
+            if now:
+                insort(jobs, entry)
+            else:
+                del jobs[bisect_left(jobs, entry)]
+            if not jobs:
+                del listed[tried]
+            if not listed:
+                del lists[head.client]
+        job.listed = queued
+        self._settle(head, model)
+
+    def _settle(self, head: JobHead, model: _Model) -> None:
+        """Let the client and the model compete for turns while they have queued work, and rest when
+        they have none."""
+        if head.client in model.jobs:
+            model.clients.wake(head.client)
+        else:
+            model.clients.rest(head.client)
+        if model.ready:
+            self.clock.wake(head.model, model.weight)
+        else:
+            self.clock.rest(head.model)

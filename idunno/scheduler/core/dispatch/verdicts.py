@@ -1,0 +1,79 @@
+# idunno/scheduler/core/dispatch/verdicts.py: what the end of an attempt says about its workers (health.py),
+# and how people are told of it.
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.scheduler.core.dispatch.health import Health, SetAside
+from idunno.scheduler.core.dispatch.poison_rows import DeadlyQueries
+from idunno.scheduler.core.dispatch.queues import PATIENCE_MS, PLAN, Ready
+
+
+class Record(Protocol):
+    def __call__(self, why: str, *about: str, error: str = "") -> None: ...
+
+
+class Verdicts:
+    """`holders`: for each model the workers that have it ready; the dispatcher keeps it up to date.
+    `decided`: records a decision."""
+
+    def __init__(
+        self,
+        health: Health,
+        deadly: DeadlyQueries,
+        ready: Ready,
+        holders: dict[str, set[NodeId]],
+        name: Callable[[NodeId], str],
+        is_paused: Callable[[NodeId], bool],
+        decided: Record,
+    ) -> None:
+        self._health, self._deadly, self._ready, self._holders = health, deadly, ready, holders
+        self._name, self._is_paused, self._decided = name, is_paused, decided
+        self._told_aside: dict[tuple[NodeId, str], SetAside] = {}
+
+    def judge(self, model: str, job: str, task: int, done_by: NodeId | None, error: str, now_ms: int) -> None:
+        """An attempt at the task ended, as applied. If `done_by` is None, it failed with
+        `error`."""
+        failed_on = self._ready.failed_on(job, task)
+        changed = False
+        if done_by is not None and self._deadly.of(job, task):
+            # Its bad queries failed there too, so the task is to blame, not the workers before.
+            changed = self._health.judge(model, (job, task), failed_on | {done_by}, None, error, now_ms)
+            failed_on = frozenset()
+        changed |= self._health.judge(model, (job, task), failed_on, done_by, error, now_ms)
+        if done_by is None:
+            what = "planning" if task == PLAN else f"task {task}"
+            names = ", ".join(sorted(self._name(node) for node in failed_on))
+            self._decided(
+                f"{what} of job {job} failed on {names}; {self._next_try(job, task)}",
+                job,
+                *sorted(failed_on),
+                error=error,
+            )
+        if not changed:
+            return
+        before, self._told_aside = self._told_aside, {(one.node, one.model): one for one in self.set_aside()}
+        for node, about in sorted(self._told_aside.keys() - before.keys()):
+            one = self._told_aside[node, about]
+            self._decided(f"{self._name(node)} {one.why(now_ms)}", node, about or model, error=one.error)
+        for node, about in sorted(before.keys() - self._told_aside.keys()):
+            if not self._is_paused(node):
+                self._decided(f"{self._name(node)} gets tasks of {about or 'all models'} again", node, about or model)
+
+    def _next_try(self, job: str, task: int) -> str:
+        attempts = self._ready.attempts(job, task)
+        if attempts < 0:
+            return "it is not tried again"
+        if attempts == ATTEMPTS_ALLOWED - 1:
+            return "its last attempt is for another worker, if one has the model"
+        return f"another worker may take it, or the same one if no other does within {PATIENCE_MS // 1000} s"
+
+    def set_aside(self, model: str | None = None) -> list[SetAside]:
+        """The workers that get no tasks of the model (None: of any one model), except one at a time
+        to try."""
+        if model is None:
+            return self._health.set_aside(self._holders)
+        return self._health.set_aside({model: self._holders.get(model, set())})

@@ -1,0 +1,96 @@
+# idunno/scheduler/core/placement/demand.py: what the gateways have lately told of requests, as placement and
+# `rates` need it.
+#
+# Rule 1: A gateway tells once a second, and nothing when nothing was asked.
+# Rule 2: The present is the mean of its last two reports, so that one slow second changes nothing.
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterable
+from itertools import pairwise
+from typing import Final, NamedTuple, TypeAlias
+
+from idunno.base.ids import NodeId
+from idunno.scheduler.core.common.messages import Demand
+from idunno.scheduler.core.common.rates import WINDOW_MS
+
+RECENT_MS: Final = 2_500
+"""Two reports, and half a second for their way."""
+PAST_MS: Final = 30_000
+"""A lull that is shorter costs a model nothing."""
+
+Key: TypeAlias = tuple[str, int]  # model, version
+
+
+class Use(NamedTuple):
+    """Of one version on one node."""
+
+    busy: float = 0.0  # processes that compute requests now, on average
+    peak: float = 0.0  # the most that this was within PAST_MS
+    wait_ms: float = 0.0  # of a row in the queue
+    passed: float = 0.0  # rows a second that go to other nodes
+    is_steady: bool = False  # it was asked in both of the last two seconds
+    processes_max: int = 1  # that would fill the cores
+
+
+class _Report(NamedTuple):
+    at_ms: int
+    rows: int
+    busy_us: int
+    waited_us: int
+    waiting: int
+    passed: int
+    processes_max: int
+
+
+class RecentDemand:
+    """Times are in ms of one steady clock."""
+
+    def __init__(self) -> None:
+        self._reports: dict[tuple[Key, NodeId], deque[_Report]] = {}
+
+    def heard(self, node: NodeId, demands: Iterable[Demand], now_ms: int) -> None:
+        for one in demands:
+            rows, busy_us = sum(rows for _, rows in one.computed), sum(us * rows for us, rows in one.computed)
+            reports = self._reports.setdefault(((one.model, one.version), node), deque(maxlen=2 * PAST_MS // 1000))
+            reports.append(_Report(now_ms, rows, busy_us, one.waited_us, one.waiting, one.passed, one.processes_max))
+
+    def uses(self, now_ms: int) -> dict[Key, dict[NodeId, Use]]:
+        """Also forgets what is older than PAST_MS."""
+        found: dict[Key, dict[NodeId, Use]] = {}
+        for (key, node), reports in list(self._reports.items()):
+            while reports and reports[0].at_ms <= now_ms - PAST_MS:
+                reports.popleft()
+            if reports:
+                found.setdefault(key, {})[node] = _use(list(reports), now_ms)
+            else:
+                del self._reports[key, node]
+        return found
+
+    def rates(self, now_ms: int) -> dict[str, float]:
+        """The rows a second that each model has computed in the last window."""
+        rows = Counter[str]()
+        for ((model, _), _), reports in self._reports.items():
+            rows[model] += sum(one.rows for one in reports if one.at_ms > now_ms - WINDOW_MS)
+        return {model: count * 1000 / WINDOW_MS for model, count in rows.items() if count}
+
+    def waiting(self, now_ms: int) -> Counter[str]:
+        """The rows of each model that are in queues."""
+        rows = Counter[str]()
+        for ((model, _), _), reports in self._reports.items():
+            if reports[-1].at_ms > now_ms - RECENT_MS:
+                rows[model] += reports[-1].waiting
+        return rows
+
+
+def _use(reports: list[_Report], now_ms: int) -> Use:
+    recent = [one for one in reports[-2:] if one.at_ms > now_ms - RECENT_MS]
+    passed = sum(one.passed for one in recent)
+    return Use(
+        busy=sum(one.busy_us for one in recent) / 2e6,
+        peak=max(first + second for first, second in pairwise([0, *(one.busy_us for one in reports)])) / 2e6,
+        wait_ms=sum(one.waited_us for one in recent) / 1000 / max(1, passed + sum(one.rows for one in recent)),
+        passed=passed / 2,
+        is_steady=len(recent) == 2,
+        processes_max=reports[-1].processes_max,
+    )

@@ -1,0 +1,179 @@
+# idunno/scheduler/core/placement/holders.py: decides which workers may load which model. What they
+# keep loaded is decided in placement.py.
+#
+# Rule 1: All present nodes except the scheduler are eligible. With fewer than FEW_NODES present,
+#         the scheduler is too.
+# Rule 2: Make before break: a worker that is not eligible any more keeps the model until enough
+#         eligible workers are ready.
+# Rule 3: An absent worker is replaced by another eligible one. If there is none, it keeps its place
+#         while the model is deployed, because it may come back. It loses the place if the other
+#         workers could then make the model deployed.
+# Rule 4: A worker that failed to set a version up is not chosen for it again. There are two
+#         exceptions: no other worker is left, or the deployed model has fewer workers than wanted
+#         and a pause has passed (failed_setups.py).
+# Rule 5: A paused worker keeps the models that it has, so that it serves at once when it is
+#         resumed. It gets no others, and nobody takes its place.
+# Rule 6: A model that has more workers than it is to have loses some when the others are ready.
+# Rule 7: Commands are proposed one round at a time, and decided anew after each round. Every
+#         command is right on its own.
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
+from idunno.coordinator.state_machine.schema.records import ModelRecord, NodeRecord, WorkerRecord
+
+FEW_NODES: Final = 5
+"""With at least this many nodes the scheduler does no work for models, because four other nodes are
+left for that."""
+SCHEDULER_WORKS: Final = ("auto", "always", "never")
+
+
+def eligible(nodes: Iterable[NodeRecord], scheduler: NodeId, setting: str) -> list[NodeId]:
+    """The present nodes that may hold models, in roster order, the scheduler last. `setting`: one
+    of SCHEDULER_WORKS."""
+    present = [record.node for record in nodes if record.presence == "present"]
+    works = setting == "always" or (setting == "auto" and len(present) < FEW_NODES)
+    workers = [node for node in present if node != scheduler]
+    return [*workers, scheduler] if works and scheduler in present else workers
+
+
+def workers_wanted(wanted: int, workers_min: int, workers_max: int, able: int) -> int:
+    """How many workers a model gets if `able` nodes are eligible: the number that was asked for, or
+    else all, within the model's limits."""
+    count = max(wanted or able, workers_min)
+    return max(1, min(count, workers_max) if workers_max else count)
+
+
+def first_workers(wanted: int, able: list[NodeId], load: Mapping[NodeId, int]) -> tuple[NodeId, ...]:
+    """The workers of a new version. Nodes that hold the fewest models come first. There may be
+    fewer than `wanted`, or none."""
+    return tuple(sorted(able, key=lambda node: load.get(node, 0))[:wanted])
+
+
+def model_load(models: Iterable[ModelRecord]) -> dict[NodeId, int]:
+    """How many models each node is assigned."""
+    load: dict[NodeId, int] = {}
+    for record in models:
+        for worker in record.workers:
+            if worker.state != "failed":
+                load[worker.node] = load.get(worker.node, 0) + 1
+    return load
+
+
+def retry(record: ModelRecord, able: list[NodeId], retried: Collection[NodeId]) -> list[Assign | Unassign]:
+    """Let workers try again to set up a version that has failed, because unfinished jobs need
+    it."""
+    if any(worker.state != "failed" for worker in record.workers):
+        return []
+    nodes = [node for node in able if node in retried] if record.workers else able[:1]
+    why = f"unfinished jobs need version {record.version}, so it is tried again; the last error: "
+    return [Assign(record.model, record.version, node, why + "; ".join(record.failures[-1:])) for node in nodes]
+
+
+def unload(record: ModelRecord, why: str) -> list[Assign | Unassign]:
+    """Let no worker hold this version any more."""
+    return [Unassign(record.model, record.version, worker.node, why) for worker in record.workers]
+
+
+class _Workers(msgspec.Struct):
+    """A model's workers, sorted by what can be done with them."""
+
+    active: list[WorkerRecord]  # eligible, assigned or ready
+    leaving: list[WorkerRecord]  # present, but not eligible any more
+    absent: list[WorkerRecord]
+    failed: list[WorkerRecord]  # eligible, but could not set the model up
+
+
+def changes(
+    record: ModelRecord,
+    able: list[NodeId],
+    present: set[NodeId],
+    load: Mapping[NodeId, int],
+    name: Callable[[NodeId], str],
+    retried: Collection[NodeId] = (),
+    paused: Collection[NodeId] = (),
+    moves_from: NodeId | None = None,
+) -> list[Assign | Unassign]:
+    """The changes to make now to the workers that hold the model, with reasons; [] when all is well
+    or nothing can be done.
+
+    `able`: the eligible nodes (`eligible`). `present`: all present nodes.
+    `load`: the number of models on each node. `name`: returns a node's name, for the reasons.
+    `retried`: workers that failed to set the model up and may try again.
+    `paused`: nodes that get no work. `moves_from`: the first to go if there are too many.
+    """
+    if record.state == "failed":
+        return []
+    workers = _sort(record, able, present, paused)
+    wanted = workers_wanted(record.workers_wanted, record.workers_min, record.workers_max, len(able))
+    known = {worker.node for worker in record.workers if worker.node in present}
+    absent = {worker.node for worker in workers.absent}
+    taken = {*known, *absent, *paused}
+    fresh = [node for node in first_workers(len(able), able, load) if node not in taken]
+    commands: list[Assign | Unassign] = []
+
+    def assign(node: NodeId, why: str) -> None:
+        commands.append(Assign(record.model, record.version, node, why))
+
+    def unassign(worker: WorkerRecord, why: str) -> None:
+        commands.append(Unassign(record.model, record.version, worker.node, why))
+
+    have = len(workers.active)
+    places = workers_wanted(record.workers_wanted, record.workers_min, record.workers_max, len(able) + len(absent))
+    for worker in workers.absent:
+        if have < wanted and fresh:
+            node = fresh.pop(0)
+            assign(node, f"{name(node)} replaces {name(worker.node)}, which is away")
+            unassign(worker, f"it is away, and is replaced by {name(node)}")
+            have += 1
+        elif have >= places or (record.state == "undeployed" and have > 0):
+            unassign(worker, f"it is away, and {have} of {places} workers are there without it")
+    while have < wanted and fresh:
+        node = fresh.pop(0)
+        assign(node, f"{have} of {wanted} workers are there, and {name(node)} has {load.get(node, 0)} models")
+        have += 1
+    for worker in workers.failed:
+        # Only for a deployed model. A model that is yet to be deployed would fail after three
+        # failures, while other workers may just take long to load it.
+        if record.state == "deployed" and have < wanted and worker.node in retried:
+            assign(
+                worker.node,
+                f"it is tried again, because only {have} of {wanted} workers are there; its last error: {worker.error}",
+            )
+            have += 1
+    if have == 0 and not workers.leaving and workers.failed:
+        again = min(workers.failed, key=lambda worker: (worker.since_ms, worker.node))
+        assign(again.node, f"it is tried again, because no other worker is left; its last error: {again.error}")
+    ready = sum(1 for worker in workers.active if worker.state == "ready")
+    works = any(worker.state == "ready" and worker.node not in paused for worker in workers.active)
+    if works and ready >= min(wanted, have):
+        for worker in workers.leaving:
+            unassign(worker, f"{name(worker.node)} is the scheduler now, and {ready} workers are ready without it")
+    if ready == have > wanted:
+        first_to_go = sorted(
+            workers.active, key=lambda one: (one.node not in paused, one.node != moves_from, -load.get(one.node, 0))
+        )
+        for worker in first_to_go[: have - wanted]:
+            unassign(worker, f"{wanted} workers are wanted, and {have - 1} are ready without {name(worker.node)}")
+    return commands
+
+
+def _sort(record: ModelRecord, able: list[NodeId], present: set[NodeId], paused: Collection[NodeId]) -> _Workers:
+    sorted_ = _Workers([], [], [], [])
+    for worker in record.workers:
+        if worker.node not in present:
+            if worker.state != "failed":
+                sorted_.absent.append(worker)
+        elif worker.state == "failed":
+            if worker.node in able and worker.node not in paused:
+                sorted_.failed.append(worker)
+        elif worker.node in able:
+            sorted_.active.append(worker)
+        else:
+            sorted_.leaving.append(worker)
+    return sorted_

@@ -1,0 +1,61 @@
+# idunno/scheduler/core/placement/kept_models.py: which worker keeps which version loaded, with how many
+# processes, as placement.py has decided.
+#
+# Rule 1: This is not in the log. A worker repeats it in each poll, and a scheduler that does not
+#         know the worker yet takes it over.
+# Rule 2: A worker gets no tasks for which it would have to unload what it keeps, as long as another
+#         worker has room for them.
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from idunno.base.ids import NodeId
+from idunno.scheduler.core.common.messages import Kept
+from idunno.scheduler.core.placement.demand import Key
+
+
+class KeptModels:
+    def __init__(self, need: Callable[[Key], int], memory: Callable[[NodeId], int]) -> None:
+        """`need`: returns the bytes of one process. `memory`: returns a worker's bytes for
+        models."""
+        self._need, self._memory = need, memory
+        self._on: dict[NodeId, dict[Key, int]] = {}
+
+    def take_over(self, node: NodeId, kept: Iterable[Kept]) -> None:
+        for one in kept:
+            self.keep(node, (one.model, one.version), one.processes)
+
+    def lost(self, node: NodeId) -> None:
+        self._on.pop(node, None)
+
+    def keep(self, node: NodeId, key: Key, processes: int) -> None:
+        if processes > 0:
+            self._on.setdefault(node, {})[key] = processes
+        elif node in self._on:
+            self._on[node].pop(key, None)
+
+    def hand_over(self, old: Key, new: Key) -> None:
+        """Another version serves now, and will be asked as much."""
+        for kept in self._on.values():
+            if old in kept:
+                kept[new] = max(kept.pop(old), kept.get(new, 0))
+
+    def of(self, node: NodeId) -> list[Kept]:
+        return [Kept(*key, processes) for key, processes in sorted(self._on.get(node, {}).items())]
+
+    def by_version(self) -> dict[Key, dict[NodeId, int]]:
+        found: dict[Key, dict[NodeId, int]] = {}
+        for node, kept in self._on.items():
+            for key, processes in kept.items():
+                found.setdefault(key, {})[node] = processes
+        return found
+
+    def keeps_out(self, node: NodeId, key: Key, holders: Iterable[NodeId]) -> bool:
+        """Whether the worker leaves the version's tasks to others of its `holders`."""
+        return not self._has_room(node, key) and any(self._has_room(other, key) for other in holders)
+
+    def _has_room(self, node: NodeId, key: Key) -> bool:
+        kept = self._on.get(node)
+        if not kept or key in kept:
+            return True
+        return self._need(key) + sum(self._need(one) * count for one, count in kept.items()) <= self._memory(node)

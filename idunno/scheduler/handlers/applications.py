@@ -1,0 +1,143 @@
+# idunno/scheduler/handlers/applications.py: calls about applications, trials, and the settings of
+# models. Any node answers them: nothing here is a choice of the leader.
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from idunno.base.errors import Conflict, NotFound
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import variants
+from idunno.coordinator.state_machine.state.registry import reason_of
+from idunno.scheduler.api.applications import (
+    APPLICATIONS,
+    CONFIGURE,
+    PROMOTE,
+    REMOVE_APPLICATION,
+    SET_APPLICATION,
+    STORED_MODEL,
+    Application,
+    Applications,
+    ByVersion,
+    Changed,
+    ConfigureModel,
+    DeleteApplication,
+    ListApplications,
+    ModelSettings,
+    PromoteVersion,
+    PutApplication,
+    StoredModel,
+    trial_of,
+)
+from idunno.scheduler.api.calls import FileVersion, ModelInfo
+from idunno.scheduler.core.common.application_records import application_of, record_of, thousandths
+from idunno.scheduler.core.common.paging import page
+from idunno.scheduler.handlers.models import check_batch_size
+from idunno.scheduler.state.views import awaited_info
+from idunno.wire.calls import Call, Empty, Registrar, left_s
+
+
+class ApplicationCalls:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    def register(self, registrar: Registrar) -> None:
+        registrar.register(SET_APPLICATION, self.set)
+        registrar.register(REMOVE_APPLICATION, self.remove)
+        registrar.register(APPLICATIONS, self.applications)
+        registrar.register(PROMOTE, self.promote)
+        registrar.register(STORED_MODEL, self.stored)
+        registrar.register(CONFIGURE, self.configure)
+
+    async def set(self, call: Call[PutApplication]) -> Changed:
+        request = call.request
+        record = record_of(request.application)
+        machine = await self._cluster.read(left_s(call))
+        for variant in variants(record):
+            if machine.registry.find(variant.model) is None and not request.missing_models:
+                is_application = machine.applications.find(variant.model) is not None
+                what = "is an application, but a stage asks models" if is_application else "is not deployed"
+                raise NotFound(f"application {record.name}: {variant.model} {what}; see `idunno models`")
+        return await self._propose(c.SetApplication(record, request.only_new), call)
+
+    async def remove(self, call: Call[DeleteApplication]) -> Empty:
+        await self._propose(c.RemoveApplication(call.request.name), call)
+        return Empty()
+
+    async def applications(self, call: Call[ListApplications]) -> Applications:
+        machine, name = await self._cluster.read(left_s(call)), call.request.name
+        names = {name}
+        if not name:
+            names = {record.name for record in machine.applications.each()}
+            names |= {record.model for record in machine.registry.each() if machine.registry.trial(record.model)}
+        found = [one for each in sorted(names) for one in _named(machine, each)][max(0, call.request.skip) :]
+        rows, more = page(msgspec.structs.replace(one, reason=_reason(machine, one)) for one in found)
+        return Applications(rows, more, call.actor.name)
+
+    async def promote(self, call: Call[PromoteVersion]) -> ModelInfo:
+        model = call.request.model
+        await self._propose(c.Promote(model, call.request.percent), call)
+        machine = await self._cluster.read(left_s(call))
+        newest = machine.registry.trial(model) or machine.registry.coming(model) or machine.registry.get(model)
+        return awaited_info(machine, model, newest.version)
+
+    async def stored(self, call: Call[ByVersion]) -> StoredModel:
+        model, version = call.request.model, call.request.version
+        registry = (await self._cluster.read(left_s(call))).registry
+        record = registry.version(model, version or registry.get(model).version)
+        if record is None:
+            raise NotFound(f"model {model[:80]!r} has no version {version}; see `idunno models`")
+        limits = record.workers_min, record.workers_max, sum(worker.state == "ready" for worker in record.workers)
+        return StoredModel(
+            ModelSettings(
+                model, record.version, record.workers_wanted, record.batch_size, record.weight / 1e3, *limits
+            ),
+            record.owner,
+            [FileVersion(file.path, file.name, file.version) for file in record.files],
+            [[(block.block, block.size) for block in file.blocks] for file in record.files],
+        )
+
+    async def configure(self, call: Call[ConfigureModel]) -> Changed:
+        given = call.request.settings
+        batch_size, weight = check_batch_size(given.batch_size), thousandths("the weight", given.weight)
+        limits = given.workers_min, given.workers_max
+        command = c.Configure(given.model, given.version, given.workers, batch_size, weight, *limits)
+        return await self._propose(command, call)
+
+    async def _propose(
+        self, command: c.Command, call: Call[PutApplication | DeleteApplication | PromoteVersion | ConfigureModel]
+    ) -> Changed:
+        if self._cluster.machine.roster.machine_version < c.SINCE[type(command)]:
+            check_raised(await self._cluster.read(left_s(call)))  # nodes of older releases would stop at the command
+        request = call.request.request
+        done, _ = await self._cluster.propose(command, actor=call.actor, request=request, timeout_s=left_s(call))
+        return Changed(done.changed)
+
+
+def check_raised(machine: Machine) -> None:
+    """Raises Conflict."""
+    if (version := machine.roster.machine_version) < c.SINCE[c.SetApplication]:
+        raise Conflict(f"the cluster's machine version {version} has no applications: run `idunno upgrade`")
+
+
+def _named(machine: Machine, name: str) -> Iterator[Application]:
+    if (record := machine.applications.find(name)) is not None:
+        yield application_of(record)
+    if (trial := machine.registry.trial(name)) is not None:
+        tried = trial_of(name, trial.version, trial.percent)
+        yield msgspec.structs.replace(tried, owner=machine.registry.get(name).owner)
+
+
+def _reason(machine: Machine, application: Application) -> str:
+    reasons = []
+    for variant in application.variants():
+        registry = machine.registry
+        record = registry.version(variant.model, variant.version) if variant.version else registry.find(variant.model)
+        if record is None:
+            reasons.append(f"{variant} is not deployed")
+        elif record.state != "deployed":
+            reasons.append(f"{variant} is {record.state}: {reason_of(record)[:200]}")
+    return "; ".join(dict.fromkeys(reasons))

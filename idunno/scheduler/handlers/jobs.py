@@ -1,0 +1,256 @@
+# idunno/scheduler/handlers/jobs.py: calls about jobs.
+#
+# Rule 1: A job belongs to its client. Other users do not see it; admins and readers may look at all
+#         jobs.
+# Rule 2: To look at a job, the beginning of its id is enough. A call that changes a job needs the
+#         whole id, so that a retry is about the same job.
+# Rule 3: Only the leader knows which tasks are at work and what a job waits for, so it is asked for
+#         that. Outputs are read from any machine.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument, NotLeader, PermissionDenied
+from idunno.base.ids import begun_by
+from idunno.coordinator.ports import Cluster, at_leader
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.commands import CancelJob, ForgetJob, SubmitJob, SubmitRequest
+from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
+from idunno.coordinator.state_machine.state.ledger import FINISHED
+from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest
+from idunno.scheduler.api.calls import (
+    CANCEL,
+    FORGET,
+    GET_JOB,
+    JOB_ID_CHARS,
+    JOBS,
+    OUTPUTS,
+    SUBMIT,
+    GetJob,
+    JobInfo,
+    JobRequest,
+    Jobs,
+    ListJobs,
+    OutputInfo,
+    Outputs,
+    Submit,
+    TaskCounts,
+)
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.handlers.models import check_batch_size
+from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.leader.long_polls import Waiters
+from idunno.scheduler.state.views import Work, job_info
+from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, Role, left_s
+
+JOBS_SHOWN: Final = 1_000
+"""In one answer. They take less than 0.5 MiB, and their reasons as much again."""
+REASON_BYTES_MAX: Final = 400
+"""In a list. A single job is shown with its whole reason, which includes what each worker of its
+model says."""
+JOBS_NAMED: Final = 10_000
+"""How many jobs are searched for the beginning of an id: 2 ms. Older jobs are found only by their
+whole ids."""
+JOBS_SLICE: Final = 100
+"""Rows made in one turn of the loop: 1 to 2 ms."""
+OUTPUTS_BYTES_MAX: Final = HEADER_BYTES_MAX - 64 * 1024
+"""The limit for the rows of one answer: about 7,000 tasks. The caller asks for later ones with
+`first`."""
+OUTPUT_ROW_BYTES: Final = 80
+"""A row without its texts: seven keys and five numbers in MessagePack."""
+OUTPUT_ERROR_MAX: Final = 300
+INPUT_BLOCKS_MAX: Final = 2_000
+"""A lease names all blocks of the input. For 16 GiB that makes 200 KiB of lease."""
+GATHER_S: Final = 0.1
+"""A long poll about a running job is answered no sooner than this after the first change, so that a
+thousand completions a second do not cause a thousand answers."""
+
+
+def _in_short(row: JobInfo) -> JobInfo:
+    reason = row.reason.encode()
+    if len(reason) <= REASON_BYTES_MAX:
+        return row
+    return msgspec.structs.replace(row, reason=reason[:REASON_BYTES_MAX].decode(errors="ignore") + " ...")
+
+
+class JobCalls:
+    def __init__(
+        self,
+        cluster: Cluster,
+        config: SchedulerConfig,
+        waiters: Waiters,
+        leading: Callable[[], Leading | None],
+        machine_ms: Callable[[], int],
+    ) -> None:
+        self._cluster, self._config, self._waiters = cluster, config, waiters
+        self._leading, self._machine_ms = leading, machine_ms
+
+    def register(self, registrar: Registrar) -> None:
+        registrar.register(SUBMIT, self.submit)
+        registrar.register(SUBMIT_REQUEST, self.submit_request)
+        registrar.register(GET_JOB, self.get)
+        registrar.register(JOBS, self.jobs)
+        registrar.register(CANCEL, self.cancel)
+        registrar.register(FORGET, self.forget)
+        registrar.register(OUTPUTS, self.outputs)
+
+    async def submit(self, call: Call[Submit]) -> JobInfo:
+        request = call.request
+        check_batch_size(request.batch_size)
+        machine = await self._cluster.read(left_s(call))
+        if machine.ledger.find(request.job) is None:
+            stored = machine.namespace.version(request.input_name, request.input_version)
+            if len(stored.blocks) > INPUT_BLOCKS_MAX:
+                raise InvalidArgument(
+                    f"input {request.input_name} has {stored.size} bytes in {len(stored.blocks)} "
+                    f"blocks, but a job can have at most {INPUT_BLOCKS_MAX}: split it into several"
+                )
+        command = SubmitJob(
+            job=request.job,
+            model=request.model,
+            input_name=request.input_name,
+            input_version=request.input_version,
+            input_kind=request.input_kind,
+            batch_size=request.batch_size,
+        )
+        await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
+        return await self._read(call, request.job)
+
+    async def submit_request(self, call: Call[DurableRequest]) -> JobInfo:
+        request = call.request
+        command = SubmitRequest(request.job, request.name, request.input_version, request.input_kind, request.digest)
+        await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
+        return await self._read(call, request.job)
+
+    async def get(self, call: Call[GetJob]) -> JobInfo:
+        request, actor = call.request, call.actor
+
+        async def here(timeout_s: float) -> JobInfo:
+            return await self._get(request, actor, timeout_s)
+
+        return await at_leader(self._cluster, self._leading() is not None, GET_JOB, call, here)
+
+    async def _get(self, request: GetJob, actor: Actor, timeout_s: float) -> JobInfo:
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + min(request.wait_s, self._config.poll_max_s, timeout_s)
+        machine = await self._cluster.read(timeout_s)
+        while True:
+            leading = self._lead()
+            record = visible(machine, request.job, actor)
+            info = job_info(machine, record, Work(machine, leading.dispatch), self._machine_ms())
+            if request.seen is None or _hard(info) != _hard(request.seen):
+                return info
+            if not await self._waiters.wait(f"job {record.job}", end_s - loop.time()):
+                return info
+            now = machine.ledger.find(record.job)
+            if now is not None and now.state not in FINISHED:
+                await self._waiters.wait(f"end of {record.job}", min(GATHER_S, end_s - loop.time()))
+
+    async def jobs(self, call: Call[ListJobs]) -> Jobs:
+        request, actor = call.request, call.actor
+        if request.all and actor.role is Role.USER:
+            raise PermissionDenied(f"{actor.name} may see only the jobs of {actor.name}; ask an admin for all")
+
+        async def here(timeout_s: float) -> Jobs:
+            machine = await self._cluster.read(timeout_s)
+            newest = machine.ledger.listed(JOBS_SHOWN + 1, None if request.all else actor.name)
+            shown, rows = newest[-JOBS_SHOWN:], list[JobInfo]()
+            for first in range(0, len(shown), JOBS_SLICE):
+                if first:
+                    await asyncio.sleep(0)
+                found = [machine.ledger.find(job) for job in shown[first : first + JOBS_SLICE]]
+                work, now_ms = Work(machine, self._lead().dispatch), self._machine_ms()
+                # Since the earlier rows were made, a job may have been forgotten, and its id may
+                # belong to another client.
+                theirs = [r for r in found if r is not None and (request.all or r.client == actor.name)]
+                rows += [_in_short(job_info(machine, record, work, now_ms)) for record in theirs]
+            return Jobs(rows, more=len(newest) > JOBS_SHOWN)
+
+        return await at_leader(self._cluster, self._leading() is not None, JOBS, call, here)
+
+    async def cancel(self, call: Call[JobRequest]) -> JobInfo:
+        request = call.request
+        await self._cluster.propose(
+            CancelJob(request.job), actor=call.actor, request=request.request, timeout_s=left_s(call)
+        )
+        return await self._read(call, request.job)
+
+    async def forget(self, call: Call[JobRequest]) -> Empty:
+        request = call.request
+        await self._cluster.propose(
+            ForgetJob(request.job), actor=call.actor, request=request.request, timeout_s=left_s(call)
+        )
+        return Empty()
+
+    async def outputs(self, call: Call[JobRequest]) -> Outputs:
+        request = call.request
+        machine = await self._cluster.read(left_s(call))
+        record = visible(machine, request.job, call.actor)
+        ended = machine.ledger.ended(record.job, machine.ledger.task_at(record.job, max(0, request.first)))
+        found: list[OutputInfo] = []
+        left_bytes = OUTPUTS_BYTES_MAX
+        for row in ended:
+            if left_bytes <= 0:
+                return Outputs(self._info(machine, record), found, more=True)
+            output = _output(machine, record.job, row)
+            left_bytes -= OUTPUT_ROW_BYTES + len(output.name) + len(output.error.encode())
+            found.append(output)
+        return Outputs(self._info(machine, record), found)
+
+    async def _read(self, call: Call[Any], job: str) -> JobInfo:
+        machine = await self._cluster.read(left_s(call))
+        return self._info(machine, machine.ledger.job(job))
+
+    def _info(self, machine: Machine, record: JobRecord) -> JobInfo:
+        leading = self._leading()
+        work = Work(machine, leading.dispatch) if leading is not None else None
+        return job_info(machine, record, work, self._machine_ms())
+
+    def _lead(self) -> Leading:
+        leading = self._leading()
+        if leading is None:
+            raise NotLeader("this node is not the scheduler, or no longer")
+        return leading
+
+
+def visible(machine: Machine, job: str, actor: Actor) -> JobRecord:
+    """The job with that id, or the job visible to `actor` whose id begins with `job`.
+
+    Raises NotFound, PermissionDenied for another user's job, InvalidArgument when several ids begin
+    with `job`.
+    """
+    record = machine.ledger.find(job)
+    if record is None:
+        begun = begun_by(job, job_ids(machine, actor), "job") if len(job) < JOB_ID_CHARS else None
+        return machine.ledger.job(begun or job)
+    if actor.role is Role.USER and record.client != actor.name:
+        raise PermissionDenied(f"job {job} belongs to {record.client}; to see your own jobs: `idunno jobs`")
+    return record
+
+
+def job_ids(machine: Machine, actor: Actor) -> list[str]:
+    """The ids of the newest jobs that `actor` may look at, to find one by the beginning of its
+    id."""
+    return machine.ledger.newest(JOBS_NAMED, actor.name if actor.role is Role.USER else None)
+
+
+def _hard(info: JobInfo) -> JobInfo:
+    """The job without the fields that change by themselves or that only the leader knows. A long
+    poll waits until the rest changes."""
+    tasks = TaskCounts(info.tasks.ready + info.tasks.waiting, 0, info.tasks.success, info.tasks.failed)
+    return msgspec.structs.replace(info, tasks=tasks, seconds=0.0, reason="")
+
+
+def _output(machine: Machine, job: str, row: TaskRecord) -> OutputInfo:
+    if row.state == "success":
+        name = row.output.name if row.output is not None else output_name(job, row.task)
+        stored = machine.namespace.find(name)
+        return OutputInfo(row.task, row.first, row.last, name, stored.size if stored else 0, errors=row.errors)
+    error = row.attempts[-1].error if row.attempts else "no reason was given"
+    tried = f"failed {len(row.attempts)} times, the last time with: " if len(row.attempts) > 1 else ""
+    return OutputInfo(row.task, row.first, row.last, error=f"{tried}{error}"[:OUTPUT_ERROR_MAX])

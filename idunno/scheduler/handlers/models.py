@@ -1,0 +1,287 @@
+# idunno/scheduler/handlers/models.py: calls about models. The leader chooses the workers of a deploy.
+# It also lists the models, because only it knows which workers fail. Any node answers the other
+# calls from its machine.
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, NotLeader, Unconfirmed
+from idunno.base.ids import NodeId, check_label
+from idunno.coordinator.ports import Cluster, at_leader
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.commands import (
+    SINCE,
+    Deploy,
+    Promote,
+    Rollback,
+    SetBatchSize,
+    SetLoaded,
+    Undeploy,
+)
+from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord
+from idunno.scheduler.api.calls import (
+    BATCH_SIZE,
+    DEPLOY,
+    GET_MODEL,
+    LOAD,
+    MODELS,
+    ROLLBACK,
+    UNDEPLOY,
+    VERSIONS,
+    BatchSize,
+    ByModel,
+    DeployModel,
+    GetModel,
+    ListModels,
+    LoadModel,
+    ModelInfo,
+    Models,
+    RollbackModel,
+    UndeployModel,
+    Versions,
+)
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.paging import page
+from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX
+from idunno.scheduler.core.placement import holders as model_placement
+from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.leader.long_polls import Waiters
+from idunno.scheduler.state.kinds import check_kind
+from idunno.scheduler.state.views import awaited_info, model_info, versions_that_can_serve
+from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, Role, left_s
+
+WEIGHT_MIN: Final = 0.001
+WEIGHT_MAX: Final = 1000.0
+WORKERS_MAX: Final = 10_000
+MODELS_MAX: Final = 5_000
+"""The limit for deployed models: a worker is told the names of all its models in one answer, about
+105 bytes each."""
+FILES_BYTES_MAX: Final = HEADER_BYTES_MAX - 64 * 1024
+"""The limit for a model's file names and block ids, because a worker is told them in one answer.
+About 12,000 blocks (90 GiB)."""
+
+
+def check_batch_size(batch_size: int) -> int:
+    """Raises InvalidArgument."""
+    if not 0 <= batch_size <= QUERIES_MAX:
+        raise InvalidArgument(
+            f"the batch size is {batch_size}: use 1 to {QUERIES_MAX} queries per task, or 0 to have it chosen"
+        )
+    return batch_size
+
+
+class ModelCalls:
+    def __init__(
+        self,
+        cluster: Cluster,
+        me: NodeId,
+        config: SchedulerConfig,
+        waiters: Waiters,
+        leading: Callable[[], Leading | None],
+    ) -> None:
+        self._cluster, self._me, self._config, self._waiters, self._leading = cluster, me, config, waiters, leading
+
+    def register(self, registrar: Registrar) -> None:
+        registrar.register(DEPLOY, self.deploy)
+        registrar.register(GET_MODEL, self.get)
+        registrar.register(MODELS, self.models)
+        registrar.register(UNDEPLOY, self.undeploy)
+        registrar.register(ROLLBACK, self.rollback)
+        registrar.register(LOAD, self.load)
+        registrar.register(VERSIONS, self.versions)
+        registrar.register(BATCH_SIZE, self.batch_size)
+
+    async def deploy(self, call: Call[DeployModel]) -> ModelInfo:
+        _check(call.request)
+        actor = call.actor
+
+        async def here(timeout_s: float) -> ModelInfo:
+            return await self._deploy(call.request, actor, timeout_s)
+
+        return await at_leader(self._cluster, self._leading() is not None, DEPLOY, call, here)
+
+    async def _deploy(self, request: DeployModel, actor: Actor, timeout_s: float) -> ModelInfo:
+        if self._leading() is None:
+            raise NotLeader("this node is not the scheduler yet")
+        check_kind(request.runtime)
+        machine = self._cluster.machine
+        if request.trial is not None and (version := machine.roster.machine_version) < SINCE[Promote]:
+            raise Conflict(f"the cluster's machine version {version} has no trials: run `idunno upgrade`")
+        files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
+        _check_bounds(machine, request.model, files)
+        command = Deploy(
+            model=request.model,
+            runtime=request.runtime,
+            files=files,
+            workers_wanted=request.workers,
+            batch_size=request.batch_size,
+            weight=round(request.weight * 1000),
+            workers_min=request.workers_min,
+            workers_max=request.workers_max,
+            trial=request.trial,
+            assign=self._first_workers(
+                request.model, request.workers, request.workers_min, request.workers_max, actor.name, request.runtime
+            ),
+        )
+        done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
+        return awaited_info(machine, request.model, done.version)
+
+    def _first_workers(
+        self, model: str, workers: int, workers_min: int, workers_max: int, owner: str, kind: str
+    ) -> tuple[NodeId, ...]:
+        machine = self._cluster.machine
+        leading = self._leading()
+        paused = leading.dispatch.paused if leading is not None else frozenset()
+        able = model_placement.eligible(machine.roster.nodes(), self._me, self._config.scheduler_works)
+        if leading is not None:
+            able = leading.holders.unconfined.able(able, machine.roster, owner, kind)
+        able = [node for node in able if node not in paused]
+        wanted = model_placement.workers_wanted(workers, workers_min, workers_max, len(able))
+        load = model_placement.model_load(record for record in machine.registry.all_versions() if record.model != model)
+        return model_placement.first_workers(wanted, able, load)
+
+    async def rollback(self, call: Call[RollbackModel]) -> ModelInfo:
+        request, actor = call.request, call.actor
+        if not 0 <= request.to < 1 << 63:
+            raise InvalidArgument(f"there is no version {request.to}: versions are 1 and more")
+
+        async def here(timeout_s: float) -> ModelInfo:
+            machine = self._cluster.machine
+            serving, version = machine.registry.get(request.model), machine.roster.machine_version
+            if version < SINCE[Rollback]:  # nodes of older releases would stop at the command
+                raise Conflict(f"the cluster's machine version {version} keeps no earlier models: run `idunno upgrade`")
+            goal = machine.registry.version(request.model, request.to or serving.before) or serving
+            workers = self._first_workers(
+                request.model, goal.workers_wanted, goal.workers_min, goal.workers_max, goal.owner, goal.runtime
+            )
+            command = Rollback(request.model, request.to, workers)
+            done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
+            return awaited_info(machine, request.model, done.version)
+
+        return await at_leader(self._cluster, self._leading() is not None, ROLLBACK, call, here)
+
+    async def load(self, call: Call[LoadModel]) -> ModelInfo:
+        request, actor = call.request, call.actor
+
+        async def here(timeout_s: float) -> ModelInfo:
+            machine = self._cluster.machine
+            record, version = machine.registry.get(request.model), machine.roster.machine_version
+            if version < SINCE[SetLoaded]:  # nodes of older releases would stop at the command
+                raise Conflict(f"the cluster's machine version {version} unloads no models: run `idunno upgrade`")
+            assign: tuple[NodeId, ...] = ()
+            if request.loaded:
+                wanted = record.workers_wanted, record.workers_min, record.workers_max
+                assign = self._first_workers(request.model, *wanted, record.owner, record.runtime)
+            command = SetLoaded(request.model, request.loaded, assign)
+            await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
+            return model_info(machine, machine.registry.get(request.model))
+
+        return await at_leader(self._cluster, self._leading() is not None, LOAD, call, here)
+
+    async def versions(self, call: Call[ByModel]) -> Versions:
+        machine = await self._cluster.read(left_s(call))
+        model = machine.registry.get(call.request.model).model
+        return Versions(versions_that_can_serve(machine, model))
+
+    async def get(self, call: Call[GetModel]) -> ModelInfo:
+        request = call.request
+        machine = await self._cluster.read(left_s(call))
+        end_s = asyncio.get_running_loop().time() + min(request.wait_s, self._config.poll_max_s, left_s(call))
+        while True:
+            if request.seen is None:
+                info = model_info(machine, machine.registry.get(request.model))
+            else:
+                info = awaited_info(machine, request.model, request.seen.version)
+            left = end_s - asyncio.get_running_loop().time()
+            if info != request.seen or not await self._waiters.wait(f"model {request.model}", left):
+                return info
+
+    async def models(self, call: Call[ListModels]) -> Models:
+        after = call.request.after
+
+        def listed(machine: Machine) -> Models:
+            records = (record for record in machine.registry.models() if record.model > after)
+            return Models(*page(self._info(machine, record, call.actor) for record in records))
+
+        async def here(timeout_s: float) -> Models:
+            return listed(await self._cluster.read(timeout_s))
+
+        if call.request.own:
+            return listed(self._cluster.machine)
+        return await at_leader(self._cluster, self._leading() is not None, MODELS, call, here)
+
+    def _info(self, machine: Machine, record: ModelRecord, actor: Actor) -> ModelInfo:
+        """The model with its failing workers, which only the leader knows."""
+        info, leading = model_info(machine, record), self._leading()
+        errors = actor.may(Role.ADMIN)
+        set_aside = leading.set_aside(record.model, errors=errors) if leading is not None else {}
+        if leading is not None:
+            on = {machine.roster.name(node) for node in leading.dispatch.turns.loaded_on(record.model)}
+            workers = [msgspec.structs.replace(one, loaded=True) if one.node in on else one for one in info.workers]
+            info = msgspec.structs.replace(info, workers=workers)
+        if not set_aside:
+            return info
+        reasons = [info.reason] if info.reason else []
+        return msgspec.structs.replace(
+            info,
+            reason="; ".join([*reasons, *(f"{name} {why}" for name, why in set_aside.items())]),
+            workers=[
+                msgspec.structs.replace(worker, error=worker.error or set_aside.get(worker.node, ""))
+                for worker in info.workers
+            ],
+        )
+
+    async def undeploy(self, call: Call[UndeployModel]) -> Empty:
+        command = Undeploy(call.request.model)
+        await self._cluster.propose(command, actor=call.actor, request=call.request.request, timeout_s=left_s(call))
+        return Empty()
+
+    async def batch_size(self, call: Call[BatchSize]) -> ModelInfo:
+        request = call.request
+        command = SetBatchSize(request.model, check_batch_size(request.batch_size))
+        await self._cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
+        try:
+            machine = await self._cluster.read(left_s(call))
+        except IdunnoError as error:
+            raise Unconfirmed(f"the batch size is set; {request.model} cannot be read: {error}") from None
+        return model_info(machine, machine.registry.get(request.model))
+
+
+def _check(request: DeployModel) -> None:
+    """Check what can be checked without the machine. Raises InvalidArgument."""
+    check_label("model", request.model)
+    check_batch_size(request.batch_size)
+    if not (math.isfinite(request.weight) and WEIGHT_MIN <= request.weight <= WEIGHT_MAX):
+        raise InvalidArgument(f"the weight is {request.weight:g}: it must be {WEIGHT_MIN:g} to {WEIGHT_MAX:g}")
+    for what, count in (("workers", request.workers), ("least", request.workers_min), ("most", request.workers_max)):
+        if not 0 <= count <= WORKERS_MAX:
+            raise InvalidArgument(f"{what} workers: {count} must be 0 to {WORKERS_MAX}")
+    if request.workers_max and request.workers_min > request.workers_max:
+        raise InvalidArgument(f"at least {request.workers_min} and at most {request.workers_max} workers is impossible")
+    if not request.request:
+        raise InvalidArgument("a deploy needs a request id, so that a retry does not deploy twice")
+
+
+def _check_bounds(machine: Machine, model: str, files: tuple[ModelFile, ...]) -> None:
+    """Check that workers can be told of the model. Raises InvalidArgument, Exhausted."""
+    if len(msgspec.msgpack.encode(files)) > FILES_BYTES_MAX:
+        blocks, size = sum(len(file.blocks) for file in files), sum(file.size for file in files)
+        raise InvalidArgument(
+            f"model {model} has {size} bytes in {len(files)} files and {blocks} blocks, too many "
+            f"to tell a worker in {FILES_BYTES_MAX} bytes: use fewer files and blocks"
+        )
+    if machine.registry.find(model) is None and sum(1 for _ in machine.registry.each()) >= MODELS_MAX:
+        raise Exhausted(f"{MODELS_MAX} models are deployed, which is the limit: undeploy one first")
+
+
+def _file(machine: Machine, path: str, name: str, version: int) -> ModelFile:
+    try:
+        stored = machine.namespace.version(name, version)
+    except NotFound:
+        raise NotFound(f"the model's file {name} version {version} is not in the file store: put it first") from None
+    return ModelFile(path, name, version, stored.size, stored.blocks)

@@ -1,0 +1,223 @@
+# idunno/scheduler/handlers/stats.py: the operator's questions: rates, times, assignments, and why.
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import chain
+
+from idunno.base.errors import NotFound, NotLeader
+from idunno.base.ids import NodeId, begun_by
+from idunno.base.latency import mean_s, percentile_s, std_s
+from idunno.base.times import iso_time
+from idunno.coordinator.ports import Cluster, at_leader
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import NodeRecord
+from idunno.coordinator.views import paused
+from idunno.scheduler.api.calls import (
+    ASSIGNMENTS,
+    EXPLAIN,
+    JOB_ID_CHARS,
+    RATES,
+    TIMES,
+    Assignments,
+    ByModel,
+    Decision,
+    Explain,
+    Explanation,
+    ListAssignments,
+    ModelRate,
+    Rates,
+    Times,
+    WorkerRow,
+)
+from idunno.scheduler.core.common.paging import page
+from idunno.scheduler.core.common.rates import RateWindow
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.core.dispatch.queues import PLAN
+from idunno.scheduler.handlers.jobs import job_ids, visible
+from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.state.loaded_models import loaded_on, waits_for_memory
+from idunno.scheduler.state.views import Work, coming_says, job_waits_for, model_info, model_waits_for, pause_says
+from idunno.wire.calls import Actor, Call, Empty, Registrar, Role
+
+
+class StatsCalls:
+    def __init__(
+        self,
+        cluster: Cluster,
+        window: RateWindow,
+        clock_ms: Callable[[], int],
+        leading: Callable[[], Leading | None],
+    ) -> None:
+        self._cluster, self._window, self._clock_ms, self._leading = cluster, window, clock_ms, leading
+
+    def register(self, registrar: Registrar) -> None:
+        registrar.register(RATES, self.rates)
+        registrar.register(TIMES, self.times)
+        registrar.register(ASSIGNMENTS, self.assignments)
+        registrar.register(EXPLAIN, self.explain)
+
+    async def rates(self, call: Call[Empty]) -> Rates:
+        async def here(timeout_s: float) -> Rates:
+            machine = await self._cluster.read(timeout_s)
+            leading, now_ms = self._lead(), self._clock_ms()
+            of_jobs, demand = self._window.rates(now_ms), leading.autoscaler.demand
+            of_requests, queued = demand.rates(now_ms), demand.waiting(now_ms)
+            rows = [
+                ModelRate(
+                    model=record.model,
+                    rate=of_jobs.get(record.model, 0.0) + of_requests.get(record.model, 0.0),
+                    queries_done=leading.counts.queries_done(record.model),
+                    workers=sum(1 for worker in model_info(machine, record).workers if worker.state == "ready"),
+                    waiting=machine.ledger.unanswered(record.model) + queued[record.model],
+                )
+                for record in machine.registry.models()
+            ]
+            return Rates(rows, self._spread(machine))
+
+        return await at_leader(self._cluster, self._leading() is not None, RATES, call, here)
+
+    def _spread(self, machine: Machine) -> float:
+        weights = {record.model: record.weight for record in machine.registry.models()}
+        return self._window.spread(weights, self._clock_ms())
+
+    async def times(self, call: Call[ByModel]) -> Times:
+        async def here(timeout_s: float) -> Times:
+            model = (await self._cluster.read(timeout_s)).registry.get(call.request.model).model
+            timing = self._lead().counts.timing(model)
+            return Times(
+                model=model,
+                count=timing.count,
+                mean=mean_s(timing),
+                std=std_s(timing),
+                median=percentile_s(timing, 500),
+                p90=percentile_s(timing, 900),
+                p95=percentile_s(timing, 950),
+                p99=percentile_s(timing, 990),
+            )
+
+        return await at_leader(self._cluster, self._leading() is not None, TIMES, call, here)
+
+    async def assignments(self, call: Call[ListAssignments]) -> Assignments:
+        after = call.request.after
+
+        async def here(timeout_s: float) -> Assignments:
+            machine = await self._cluster.read(timeout_s)
+            leading = self._lead()
+            nodes = sorted((r for r in machine.roster.nodes() if r.name > after), key=lambda record: record.name)
+            return Assignments(*page(self._row(machine, leading, record) for record in nodes))
+
+        return await at_leader(self._cluster, self._leading() is not None, ASSIGNMENTS, call, here)
+
+    def _row(self, machine: Machine, leading: Leading, record: NodeRecord) -> WorkerRow:
+        worker = leading.dispatch.workers.get(record.node)
+        seen = leading.dispatch.turns.seen(record.node)
+        task = since = None
+        if worker is not None and worker.leases:
+            lease = min(worker.leases.values(), key=lambda lease: lease.since_ms)
+            task = f"{lease.head.job}/{'planning' if lease.task == PLAN else lease.task}"
+            now_ms = self._clock_ms()
+            since = iso_time(self._window.machine_ms(now_ms) - (now_ms - lease.since_ms))
+        return WorkerRow(
+            node=record.name,
+            role="scheduler" if record.node == leading.me else "worker",
+            models=sorted(worker.loaded) if worker is not None else [],
+            loaded=loaded_on(leading.dispatch, record.node),
+            memory_used=seen.used if seen is not None else 0,
+            memory=seen.memory if seen is not None else 0,
+            task=task,
+            since=since,
+            state="active" if record.presence == "present" else record.presence,
+            paused=paused(record, machine.now_ms) if record.node in leading.dispatch.paused else "",
+        )
+
+    async def explain(self, call: Call[Explain]) -> Explanation:
+        what, actor = call.request.what, call.actor
+
+        async def here(timeout_s: float) -> Explanation:
+            machine = await self._cluster.read(timeout_s)
+            leading = self._lead()
+            key, waits_for = subject(machine, leading.dispatch, what, actor, self._spread(machine))
+            # Whoever may see a job may see its errors. Those about a node or model may be of
+            # others.
+            errors = actor.may(Role.ADMIN) or machine.ledger.find(key) is not None
+            rows = [
+                Decision(
+                    iso_time(d.at_ms),
+                    " ".join(_name(machine, one) for one in d.about),
+                    f"{d.why}; the error: {d.error}" if errors and d.error else d.why,
+                    d.times,
+                )
+                for d in leading.decisions.about(key)
+            ]
+            return Explanation(what, waits_for, rows)
+
+        return await at_leader(self._cluster, self._leading() is not None, EXPLAIN, call, here)
+
+    def _lead(self) -> Leading:
+        leading = self._leading()
+        if leading is None:
+            raise NotLeader("this node is not the scheduler, or no longer")
+        return leading
+
+
+def _name(machine: Machine, key: str) -> str:
+    """The name if `key` is a node's id. Models and jobs are known by their keys."""
+    return machine.roster.name(NodeId(key))
+
+
+def subject(machine: Machine, dispatch: Dispatch, what: str, actor: Actor, spread: float = 0.0) -> tuple[str, str]:
+    """The key of decisions about a job, model or node, and what it waits for.
+
+    Raises NotFound, PermissionDenied, InvalidArgument when several ids begin with `what`.
+    """
+    if machine.ledger.find(what) is not None:
+        record = visible(machine, what, actor)
+        return what, job_waits_for(machine, record, Work(machine, dispatch)) or (
+            record.reason if record.finished_ms else ""
+        )
+    model = machine.registry.find(what)
+    if model is not None:
+        why = model_waits_for(machine, model, dispatch) or waits_for_memory(dispatch, what, model.version, spread)
+        busy = Work(machine, dispatch).all_busy(what) if machine.ledger.unanswered(what) else ""
+        return what, why or coming_says(machine, model) or busy
+    try:
+        node = machine.roster.resolve(what)
+    except NotFound:
+        nodes = (node.node for node in machine.roster.nodes())
+        begun = begun_by(what, chain(job_ids(machine, actor), nodes), "id") if len(what) < JOB_ID_CHARS else None
+        if begun is not None:
+            return subject(machine, dispatch, begun, actor)
+        raise NotFound(
+            f"there is no job, model or node {what[:80]!r}; see `idunno jobs`, `models`, `members`"
+        ) from None
+    return node.node, node_waits_for(machine, dispatch, node)
+
+
+def node_waits_for(machine: Machine, dispatch: Dispatch, node: NodeRecord) -> str:
+    if node.presence != "present":
+        return f"{node.presence} since {iso_time(node.since_ms)}: {node.reason}"
+    worker = dispatch.workers.get(node.node)
+    if why := pause_says(machine, dispatch, node):
+        left = len(worker.leases) if worker is not None else 0
+        return f"{why}; tasks that it still has: {left}" if left else why
+    states = {
+        model.model: assigned.state
+        for model in machine.registry.models()
+        for assigned in model.workers
+        if assigned.node == node.node
+    }
+    if worker is None:
+        return "it has not asked this scheduler for tasks yet" if states else "no model is assigned to it"
+    loading = sorted(model for model, state in states.items() if state != "failed" and model not in worker.loaded)
+    if loading:
+        return f"loading {', '.join(loading)}"
+    if not worker.leases:
+        aside = [one.model or "any model" for one in dispatch.verdicts.set_aside() if one.node == node.node]
+        if aside:
+            return f"set aside: tasks of {', '.join(aside)} fail on it, so it is only tried again now and then"
+        ready = sum(dispatch.queues.ready_of_model(model) for model in worker.ready)
+        failed = sorted(model for model, state in states.items() if state == "failed")
+        if failed and not ready:
+            return f"idle: it could not set up {', '.join(failed)}, see `idunno explain {failed[0]}`"
+        return f"tasks that it can take next: {ready}" if ready else "idle: there are no tasks for its models"
+    return ""

@@ -1,0 +1,214 @@
+# idunno/scheduler/handlers/workers.py: the calls of workers: polls and reports. Only the leader answers
+# them; otherwise the worker's agent asks another node.
+#
+# Rule 1: A node speaks only for itself: the node named in a request must be the one that sent it.
+# Rule 2: A report is answered when it is in the log. An error that no retry can mend ends the
+#         attempt. So a result that is refused again and again counts as a failure, like that of any
+#         other poisonous task.
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotLeader, PermissionDenied
+from idunno.base.ids import NodeId
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.schema.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker
+from idunno.coordinator.state_machine.state.job_tasks import TASKS_MAX
+from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.scheduler.core.common.messages import (
+    ATTEMPT_FAILED,
+    DEMAND,
+    MODEL_FILES,
+    PLAN_DONE,
+    POLL,
+    TASK_DONE,
+    WORKER_REPORT,
+    AskFiles,
+    AttemptFailed,
+    Demands,
+    ModelFiles,
+    PlanDone,
+    Poll,
+    PollAnswer,
+    TaskDone,
+    WorkerReport,
+)
+from idunno.scheduler.core.dispatch.leases import EndAttempt
+from idunno.scheduler.core.dispatch.queues import PLAN
+from idunno.scheduler.core.dispatch.task_size import Cost, least_queries, task_queries
+from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.state.printed_lines import as_told_to, without_lines
+from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
+
+REFUSED: Final = (InvalidArgument, Conflict, PermissionDenied, NotFound)
+
+
+class WorkerCalls:
+    def __init__(self, cluster: Cluster, leading: Callable[[], Leading | None]) -> None:
+        self._cluster, self._leading = cluster, leading
+
+    def register(self, registrar: Registrar) -> None:
+        registrar.register(POLL, self.poll)
+        registrar.register(MODEL_FILES, self.model_files)
+        registrar.register(PLAN_DONE, self.plan_done)
+        registrar.register(TASK_DONE, self.task_done)
+        registrar.register(ATTEMPT_FAILED, self.attempt_failed)
+        registrar.register(WORKER_REPORT, self.worker_report)
+        registrar.register(DEMAND, self.demand)
+
+    async def poll(self, call: Call[Poll]) -> PollAnswer:
+        leading = self._leader_for(call, call.request.node)
+        return await leading.poll(call.request, call.remaining_s())
+
+    async def model_files(self, call: Call[AskFiles]) -> ModelFiles:
+        """Raises NotFound if this version is gone. The worker learns the present ones with its next
+        poll."""
+        request = call.request
+        self._leader_for(call, request.node)
+        registry = (await self._cluster.read(left_s(call))).registry
+        record = registry.version(request.model, request.version)
+        if record is None:
+            now = registry.get(request.model).version
+            raise NotFound(f"model {request.model} is at version {now} now, not at {request.version}")
+        return ModelFiles(list(record.files))
+
+    async def plan_done(self, call: Call[PlanDone]) -> Empty:
+        request, leading = call.request, self._leader_for(call, call.request.node)
+        machine = self._cluster.machine
+        job = machine.ledger.find(request.job)
+        if job is None or job.state != "planning":
+            return Empty()  # it was reported before, or is not wanted any more
+        timing = machine.registry.timing(job.model)  # of all versions of the model, which may differ
+        cost = Cost(request.query_us or -(-timing.sum_us // max(1, timing.count)), request.call_us)
+        model = machine.registry.find(job.model)
+        given = job.batch_size or (model.batch_size if model is not None else 0)
+        size = task_queries(given, request.queries, cost, leading.dispatch.at_hand(job.model))
+        # A size that was chosen here grows as needed. A given size is kept, or refused with the
+        # numbers.
+        if not job.batch_size:
+            size = max(size, least_queries(request.queries, TASKS_MAX))
+        command = PlanJob(request.job, request.queries, size)
+        if machine.roster.machine_version >= 5:
+            command = msgspec.structs.replace(command, rules=request.rules, note=request.note, call_us=cost.call_us)
+        leading.dispatch.reporting(request.job, PLAN, request.node)
+        try:
+            await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+        except REFUSED as error:
+            await self._cluster.propose(
+                FailAttempt(request.job, PLAN, request.node, len(job.plan_attempts), str(error), fatal=True),
+                actor=call.actor,
+                timeout_s=left_s(call),
+            )
+        finally:
+            self._reported(leading, request.job, PLAN, request.node)
+        return Empty()
+
+    async def task_done(self, call: Call[TaskDone]) -> Empty:
+        request, leading = call.request, self._leader_for(call, call.request.node)
+        command = CompleteTask(
+            job=request.job,
+            task=request.task,
+            node=request.node,
+            put=request.put,
+            size=request.size,
+            blocks=tuple(request.blocks),
+            content=bytes(call.body),
+            done=request.done,
+            errors=request.errors,
+            timing=request.timing,
+        )
+        lease = leading.dispatch.leases.get((request.job, request.task))
+        attempt = lease.attempt if lease is not None and lease.node == request.node and not lease.ended else None
+        leading.dispatch.reporting(request.job, request.task, request.node)
+        try:
+            await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+        except REFUSED as error:
+            goes_on = leading.dispatch.leave(request.job, request.task, request.node)
+            if attempt is not None and not goes_on and self._leading() is leading:
+                why = f"its result was refused: {error}"
+                leading.end_attempt(EndAttempt(request.job, request.task, attempt, request.node, why))
+            raise
+        finally:
+            self._reported(leading, request.job, request.task, request.node)
+        leading.cuts.timed(request.job, request.task, request.timing)
+        return Empty()
+
+    async def attempt_failed(self, call: Call[AttemptFailed]) -> Empty:
+        request, leading = call.request, self._leader_for(call, call.request.node)
+        found = leading.dispatch.deadly.add(request.job, request.task, request.deadly)
+        if found and request.attempt == ATTEMPTS_ALLOWED - 1:
+            return Empty()  # the worker's next poll does not name the task, so it is ready again
+        if not request.fatal and leading.dispatch.leave(request.job, request.task, request.node):
+            return Empty()  # another worker is at the same attempt, too
+        command = FailAttempt(
+            request.job, request.task, request.node, request.attempt, self._error_of(request), fatal=request.fatal
+        )
+        leading.dispatch.reporting(request.job, request.task, request.node)
+        try:
+            await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+        finally:
+            self._reported(leading, request.job, request.task, request.node)
+        return Empty()
+
+    def _error_of(self, failed: AttemptFailed) -> str:
+        """As the job's client may see it."""
+        machine = self._cluster.machine
+        job = machine.ledger.find(failed.job)
+        model = None if job is None else machine.registry.find(job.model)
+        if job is None or model is None:
+            return without_lines(failed.error)
+        return as_told_to(present_actor(machine.roster, job.client), model.owner, failed.error)
+
+    async def worker_report(self, call: Call[WorkerReport]) -> Empty:
+        request = call.request
+        self._leader_for(call, request.node)
+        if self._is_known(request):
+            return Empty()
+        is_final = request.is_final and self._cluster.machine.roster.machine_version >= 5
+        outage_ms = self._outage_ms(request)
+        command = ReportWorker(request.model, request.version, request.node, request.error, outage_ms, is_final)
+        await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+        return Empty()
+
+    async def demand(self, call: Call[Demands]) -> Empty:
+        self._leader_for(call, call.request.node).demand_heard(call.request)
+        return Empty()
+
+    def _outage_ms(self, report: WorkerReport) -> int:
+        """For how long nobody could answer with the version that serves."""
+        machine = self._cluster.machine
+        serving = machine.registry.find(report.model) if report.displaced_ms else None
+        if serving is None or serving.version == report.version or machine.roster.machine_version < 5:
+            return 0
+        holders = {worker.node for worker in serving.workers if worker.state == "ready"}
+        present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
+        return report.displaced_ms if holders & present == {report.node} else 0
+
+    def _is_known(self, report: WorkerReport) -> bool:
+        """Whether the machine says so already. Workers report all their models whenever one of them
+        changes. If every report were written, a thousand models would cost a million entries."""
+        record = self._cluster.machine.registry.version(report.model, report.version)
+        if record is None:
+            return False
+        state = "failed" if report.error else "ready"
+        return any(one.node == report.node and one.state == state for one in record.workers)
+
+    def _leader_for(self, call: Call[Any], node: NodeId) -> Leading:
+        """Raises NotLeader, and PermissionDenied when the sender is not `node`."""
+        if call.actor.role is not Role.NODE or call.actor.name != node:
+            raise PermissionDenied(
+                f"a worker may report only for itself, and {call.actor.name or 'the sender'} is not node {node}"
+            )
+        leading = self._leading()
+        if leading is None:
+            raise NotLeader("this node is not the scheduler: ask the coordinator's leader")
+        return leading
+
+    def _reported(self, leading: Leading, job: str, task: int, node: NodeId) -> None:
+        """The report was written, or its proposal failed. In both cases the ledger decides."""
+        if self._leading() is leading:
+            leading.reported(job, task, node)

@@ -1,0 +1,130 @@
+# idunno/scheduler/leader/autoscaler.py: gathers what core/placement.py goes by, and carries out what it
+# decides.
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from idunno.base.ids import NodeId
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
+from idunno.scheduler.core.placement.demand import Key, RecentDemand, Use
+from idunno.scheduler.core.placement.placement import Change, Keep, Lack, Move, State, Version, Worker, place
+from idunno.scheduler.leader.model_holders import ModelHolders
+
+EVERY_MS: Final = 1_000
+"""As often as there are new figures."""
+
+
+class Autoscaler:
+    def __init__(self, cluster: Cluster, dispatch: Dispatch, holders: ModelHolders, now_ms: Callable[[], int]) -> None:
+        self._cluster, self._dispatch, self._holders, self._now_ms = cluster, dispatch, holders, now_ms
+        self.demand = RecentDemand()
+        self._began_ms = self._due_ms = now_ms()
+        self._changed_ms: dict[Key, int] = {}
+        self._gave_way_ms: dict[Key, dict[NodeId, int]] = {}
+        self._serving: dict[str, int] = {}  # the version of each model
+        self._with_minimum: set[str] = set()
+        for record in cluster.machine.registry.models():
+            self.model_changed(record.model)
+
+    def model_changed(self, model: str) -> None:
+        registry = self._cluster.machine.registry
+        record, before = registry.find(model), self._serving.pop(model, None)
+        self._with_minimum.discard(model)
+        if record is None:
+            return
+        self._serving[model] = record.version
+        if any(one.workers_min for one in registry.versions(model)):
+            self._with_minimum.add(model)
+        if before is not None and before != record.version:
+            self._dispatch.kept.hand_over((model, before), (model, record.version))
+            self._changed_ms[model, record.version] = self._now_ms()
+
+    def tick(self) -> bool:
+        """Returns whether a worker is to keep something else now."""
+        now_ms = self._now_ms()
+        if now_ms < self._due_ms:
+            return False
+        self._due_ms = max(now_ms, self._due_ms + EVERY_MS)
+        changes = place(self._state(now_ms), now_ms)
+        for change in changes:
+            self._carry_out(change, now_ms)
+        return any(isinstance(change, Keep) for change in changes)
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _state(self, now_ms: int) -> State:
+        dispatch, registry = self._dispatch, self._cluster.machine.registry
+        uses, kept = self.demand.uses(now_ms), dispatch.kept.by_version()
+        keys = {*uses, *kept}
+        keys.update((model, self._serving[model]) for model in dispatch.queues.order() if model in self._serving)
+        keys.update((model, one.version) for model in self._with_minimum for one in registry.versions(model))
+        self._changed_ms = {key: at_ms for key, at_ms in self._changed_ms.items() if key in keys}
+        self._gave_way_ms = {key: at_ms for key, at_ms in self._gave_way_ms.items() if key in keys}
+        if not keys:
+            return State({}, [], self._began_ms)
+        workers = {
+            node: Worker(worker.name, worker.slots, seen.memory, seen.models)
+            for node, worker in dispatch.workers.items()
+            if node not in dispatch.paused and (seen := dispatch.turns.seen(node)) is not None
+        }
+        records = {key: registry.version(*key) for key in sorted(keys)}
+        # While a model is on its way to a worker, that one still looks idle, and the old one
+        # shared.
+        is_moving = any(one.state == "assigned" for record in records.values() if record for one in record.workers)
+        eligible = [] if is_moving else [node for node in self._holders.eligible() if node in workers]
+        versions = []
+        for key, record in records.items():
+            if record is not None and self._holders.answers(record):
+                versions.append(self._version(record, workers, eligible, uses.get(key, {}), kept.get(key, {})))
+            elif key in kept:
+                versions.append(Version(key=key, holders=frozenset(), need=0, kept=kept[key]))
+        return State(workers, versions, self._began_ms)
+
+    def _version(
+        self,
+        record: ModelRecord,
+        workers: Mapping[NodeId, Worker],
+        eligible: list[NodeId],
+        use: Mapping[NodeId, Use],
+        kept: Mapping[NodeId, int],
+    ) -> Version:
+        key, turns = (record.model, record.version), self._dispatch.turns
+        serves = self._serving.get(record.model) == record.version
+        queries = self._cluster.machine.ledger.unanswered(record.model) if serves else 0
+        tried = {worker.node for worker in record.workers}
+        return Version(
+            key=key,
+            holders={worker.node for worker in record.workers if worker.state == "ready" and worker.node in workers},
+            need=turns.need(key),
+            load_ms=turns.load_ms(*key) or 0,
+            weight=record.weight / WEIGHT_ONE,
+            least=record.workers_min,
+            work_s=queries * turns.query_us(*key) / 1e6,
+            use=use,
+            kept=kept,
+            changed_ms=self._changed_ms.get(key),
+            gave_way_ms=self._gave_way_ms.get(key, {}),
+            others=set(self._holders.able(record, eligible)) - tried,
+        )
+
+    def _carry_out(self, change: Change, now_ms: int) -> None:
+        dispatch, (model, version) = self._dispatch, change.key
+        if isinstance(change, Lack):
+            dispatch.decisions.record(dispatch.wall_ms, f"{model} v{version}: {change.why}", model)
+            return
+        self._changed_ms[change.key] = now_ms
+        if isinstance(change, Move):
+            self._holders.move(change)
+            return
+        if change.gives_way:
+            self._gave_way_ms.setdefault(change.key, {})[change.node] = now_ms
+        dispatch.kept.keep(change.node, change.key, change.processes)
+        name = self._cluster.machine.roster.name(change.node)
+        what = f"keeps {model} v{version} loaded, processes: {change.processes}"
+        if not change.processes:
+            what = f"may unload {model} v{version}"
+        dispatch.decisions.record(dispatch.wall_ms, f"{name} {what}: {change.why}", model, change.node)

@@ -1,0 +1,411 @@
+# idunno/scheduler/leader/leader.py: the scheduler's work while this node leads, for one term. It is the
+# shell around the pure cores.
+#
+# Rule 1: This file decides nothing; the cores do. It answers polls, proposes commands, and tells
+#         the cores what was applied.
+# Rule 2: The commands to propose are computed anew from the machine at every tick (proposals.py).
+#         So a failed proposal is repeated by itself, and one that became pointless is not.
+# Rule 3: No state survives the term. `stop` answers all polls with NotLeader and cancels all tasks.
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
+from idunno.base.ids import NodeId, Term
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.schema.commands import FailAttempt
+from idunno.coordinator.state_machine.schema.records import JobRecord, may_work
+from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED, FINISHED
+from idunno.membership.core.events import Changed, MemberView
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.decisions import Decisions
+from idunno.scheduler.core.common.messages import Demands, Poll, PollAnswer
+from idunno.scheduler.core.common.presence import Presence
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.core.dispatch.health import was_lost
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Output, Polled
+from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
+from idunno.scheduler.core.dispatch.recall import Recall
+from idunno.scheduler.core.placement.assignments import Assigned, Rank
+from idunno.scheduler.leader.autoscaler import Autoscaler
+from idunno.scheduler.leader.job_cuts import JobCuts
+from idunno.scheduler.leader.ledger_tasks import LedgerReady
+from idunno.scheduler.leader.model_holders import ModelHolders
+from idunno.scheduler.leader.open_polls import OpenPolls
+from idunno.scheduler.leader.proposals import Proposals
+from idunno.scheduler.leader.request_counts import RequestCounts
+
+log = logging.getLogger("idunno.scheduler")
+
+JOBS_A_TURN = 200
+"""Jobs opened in one turn of the loop: about 2 ms."""
+GONE = ("failed", "deleted", "stopped", "left")
+
+
+class Leading:
+    def __init__(
+        self,
+        cluster: Cluster,
+        me: NodeId,
+        term: Term,
+        members: Callable[[], list[MemberView]],
+        config: SchedulerConfig,
+        machine_ms: Callable[[], int],
+    ) -> None:
+        """`machine_ms`: the present machine time, for texts that people read."""
+        self.term, self.me = term, me
+        self._cluster, self._members, self._config, self._machine_ms = cluster, members, config, machine_ms
+        self._loop = asyncio.get_running_loop()
+        self.decisions = Decisions()
+        self._ready = LedgerReady(cluster)
+        self.dispatch = Dispatch(self._now(), self._may_hold_tasks(), self.decisions, self._ready)
+        self._presence = Presence(me)
+        self._ends: dict[tuple[str, int, int], EndAttempt] = {}
+        # Jobs of older terms that the dispatcher does not know yet, with their place in the order.
+        # The oldest is last.
+        self._unopened: dict[str, int] = {}
+        self._order = 0
+        self._recall = Recall(self.dispatch.health)
+        self._timer: asyncio.TimerHandle | None = None
+        self._soon: asyncio.Handle | None = None
+        self._again_ms = 0  # when `_look` is called for a worker that may load another model then
+        # What the next turn of the loop must check. `_look` does it once for all changes of this
+        # turn.
+        self._rejudge = self._retell = True
+        self.assigned = Assigned(cluster.machine.registry.all_versions(), self._rank)
+        self.proposals = Proposals(cluster, me, self.decisions, machine_ms, timeout_s=config.propose_s)
+        self.holders = ModelHolders(
+            cluster, me, config, self.dispatch, self.assigned, self.proposals, now_ms=self._now, again=self._soon_again
+        )
+        self.autoscaler = Autoscaler(cluster, self.dispatch, self.holders, self._now)
+        self.counts = RequestCounts(cluster, self.proposals)
+        self.cuts = JobCuts(cluster, self.dispatch, self.proposals)
+        self._polls = OpenPolls(cluster, term, self.dispatch, self.assigned)
+        self._present = {record.node: (record.presence, record.boot) for record in cluster.machine.roster.nodes()}
+        self._stopped = False
+
+    # -- life --------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        machine = self._cluster.machine
+        for record in machine.registry.models():
+            self.dispatch.queues.set_weight(record.model, record.weight)
+            self.dispatch.health.model_changed(record.model, record.version)
+        jobs = [record.job for record in machine.ledger.unfinished()]
+        self._order = len(jobs)
+        self._unopened = dict(zip(reversed(jobs), range(len(jobs), 0, -1), strict=True))
+        log.info(
+            "scheduler began",
+            extra={"term": self.term, "jobs": len(jobs), "awaited": len(self.dispatch.awaited)},
+        )
+        self._tick()
+
+    async def stop(self) -> None:
+        if self._stopped:
+            return
+        self._stopped = True
+        for handle in (self._timer, self._soon):
+            if handle is not None:
+                handle.cancel()
+        self._polls.close()
+        await self.proposals.stop()
+        log.info("scheduler ended", extra={"term": self.term})
+
+    # -- what is heard -----------------------------------------------------------------------------
+
+    def model_changed(self, model: str) -> None:
+        record = self._cluster.machine.registry.find(model)
+        self.dispatch.health.model_changed(model, record.version if record is not None else None)
+        if record is not None:
+            self.dispatch.queues.set_weight(model, record.weight)
+        else:
+            self.dispatch.queues.drop_model(model)
+            self.dispatch.turns.model_gone(model)
+            self.counts.model_gone(model)
+        self.assigned.changed(model, self._cluster.machine.registry.versions(model))
+        self.holders.model_changed(model)
+        self.autoscaler.model_changed(model)
+        self._retell = True
+        self._soon_again()
+
+    def roster_changed(self) -> None:
+        now = {record.node: (record.presence, record.boot) for record in self._cluster.machine.roster.nodes()}
+        for node in self._present.keys() - now.keys():
+            self._lost(node, f"worker {self._name(node)} left the cluster")
+            self.dispatch.health.left(node)
+        for node, (presence, boot) in now.items():
+            worker = self.dispatch.workers.get(node)
+            if presence != "present" and self._present.get(node, ("", 0))[0] == "present":
+                self._lost(node, f"worker {self._name(node)} is {presence}")
+            elif worker is not None and worker.boot < boot:
+                self._lost(node, f"worker {worker.name} was restarted")
+        self._present = now
+        self._look_at_pauses()
+        self.holders.look_at_all()
+        self._rejudge = True
+        self._soon_again()
+
+    def member_changed(self, changed: Changed) -> None:
+        """Take in what membership says. The leases of a lost worker come back before the roster
+        shows the loss."""
+        if changed.member.state in GONE:
+            self._lost(changed.member.node, f"worker {changed.member.name} is {changed.member.state}: {changed.reason}")
+        self._rejudge = True
+        self._soon_again()
+
+    def look_at_members(self) -> None:
+        self._rejudge = True
+        self._soon_again()
+
+    def demand_heard(self, told: Demands) -> None:
+        self.autoscaler.demand.heard(told.node, told.demands, self._now())
+        self.counts.heard(told.demands)
+
+    def job_changed(self, job: str, task: int | None = None) -> None:
+        """`task`: the task of which an attempt ended. A completion is also reported to
+        `task_completed`."""
+        record, known = self._cluster.machine.ledger.find(job), self.dispatch.queues.head(job)
+        if record is not None and record.digest:
+            return  # a durable request gets no lease
+        if record is not None and task is not None:
+            self._judge_failure(record, task)
+        if record is None or record.state in FINISHED:
+            versions = self._cluster.machine.registry.versions(record.model) if record is not None else ()
+            if record is not None and (len(versions) > 1 or any(one.unloaded_by for one in versions)):
+                self.holders.look_at(record.model)  # it may have been the last job of its version
+            self._unopened.pop(job, None)
+            self.dispatch.deadly.drop(job)
+            self.cuts.job_ended(job)
+            self._carry_out(self.dispatch.close(job))
+        elif job in self._unopened:
+            pass  # the dispatcher reads the ledger when it opens the job
+        elif known is None or (record.state == "running" and not known.planned):
+            self._carry_out(self.dispatch.completed(job, PLAN, self._now()))
+            self._order += 1
+            self._open(record, known.order if known is not None else self._order, old=False)
+        elif task is not None:
+            self.sync_task(job, task)
+        elif len(record.cuts) != len(known.cuts):
+            self._carry_out(self.dispatch.cut(job, record.cuts))
+        self._soon_again()
+
+    def _judge_failure(self, record: JobRecord, task: int) -> None:
+        attempts = (
+            record.plan_attempts if task == PLAN else self._cluster.machine.ledger.task(record.job, task).attempts
+        )
+        if was_lost(attempts[-1]):
+            return
+        if len(attempts) < ATTEMPTS_ALLOWED and self._ready.attempts(record.job, task) < 0:
+            return  # the task ended with this attempt: no worker can read the input
+        self._stamp()
+        self.dispatch.verdicts.judge(record.model, record.job, task, None, attempts[-1].error, self._now())
+
+    def task_completed(self, job: str, task: int, node: NodeId, errors: int) -> None:
+        """`node` has answered the task, `errors` of its queries with an error."""
+        self._stamp()
+        if not errors:
+            self.dispatch.deadly.drop(job, task)
+        self.dispatch.verdicts.judge(self._cluster.machine.ledger.job(job).model, job, task, node, "", self._now())
+        self.dispatch.deadly.drop(job, task)
+        self._carry_out(self.dispatch.completed(job, task, self._now()))
+
+    def sync_task(self, job: str, task: int) -> None:
+        """Tell the dispatcher the ledger's state of a task after a worker's report about it."""
+        record = self._cluster.machine.ledger.find(job)
+        if record is None or record.state in FINISHED:
+            self._carry_out(self.dispatch.close(job))
+            return
+        attempts = self._ready.attempts(job, task)
+        if attempts >= 0:
+            self._carry_out(self.dispatch.ended(job, task, attempts, again=True))
+        elif task != PLAN and record.state == "running":
+            found = self._cluster.machine.ledger.task(job, task)
+            if found.state == "success":
+                self._carry_out(self.dispatch.completed(job, task, self._now()))
+            else:
+                self._carry_out(self.dispatch.ended(job, task, len(found.attempts), again=False))
+        self._soon_again()
+
+    def reported(self, job: str, task: int, node: NodeId) -> None:
+        """A worker's report about the task was written, or its proposal failed. In both cases the
+        ledger decides."""
+        self.sync_task(job, task)
+        self._carry_out(self.dispatch.reported(job, task, node))
+
+    def set_aside(self, model: str | None = None, *, errors: bool) -> dict[str, str]:
+        """The workers that get no tasks of the model (None: of any one model), by name, with the
+        reasons. Only admins may see the `errors`, which may hold another user's data."""
+        told: dict[str, list[str]] = {}
+        for one in self.dispatch.verdicts.set_aside(model):
+            error = f"; the last error: {one.error}" if errors else ""
+            told.setdefault(self._name(one.node), []).append(f"{one.why(self._now())}{error}")
+        return {name: "; ".join(reasons) for name, reasons in told.items()}
+
+    def end_attempt(self, end: EndAttempt) -> None:
+        """Write that the attempt ended without a result. Try until the entry is written or no
+        longer needed."""
+        self._ends[end.job, end.task, end.attempt] = end
+        self.proposals.begin(("end", end.job, end.task, end.attempt), self._end(end))
+
+    # -- polls -------------------------------------------------------------------------------------
+
+    async def poll(self, request: Poll, remaining_s: float) -> PollAnswer:
+        """Raises NotLeader when the term ends meanwhile, Conflict for a process that was replaced,
+        NotFound."""
+        record = self._cluster.machine.roster.node(request.node)
+        if self.holders.unconfined.heard(request.node, request.unconfined):
+            self.holders.look_at_all()
+        # The poll is open before the core is called, because the core's outputs may answer this
+        # very poll.
+        with self._polls.opened(request) as poll:
+            self._stamp()
+            for item in request.held:
+                self._open_old(item.job)
+            polled = Polled(
+                request.node,
+                record.name,
+                request.boot,
+                record.slots,
+                request.free,
+                tuple(request.ready),
+                tuple(request.held),
+                tuple(request.loaded) if request.loaded is not None else None,
+                request.memory,
+                request.room,
+                tuple(request.kept),
+                request.has_spare,
+            )
+            self._carry_out(self.dispatch.poll(polled, self._now()))
+            return await self._polls.answer(poll, min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2))
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _now(self) -> int:
+        return int(self._loop.time() * 1000)
+
+    def _stamp(self) -> None:
+        self.dispatch.wall_ms = self._machine_ms()
+
+    def _rank(self, node: NodeId, model: str, version: int) -> Rank:
+        worker = self.dispatch.workers.get(node)
+        lacks_room = not self.dispatch.turns.has_room(node, model, version)
+        return Rank(worker is None, lacks_room, len(worker.leases) if worker is not None else 0)
+
+    def _name(self, node: NodeId) -> str:
+        return self._cluster.machine.roster.name(node)
+
+    def _open_old(self, job: str) -> None:
+        """Open a job of an older term, if the dispatcher does not know it yet."""
+        order = self._unopened.pop(job, None)
+        if order is not None:
+            self._open(self._cluster.machine.ledger.job(job), order, old=True)
+
+    def _open_some(self) -> None:
+        """Open jobs of older terms, many of them over several turns. This waits until the
+        dispatcher has recovered, because it hands out none of their tasks before."""
+        if self.dispatch.recovering:
+            return
+        for _ in range(min(JOBS_A_TURN, len(self._unopened))):
+            job, order = self._unopened.popitem()
+            self._open(self._cluster.machine.ledger.job(job), order, old=True)
+
+    def _open(self, record: JobRecord, order: int, *, old: bool) -> None:
+        if old and record.state == "running":
+            self._recall.job(self._cluster.machine.ledger, record, self._now())
+        queries, planned = self._cluster.machine.ledger.task_queries(record.job) or 1, record.state == "running"
+        head = JobHead(
+            record.job, record.model, record.client, order, queries, record.model_version, planned, record.cuts
+        )
+        self.dispatch.open(head, old=old)
+
+    def _may_hold_tasks(self) -> set[NodeId]:
+        """The nodes that may still work on tasks from an earlier leader: all workers of models,
+        except those that are gone."""
+        machine = self._cluster.machine
+        gone = {member.node for member in self._members() if member.state in GONE}
+        workers = {w.node for record in machine.registry.all_versions() for w in record.workers if w.state == "ready"}
+        present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
+        return (workers & present) - gone
+
+    def _lost(self, node: NodeId, why: str) -> None:
+        self._stamp()
+        self._carry_out(self.dispatch.lost(node, why))
+        self._carry_out(self.dispatch.not_awaited(node, self._now()))
+
+    def _carry_out(self, outputs: list[Output]) -> None:
+        for output in outputs:
+            if isinstance(output, EndAttempt):
+                log.warning(
+                    "task given back",
+                    extra={"job": output.job, "task": output.task, "node": output.node, "reason": output.error},
+                )
+                self.end_attempt(output)
+            else:
+                self._polls.give(output)
+        if self._unopened and not self.dispatch.recovering:
+            self._soon_again()
+        again_ms = self.dispatch.turns.again_ms
+        if again_ms is not None and again_ms != self._again_ms and not self._stopped:
+            self._again_ms = again_ms
+            self._loop.call_at(again_ms / 1000, self._soon_again)
+
+    # -- periodic work -----------------------------------------------------------------------------
+
+    def _soon_again(self) -> None:
+        """Call `_look` once in the next turn of the loop, however much changed in this one."""
+        if self._soon is None and not self._stopped:
+            self._soon = self._loop.call_soon(self._look)
+
+    def _tick(self) -> None:
+        if self._stopped:
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_later(self._config.tick_s, self._tick)
+        self._stamp()
+        self._look_at_pauses()  # one may have ended
+        self._carry_out(self.dispatch.tick(self._now()))
+        for key, end in list(self._ends.items()):
+            self.proposals.begin(("end", *key), self._end(end))
+        self.holders.tick()
+        self.counts.tick(self._now())
+        self._retell |= self.autoscaler.tick()
+        self._rejudge = True
+        self._look()
+
+    def _look(self) -> None:
+        self._soon = None
+        self._stamp()
+        self._open_some()
+        self._carry_out(self.dispatch.wake(self._now()))
+        if self._retell:
+            self._retell = False
+            self._polls.tell_news()
+        if self._rejudge:
+            self._rejudge = False
+            self._write_presence()
+        self.holders.arrange()
+
+    def _look_at_pauses(self) -> None:
+        now_ms, machine = self._machine_ms(), self._cluster.machine
+        paused = frozenset(record.node for record in machine.roster.nodes() if not may_work(record, now_ms))
+        if paused != self.dispatch.paused:
+            self.dispatch.pause(paused)
+            self.holders.look_at_all()
+
+    def _write_presence(self) -> None:
+        roster = self._cluster.machine.roster.nodes()
+        for command in self._presence.decide(roster, self._members(), self._now()):
+            self.proposals.begin(("presence", command.node), self.proposals.decided(command))
+
+    async def _end(self, end: EndAttempt) -> bool:
+        command = FailAttempt(end.job, end.task, end.node, end.attempt, end.error)
+        try:
+            await self.proposals.write(command)
+        except (NotFound, InvalidArgument, PermissionDenied) as error:  # it will never be written
+            log.warning("end of attempt refused", extra={"job": end.job, "task": end.task, "error": str(error)})
+        self._ends.pop((end.job, end.task, end.attempt), None)
+        self.sync_task(end.job, end.task)
+        return False

@@ -1,0 +1,145 @@
+# idunno/scheduler/leader/model_holders.py: keeps the log's word on which workers hold which version true.
+# It is the shell around core/model_placement.py.
+#
+# Rule 1: A model is looked at when it or the roster has changed, or when a proposal about it has
+#         ended: at once if that changed something, otherwise at the next tick.
+# Rule 2: Only a few models are looked at in one turn of the loop, because there may be a thousand
+#         models and a hundred nodes.
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from idunno.base.ids import NodeId
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
+from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.core.placement import holders as model_placement
+from idunno.scheduler.core.placement.assignments import Assigned
+from idunno.scheduler.core.placement.failed_setups import FailedSetups
+from idunno.scheduler.core.placement.placement import Move
+from idunno.scheduler.leader.proposals import Proposals
+from idunno.scheduler.state.unconfined import Unconfined
+
+MODELS_A_TURN: Final = 20
+"""About 2 ms with 100 nodes."""
+
+
+class ModelHolders:
+    """`again`: has `arrange` called in the next turn of the loop."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        me: NodeId,
+        config: SchedulerConfig,
+        dispatch: Dispatch,
+        assigned: Assigned,
+        proposals: Proposals,
+        *,
+        now_ms: Callable[[], int],
+        again: Callable[[], None],
+    ) -> None:
+        self._cluster, self._me, self._config = cluster, me, config
+        self._dispatch, self._assigned, self._proposals = dispatch, assigned, proposals
+        self._now_ms, self._again = now_ms, again
+        self._failed_setups, self.unconfined = FailedSetups(), Unconfined()
+        # Workers that may try again to set up a version that they failed to set up.
+        self._may_retry: dict[tuple[str, int], set[NodeId]] = {}
+        self._moves_from: dict[tuple[str, int], NodeId] = {}  # the worker that each version last left
+        self.due: dict[str, None] = {}  # the models to look at now
+        self.later: set[str] = set()  # and at the next tick
+        for record in cluster.machine.registry.models():
+            self.model_changed(record.model)
+
+    def model_changed(self, model: str) -> None:
+        versions = self._cluster.machine.registry.versions(model)
+        self._failed_setups.changed(model, versions, self._now_ms())
+        held = {(one.version, worker.node) for one in versions for worker in one.workers}
+        self._moves_from = {
+            key: node for key, node in self._moves_from.items() if key[0] != model or (key[1], node) in held
+        }
+        self.look_at(model)
+
+    def look_at(self, model: str) -> None:
+        self.due[model] = None
+
+    def look_at_all(self) -> None:
+        # Models that already wait keep their place. If the roster changes all the time, the last
+        # models by name would otherwise never get a turn.
+        self.due.update(dict.fromkeys(record.model for record in self._cluster.machine.registry.models()))
+
+    def tick(self) -> None:
+        self._may_retry = self._failed_setups.due(self._now_ms())
+        self.due.update(dict.fromkeys(sorted(self.later | {model for model, _ in self._may_retry})))
+        self.later.clear()
+
+    def move(self, move: Move) -> None:
+        """The version gets one worker too many, and loses the old one when the new one is ready."""
+        self._moves_from[move.key] = move.source
+        self._propose(Assign(*move.key, move.node, move.why))
+
+    def eligible(self) -> list[NodeId]:
+        return model_placement.eligible(self._cluster.machine.roster.nodes(), self._me, self._config.scheduler_works)
+
+    def able(self, record: ModelRecord, eligible: list[NodeId]) -> list[NodeId]:
+        """Those of the eligible nodes that may hold this version."""
+        return self.unconfined.able(eligible, self._cluster.machine.roster, record.owner, record.runtime)
+
+    def answers(self, record: ModelRecord) -> bool:
+        """Whether requests go to this version."""
+        machine = self._cluster.machine
+        asked = machine.registry.get(record.model).version, *machine.asked_versions(record.model)
+        return record.version in asked and not record.unloaded_by
+
+    def arrange(self) -> None:
+        """Propose what is to change about the workers of the next few models that are due."""
+        if not self.due:
+            return
+        machine = self._cluster.machine
+        present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
+        eligible, load = self.eligible(), self._assigned.load()
+        busy = {subject[1] for subject in self._proposals.under_way if subject[0] == "deploy"}
+        for model in list(islice(self.due, MODELS_A_TURN)):
+            del self.due[model]
+            if model in busy:
+                continue  # decide again when the proposal that is under way has ended
+            for record in machine.registry.versions(model):
+                for command in self._changes(record, self.able(record, eligible), present, load):
+                    self._propose(command)
+        if self.due:
+            self._again()
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _changes(
+        self, record: ModelRecord, able: list[NodeId], present: set[NodeId], load: Mapping[NodeId, int]
+    ) -> list[Assign | Unassign]:
+        """What to change now about the workers that hold this version."""
+        model, version = record.model, record.version
+        machine, paused = self._cluster.machine, self._dispatch.paused
+        coming, retried = machine.registry.coming(model), self._may_retry.pop((model, version), set())
+        if not self.answers(record) and (coming is None or version != coming.version):
+            if not machine.ledger.needs(model, version):
+                serving = machine.registry.get(model).version
+                why = f"{record.unloaded_by} has unloaded it" if record.unloaded_by else f"version {serving} serves"
+                return model_placement.unload(record, f"{why}, and no job needs version {version}")
+            if record.state == "failed":
+                return model_placement.retry(record, [node for node in able if node not in paused], retried)
+        source = self._moves_from.get((model, version))
+        return model_placement.changes(record, able, present, load, machine.roster.name, retried, paused, source)
+
+    def _propose(self, command: Assign | Unassign) -> None:
+        subject = "deploy", command.model, command.version, command.node
+        self._proposals.begin(subject, self._proposals.decided(command), partial(self._proposed, command.model))
+
+    def _proposed(self, model: str, changed: bool) -> None:
+        if changed:
+            self.look_at(model)
+            self._again()
+        else:
+            self.later.add(model)

@@ -1,0 +1,151 @@
+# idunno/scheduler/leader/open_polls.py: the polls of workers that wait at the scheduler, and their
+# answers.
+#
+# Rule 1: A node has one open poll. An older one came over a broken connection or from an older
+#         process.
+# Rule 2: A poll is answered as soon as the worker is to hold or keep other models than it knows.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import NotLeader
+from idunno.base.ids import NodeId, Term
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.state.ledger import FINISHED
+from idunno.models.signature import RULES
+from idunno.scheduler.core.common.messages import Lease as LeaseMessage
+from idunno.scheduler.core.common.messages import Poll, PollAnswer
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.core.dispatch.leases import Answer, Lease
+from idunno.scheduler.core.dispatch.queues import PLAN
+from idunno.scheduler.core.placement.assignments import Assigned
+from idunno.wire.calls import HEADER_BYTES_MAX
+
+ANSWER_BYTES_MAX: Final = HEADER_BYTES_MAX - 64 * 1024
+"""The limit for a poll's leases and assignments: a lease names up to 2,000 blocks, and a worker
+with many slots asks for many leases."""
+
+
+class OpenPoll(msgspec.Struct, frozen=True):
+    request: Poll
+    future: asyncio.Future[Answer]
+
+
+class OpenPolls:
+    def __init__(self, cluster: Cluster, term: Term, dispatch: Dispatch, assigned: Assigned) -> None:
+        self._cluster, self._term, self._dispatch, self._assigned = cluster, term, dispatch, assigned
+        self._open: dict[NodeId, OpenPoll] = {}
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    @contextmanager
+    def opened(self, request: Poll) -> Iterator[OpenPoll]:
+        self._cut_short(request.node)
+        poll = self._open[request.node] = OpenPoll(request, asyncio.get_running_loop().create_future())
+        try:
+            yield poll
+        finally:
+            if self._open.get(request.node) is poll:
+                del self._open[request.node]
+                self._dispatch.poll_over(request.node)
+
+    async def answer(self, poll: OpenPoll, limit_s: float) -> PollAnswer:
+        """Wait at most so long until there is something to say. Raises NotLeader."""
+        answer = Answer(poll.request.node)
+        if poll.future.done():
+            answer = poll.future.result()
+        elif not self._has_news(poll.request):
+            try:
+                async with asyncio.timeout(max(0.0, limit_s)):
+                    answer = await poll.future
+            except TimeoutError:
+                # The timeout and the answer may come in the same turn of the loop. An answer with
+                # leases must not get lost.
+                if poll.future.done() and not poll.future.cancelled():
+                    answer = poll.future.result()
+        return self._answer(poll.request, answer)
+
+    def give(self, answer: Answer) -> None:
+        """The dispatcher has this for a worker."""
+        poll = self._open.pop(answer.node, None)
+        if poll is not None and not poll.future.done():
+            poll.future.set_result(answer)
+
+    def tell_news(self) -> None:
+        for node, poll in list(self._open.items()):
+            if not poll.future.done() and self._has_news(poll.request):
+                self._cut_short(node)
+
+    def close(self) -> None:
+        for poll in self._open.values():
+            if not poll.future.done():
+                poll.future.set_exception(NotLeader("this node is not the leader any more"))
+        self._open.clear()
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _has_news(self, request: Poll) -> bool:
+        mark, _ = self._assigned.of(request.node)
+        return mark != request.assignments_seen or self._dispatch.kept.of(request.node) != request.kept
+
+    def _cut_short(self, node: NodeId) -> None:
+        poll = self._open.pop(node, None)
+        if poll is not None and not poll.future.done():
+            self._dispatch.poll_over(node)
+            poll.future.set_result(Answer(node))
+
+    def _answer(self, request: Poll, answer: Answer) -> PollAnswer:
+        mark, assignments = self._assigned.of(request.node)
+        told = assignments if mark != request.assignments_seen else None
+        # A worker that was just lost keeps what it has, which its next poll tells again.
+        keep = self._dispatch.kept.of(request.node) if request.node in self._dispatch.workers else request.kept
+        left_bytes = ANSWER_BYTES_MAX - len(msgspec.msgpack.encode((told, keep)))
+        leases: list[LeaseMessage] = []
+        for lease, version in answer.leases:
+            message = self._message(lease, version)
+            if message is None:
+                continue
+            left_bytes -= len(msgspec.msgpack.encode(message))
+            if left_bytes < 0 and leases:
+                # The worker's next poll does not name the other leases, so it gets them again, as
+                # after a lost answer.
+                break
+            leases.append(message)
+        return PollAnswer(
+            term=self._term, leases=leases, assignments_mark=mark, assignments=told, drop=list(answer.drop), keep=keep
+        )
+
+    def _message(self, lease: Lease, version: int) -> LeaseMessage | None:
+        """The lease as the worker needs it, or None when its job has just ended."""
+        machine = self._cluster.machine
+        record = machine.ledger.find(lease.head.job)
+        if record is None or record.state in FINISHED:
+            return None
+        first = last = 0
+        if lease.task != PLAN:
+            task = machine.ledger.task(record.job, lease.task)
+            first, last = task.first, task.last
+        elif machine.roster.machine_version >= 5:
+            record = msgspec.structs.replace(record, rules=RULES)
+        return LeaseMessage(
+            job=record.job,
+            task=lease.task,
+            attempt=lease.attempt,
+            model=record.model,
+            model_version=version,
+            first=first,
+            last=last,
+            input_kind=record.input_kind,
+            input_size=record.input_size,
+            input_blocks=list(record.input_blocks),
+            input_name=record.input_name,
+            input_version=record.input_version,
+            rules=record.rules,
+            deadly=self._dispatch.deadly.of(record.job, lease.task),
+        )

@@ -1,0 +1,82 @@
+# idunno/scheduler/leader/proposals.py: the scheduler's own commands on their way into the log.
+#
+# Rule 1: Only one proposal about the same thing is under way at a time.
+# Rule 2: One that fails is logged and not repeated here: the next tick decides anew.
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Hashable, KeysView
+from typing import Any, TypeAlias
+
+from idunno.base.errors import IdunnoError
+from idunno.base.ids import NodeId
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.schema.commands import Assign, Command, SetPresence, Unassign
+from idunno.scheduler.core.common.decisions import Decisions
+from idunno.wire.calls import Actor, Role
+
+log = logging.getLogger("idunno.scheduler")
+
+Subject: TypeAlias = tuple[Hashable, ...]
+
+
+class Proposals:
+    def __init__(
+        self, cluster: Cluster, me: NodeId, decisions: Decisions, machine_ms: Callable[[], int], *, timeout_s: float
+    ) -> None:
+        self._cluster, self._decisions, self._machine_ms, self._timeout_s = cluster, decisions, machine_ms, timeout_s
+        self._actor = Actor(me, Role.NODE)
+        self._tasks: dict[Subject, asyncio.Task[bool]] = {}
+        self._stopped = False
+
+    @property
+    def under_way(self) -> KeysView[Subject]:
+        return self._tasks.keys()
+
+    def begin(
+        self, subject: Subject, work: Coroutine[Any, Any, bool], ended: Callable[[bool], None] = lambda changed: None
+    ) -> None:
+        """Run `work` unless some is under way about the same subject. `ended` hears whether it has
+        changed anything."""
+        if subject in self._tasks or self._stopped:
+            work.close()
+            return
+
+        def over(task: asyncio.Task[bool]) -> None:
+            del self._tasks[subject]
+            if task.cancelled():
+                return
+            error = task.exception()
+            if isinstance(error, IdunnoError):
+                fields = {"what": str(subject), "error": str(error), "code": error.code}
+                log.warning("scheduler's command failed", extra=fields)
+            elif error is not None:
+                log.error("scheduler's command failed by a bug", extra={"what": str(subject)}, exc_info=error)
+            ended(error is None and task.result())
+
+        self._tasks[subject] = asyncio.create_task(work)
+        self._tasks[subject].add_done_callback(over)
+
+    async def write(self, command: Command) -> Any:
+        """Returns the command's result."""
+        result, _ = await self._cluster.propose(command, actor=self._actor, timeout_s=self._timeout_s)
+        return result
+
+    async def decided(self, command: SetPresence | Assign | Unassign) -> bool:
+        """Record the command's reason for `explain`, and write it. Returns whether it changed
+        anything."""
+        about = [command.node] if isinstance(command, SetPresence) else [command.model, command.node]
+        what = type(command).__struct_config__.tag
+        state = f" {command.presence}" if isinstance(command, SetPresence) else f" {command.model} v{command.version}"
+        why = f"{what}{state} {self._cluster.machine.roster.name(command.node)}: {command.reason}"
+        self._decisions.record(self._machine_ms(), why, *about)
+        log.info("scheduler decided", extra={"what": str(what), "node": command.node, "reason": why})
+        return bool((await self.write(command)).changed)
+
+    async def stop(self) -> None:
+        self._stopped = True
+        tasks = list(self._tasks.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

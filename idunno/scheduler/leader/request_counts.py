@@ -1,0 +1,59 @@
+# idunno/scheduler/leader/request_counts.py: adds the queries of requests to each model's count and times.
+#
+# Rule 1: They go into the log once a window, in one command, because a cluster may answer requests
+#         all day. Until then they are added to what the log says.
+# Rule 2: A command is not repeated, so nothing counts twice. A scheduler that is lost takes at most
+#         a window's counts with it.
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final
+
+from idunno.base.latency import TimingTotal, merge
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.schema.commands import SINCE, CountQueries
+from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.scheduler.core.common.messages import Demand
+from idunno.scheduler.core.common.rates import WINDOW_MS
+from idunno.scheduler.leader.proposals import Proposals
+
+MODELS_MAX: Final = 50
+"""In one command: a model's times have up to 5 KB."""
+
+
+class RequestCounts:
+    def __init__(self, cluster: Cluster, proposals: Proposals) -> None:
+        self._cluster, self._proposals = cluster, proposals
+        self._unwritten: dict[str, TimingTotal] = {}
+        self._due_ms = 0
+
+    def heard(self, demands: Iterable[Demand]) -> None:
+        for one in demands:
+            for each_us, rows in one.computed if self._cluster.machine.registry.find(one.model) is not None else ():
+                self._unwritten.setdefault(one.model, TimingTotal()).measure(each_us, rows)
+
+    def model_gone(self, model: str) -> None:
+        self._unwritten.pop(model, None)
+
+    def queries_done(self, model: str) -> int:
+        """Of jobs and requests."""
+        more = self._unwritten.get(model)
+        return self._cluster.machine.registry.queries_done(model) + (more.count if more is not None else 0)
+
+    def timing(self, model: str) -> Timing:
+        """Of jobs and requests."""
+        written, more = self._cluster.machine.registry.timing(model), self._unwritten.get(model)
+        return written if more is None else merge(written, more.record())
+
+    def tick(self, now_ms: int) -> None:
+        may_write = self._cluster.machine.roster.machine_version >= SINCE[CountQueries]
+        if self._unwritten and now_ms >= self._due_ms and may_write:
+            if len(self._unwritten) <= MODELS_MAX:
+                self._due_ms = now_ms + WINDOW_MS
+            self._proposals.begin(("count",), self._write())
+
+    async def _write(self) -> bool:
+        models = list(islice(self._unwritten, MODELS_MAX))
+        await self._proposals.write(CountQueries(tuple((one, self._unwritten.pop(one).record()) for one in models)))
+        return True

@@ -1,0 +1,292 @@
+# idunno/scheduler/state/views.py: models and jobs as people see them, and what they wait for.
+#
+# Rule 1: The functions are pure. They use the machine and, where this node leads, the dispatcher.
+#         On other nodes, what only the leader knows is missing.
+# Rule 2: Every wait has a reason with its numbers. If nothing is waited for, there is no reason.
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from functools import cache
+from typing import Final
+
+import msgspec
+
+from idunno.base.ids import NodeId
+from idunno.base.times import iso_time
+from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.schema.records import (
+    NEVER_SERVED,
+    JobRecord,
+    ModelRecord,
+    NodeRecord,
+    WorkerRecord,
+    may_work,
+)
+from idunno.coordinator.state_machine.state.leaps import time_after
+from idunno.coordinator.state_machine.state.ledger import FINISHED
+from idunno.coordinator.views import paused
+from idunno.scheduler.api.calls import JobInfo, ModelInfo, ModelWorker, TaskCounts, outage_in_words
+from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS
+from idunno.scheduler.core.dispatch.dispatch import Dispatch
+from idunno.scheduler.core.dispatch.queues import PLAN
+from idunno.scheduler.state.loaded_models import waits_for_memory
+
+NAMES_SHOWN: Final = 8
+SLOW_SHOWN: Final = 3
+
+
+class Work:
+    """The work of the dispatcher's workers, counted once for all rows of an answer. Do not hold it
+    across awaits."""
+
+    def __init__(self, machine: Machine, dispatch: Dispatch) -> None:
+        leases = dispatch.leases.values()
+        self.dispatch = dispatch
+        self.leased = Counter(lease.head.job for lease in leases if lease.task != PLAN and not lease.ended)
+        """How many tasks of each job are at workers. Planning does not count."""
+        self.slow = cache(lambda: _slow_tasks(dispatch))
+        self.model_waits_for = cache(lambda model, version: _version_waits_for(machine, model, version, dispatch))
+        self.waits_for_memory = cache(lambda model, version: waits_for_memory(dispatch, model, version))
+        self.all_busy = cache(lambda model: _all_busy(dispatch, model))
+        self.awaited = cache(lambda: _names(machine, dispatch.awaited))
+
+
+def model_info(machine: Machine, record: ModelRecord) -> ModelInfo:
+    """One version of a model. The one that serves also says what becomes of the next one."""
+    reasons = [_model_reason(machine, record), coming_says(machine, record)]
+    return ModelInfo(
+        model=record.model,
+        version=record.version,
+        state=record.state,
+        workers=[
+            ModelWorker(machine.roster.name(worker.node), _state(machine, worker), worker.error)
+            for worker in sorted(record.workers, key=lambda w: machine.roster.name(w.node))
+        ],
+        batch_size=record.batch_size,
+        weight=record.weight / 1000,
+        runtime=record.runtime,
+        reason="; ".join(reason for reason in reasons if reason),
+        failures=list(record.failures),
+        outage_s=record.outage_ms / 1000 if record.state != "undeployed" else 0.0,
+        owner=record.owner,
+        created=iso_time(min(one.created_ms for one in (record, *machine.registry.versions(record.model)))),
+        updated=iso_time(record.created_ms),
+    )
+
+
+def awaited_info(machine: Machine, model: str, version: int) -> ModelInfo:
+    """What the caller that waits for this version must hear. Released clients take a later version
+    for the news that theirs was replaced. Raises NotFound."""
+    serving, coming = machine.registry.get(model), machine.registry.coming(model)
+    if (trial := machine.registry.trial(model)) is not None:
+        coming = machine.registry.version(model, trial.version)
+    if coming is not None and coming.version == version:
+        return model_info(machine, coming)
+    newer = next((one for one in (serving, coming) if one is not None and one.version >= version), None)
+    if newer is not None:
+        return model_info(machine, newer)
+    why = f"it was given up: version {serving.version} serves"
+    return msgspec.structs.replace(
+        model_info(machine, serving), version=version, state="failed", workers=[], reason=why, failures=[]
+    )
+
+
+def versions_that_can_serve(machine: Machine, model: str) -> list[int]:
+    """The version that serves, and those to which a rollback may go."""
+    return sorted(one.version for one in machine.registry.versions(model) if one.before != NEVER_SERVED)
+
+
+def coming_says(machine: Machine, serving: ModelRecord) -> str:
+    """What becomes of the version that is to take the place of this one; "" when there is none."""
+    trial = machine.registry.trial(serving.model)
+    coming = machine.registry.version(serving.model, trial.version) if trial else machine.registry.coming(serving.model)
+    if coming is None or coming.version == serving.version:
+        return ""
+    if trial is not None and coming.state == "deployed":
+        how = f"with {trial.percent} % of the requests" if trial.percent else "as a shadow"
+        return f"version {coming.version} is on trial {how}: see `idunno app show {serving.model}`"
+    if coming.state == "failed":
+        return f"version {coming.version} failed: {_model_reason(machine, coming)}"
+    return f"version {coming.version} is being set up: {coming.reason}"
+
+
+def _model_reason(machine: Machine, record: ModelRecord) -> str:
+    """The reason from the machine. For a failed model it is what the workers said, each sentence
+    once."""
+    if record.state != "failed" or not record.failures:
+        looks = record.state == "undeployed" and not record.workers
+        resting = [one.name for one in machine.roster.nodes() if looks and not may_work(one, machine.now_ms)]
+        return record.reason + (f"; paused nodes get no models: {_listed(resting)}" if resting else "")
+    serving = machine.registry.get(record.model)
+    still = f", so version {serving.version} still serves" if serving.version != record.version else ""
+    said = (failure.partition(": ") for failure in record.failures)
+    outage = f"; {outage_in_words(record.outage_ms / 1000)}" if record.outage_ms else ""
+    return f"no worker could set it up{still}: {_said((name, error) for name, _, error in said)}{outage}"
+
+
+def _said(words: Iterable[tuple[str, str]]) -> str:
+    """`n1, n2: loading; n3: away (failed)`: nodes with the same word are named together."""
+    names: dict[str, list[str]] = {}
+    for name, word in words:
+        by_word = names.setdefault(word, [])
+        if name not in by_word:
+            by_word.append(name)
+    return "; ".join(f"{_listed(by_word)}: {word}" for word, by_word in list(names.items())[:NAMES_SHOWN])
+
+
+def _state(machine: Machine, worker: WorkerRecord) -> str:
+    """assigned | ready | failed | away. Away: the worker has a place, but its node is not
+    present."""
+    found = machine.roster.find(worker.node)
+    away = found is None or found.presence != "present"
+    return "away" if away and worker.state != "failed" else worker.state
+
+
+def job_info(machine: Machine, record: JobRecord, work: Work | None, now_ms: int) -> JobInfo:
+    """`work`: the dispatcher's work at the leader, None elsewhere. `now_ms`: machine time."""
+    counts = machine.ledger.counts(record.job)
+    finished = record.state in FINISHED
+    waiting = min(counts.ready, work.leased[record.job]) if work is not None and not finished else 0
+    return JobInfo(
+        job=record.job,
+        client=record.client,
+        model=record.model,
+        state=record.state,
+        queries=record.queries,
+        done=counts.done + counts.errors,
+        errors=counts.errors,
+        tasks=TaskCounts(counts.ready - waiting, waiting, counts.success, counts.failed),
+        submitted=iso_time(record.submitted_ms),
+        finished=iso_time(record.finished_ms) if finished else None,
+        seconds=max(0, (record.finished_ms if finished else now_ms) - record.submitted_ms) / 1000,
+        reason=record.reason if finished else job_waits_for(machine, record, work),
+        note=record.note,
+        is_request=bool(record.digest),
+        kept_until=iso_time(time_after(machine.leaps, record.finished_ms, record.kept_ms))
+        if finished and record.kept_ms
+        else None,
+    )
+
+
+def job_waits_for(machine: Machine, record: JobRecord, work: Work | None) -> str:
+    """Why the job does not go on, or not faster; "" when its workers are about to
+    finish."""
+    if record.state in FINISHED:
+        return ""
+    if record.digest:
+        return f"it is a durable request, and waits for the answer of {record.model}"
+    model = machine.registry.find(record.model)
+    if model is None:
+        return f"model {record.model} is no longer deployed"
+    if work is None:
+        return _version_waits_for(machine, record.model, record.model_version, None) or (
+            "planning" if record.state == "planning" else ""
+        )
+    dispatch, leased = work.dispatch, work.leased[record.job]
+    task = dispatch.leases.get((record.job, PLAN))
+    if task is not None:
+        return f"planning: {machine.roster.name(task.node)} is counting the input's queries"
+    ready = dispatch.queues.ready_of_job(record.job)
+    if dispatch.recovering and ready:
+        return f"recovering: the new scheduler is waiting for {work.awaited()} to say what they work on"
+    if not leased and (why := work.model_waits_for(record.model, record.model_version)):
+        return why
+    if not ready and leased:
+        return "; ".join(work.slow().get(record.job, [])[:SLOW_SHOWN])
+    if not ready:
+        return "the end of a lost attempt is being written" if record.state == "running" else ""
+    if busy := work.waits_for_memory(record.model, record.model_version) or work.all_busy(record.model):
+        if not leased and (before := dispatch.queues.job_before(record.job)):
+            return f"it comes after job {before} of the same client; {busy}"
+        return f"planning: {busy}" if record.state == "planning" else busy
+    if not leased and (failed_on := dispatch.queues.failed_on(record.job)):
+        what = "planning" if record.state == "planning" else "what is left"
+        return f"{what} failed on {_names(machine, failed_on)}, and waits for another worker of {record.model}"
+    return "planning: the input's queries are counted next" if record.state == "planning" else ""
+
+
+def _slow_tasks(dispatch: Dispatch) -> dict[str, list[str]]:
+    """By job: a sentence about each task that a worker has computed or queued for long, the longest
+    first."""
+    found = []
+    for worker in dispatch.workers.values():
+        for lease in worker.leases.values():
+            if (ms := lease.computes_for(worker.heard_ms)) >= SLOW_MS:
+                found.append((ms, lease.head.job, f"{worker.name} has computed {lease.what} for {ms // 1000} s"))
+            elif (ms := lease.queued_ms) >= SLOW_MS:
+                found.append((ms, lease.head.job, f"{lease.what} has waited at {worker.name} for {ms // 1000} s"))
+    said: dict[str, list[str]] = {}
+    for _, job, sentence in sorted(found, reverse=True):
+        said.setdefault(job, []).append(sentence)
+    return said
+
+
+def _all_busy(dispatch: Dispatch, model: str) -> str:
+    """Says that all workers of the model have as many tasks as they take, and for which other
+    models; "" when one has room."""
+    able = [worker for worker in dispatch.workers.values() if model in worker.ready]
+    if not able or any(len(worker.leases) < worker.slots for worker in able):
+        return ""
+    others = sorted({lease.head.model for worker in able for lease in worker.leases.values()} - {model})
+    beside = f", also with {', '.join(others[:NAMES_SHOWN])}" if others else ""
+    if len(able) == 1:
+        return f"the only worker of {model} is busy{beside}"
+    return f"all {len(able)} workers of {model} are busy{beside}"
+
+
+def _version_waits_for(machine: Machine, model: str, version: int, dispatch: Dispatch | None) -> str:
+    """Why the jobs of that version do not go on; "" when its workers are ready."""
+    record = machine.registry.version(model, version)
+    return model_waits_for(machine, record or machine.registry.get(model), dispatch)
+
+
+def model_waits_for(machine: Machine, record: ModelRecord, dispatch: Dispatch | None) -> str:
+    """Why this version of the model does not run now; "" when it does."""
+    workers = sorted(record.workers, key=lambda w: machine.roster.name(w.node))
+    ready = sum(1 for w in workers if w.state == "ready")
+    if record.state != "deployed" and not (record.unloaded_by and ready):
+        unready = ((machine.roster.name(w.node), w) for w in workers if w.state != "ready")
+        detail = _said((name, w.error or _word(machine, w.node, w.state)) for name, w in unready)
+        state = "has failed" if record.state == "failed" else f"is {record.state}"
+        said = detail or _model_reason(machine, record)
+        return f"model {record.model} {state}: {ready} of {len(workers)} workers ready; {said}"
+    if dispatch is not None and not any(
+        record.version in w.ready.get(record.model, ()) for w in dispatch.workers.values()
+    ):
+        detail = _said((machine.roster.name(w.node), w.error or _loading(machine, w.node, dispatch)) for w in workers)
+        if any(record.version in w.loaded.get(record.model, ()) for w in dispatch.workers.values()):
+            return f"every worker that has model {record.model} loaded is paused: {detail}"
+        return f"no worker has model {record.model} loaded: {detail or 'none is assigned'}"
+    return ""
+
+
+def _word(machine: Machine, node: NodeId, state: str) -> str:
+    found = machine.roster.find(node)
+    if found is None or found.presence != "present":
+        return f"away ({found.presence if found is not None else 'not in the roster'})"
+    return "loading" if state == "assigned" else state
+
+
+def pause_says(machine: Machine, dispatch: Dispatch, node: NodeRecord) -> str:
+    """Why the node gets no tasks, if it is paused; "" when it is not."""
+    says = paused(node, machine.now_ms) if node.node in dispatch.paused else ""
+    return f"paused {says}" if says else ""
+
+
+def _loading(machine: Machine, node: NodeId, dispatch: Dispatch) -> str:
+    found = machine.roster.find(node)
+    if found is None or found.presence != "present":
+        return _word(machine, node, "")
+    if why := pause_says(machine, dispatch, found):
+        return why
+    return "loading" if node in dispatch.workers else "not heard from since this scheduler began"
+
+
+def _names(machine: Machine, nodes: frozenset[NodeId]) -> str:
+    return _listed(sorted(machine.roster.name(node) for node in nodes))
+
+
+def _listed(names: list[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(names[:NAMES_SHOWN]) + more

@@ -1,0 +1,31 @@
+# idunno/worker/hosting/cpu_use.py: how many cores a model's process keeps busy while it computes.
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+ENOUGH_S: Final = 0.2
+"""Of computing. The system counts processor time in hundredths of a second."""
+
+
+class CoreUse:
+    """Make it when the process has loaded its model."""
+
+    def __init__(self, pid: int) -> None:
+        self._pid = pid
+        self._before_s = self._processor_s()
+        self.tasks_s = 0.0  # for how long it has worked for the agent since
+
+    def cores(self, requests_s: float) -> float:
+        """`requests_s`: for how long it has answered requests. Returns 0 if it has not worked
+        enough."""
+        worked_s = self.tasks_s + requests_s
+        return max(0.01, (self._processor_s() - self._before_s) / worked_s) if worked_s >= ENOUGH_S else 0.0
+
+    def _processor_s(self) -> float:
+        try:
+            fields = Path(f"/proc/{self._pid}/stat").read_bytes().rpartition(b")")[2].split()
+        except OSError:  # it has just ended
+            return 0.0
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

@@ -1,0 +1,68 @@
+# idunno/worker/hosting/keeper.py: gives each model of a worker as many processes as the scheduler wants
+# kept, and ends those that nobody needs.
+#
+# Rule 1: A kept model is loaded only into memory that is free or unused (core/model_memory.py). It
+#         is tried again each second until it has its processes.
+# Rule 2: A process beyond the kept ones ends when no task has needed the model for SPARE_MS. The
+#         last one stays until another model needs its memory.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from idunno.base.tasks import Tasks
+from idunno.scheduler.core.common.messages import Kept
+from idunno.worker.core.model_memory import Key
+from idunno.worker.hosting.host import Host
+from idunno.worker.hosting.loads import ModelLoads
+
+LOOK_S: Final = 1.0
+IDLE_LOOK_S: Final = 10.0
+SPARE_MS: Final = 30_000
+"""Jobs often follow each other, and a process takes half a second to start."""
+
+
+class Keeper:
+    """`hosts`: those of the agent, as they are at any time."""
+
+    def __init__(self, hosts: Mapping[Key, Host], loads: ModelLoads) -> None:
+        self._hosts, self._loads = hosts, loads
+        self.kept: list[Kept] = []
+        self._tasks = Tasks()
+        self._news = asyncio.Event()
+
+    def start(self) -> None:
+        self._tasks.begin(self._look_for_ever(), "keeper of models")
+
+    async def close(self) -> None:
+        await self._tasks.end()
+
+    def keep(self, kept: list[Kept]) -> None:
+        if kept != self.kept:
+            self.kept = kept
+            self._news.set()
+
+    async def _look_for_ever(self) -> None:
+        while True:
+            self._news.clear()
+            await self._look()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_S if self.kept else IDLE_LOOK_S):
+                    await self._news.wait()
+
+    async def _look(self) -> None:
+        wanted = {(one.model, one.version): one.processes for one in self.kept}
+        memory = self._loads.memory
+        for key in memory.models:
+            memory.keep(key, wanted.get(key, 0))
+        for key, host in list(self._hosts.items()):
+            model = memory.models.get(key)
+            if model is None or not host.serves:
+                continue
+            if (more := min(model.kept, host.processes_max) - model.processes) > 0:
+                host.grow(more)
+            while model.processes > max(1, model.kept) and self._loads.now_ms() >= model.task_ms + SPARE_MS:
+                if not await host.end_spare():
+                    break

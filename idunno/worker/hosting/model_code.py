@@ -1,0 +1,36 @@
+# idunno/worker/hosting/model_code.py: what the agent must know to run a model that brings code and
+# packages. environments/ provides it on a real node.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
+
+from idunno.base.errors import ModelFailed
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.scheduler.core.common.messages import Assignment
+
+
+class Unresolvable(ModelFailed):
+    """A model's requirements are at fault, not this worker."""
+
+
+class CodeOfModels:
+    """As it is, this lets all models run with the node's own packages."""
+
+    unconfined = ""
+    """Why this worker has no sandbox; "": it has one."""
+
+    def environment(
+        self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event
+    ) -> AbstractAsyncContextManager[str]:
+        """The folder with the model's packages, which stays for as long as the context does; "": it
+        has the node's. `is_first` is set when this worker need not wait for another to resolve
+        them.
+
+        Raises IdunnoError if the model must not or cannot run here."""
+        return nullcontext("")
+
+    def progress(self, model: str, version: int) -> str:
+        """What is being done for the packages of the model; "": nothing."""
+        return ""

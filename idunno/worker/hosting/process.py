@@ -1,0 +1,553 @@
+# idunno/worker/hosting/process.py: the agent's side of a model's child process.
+#
+# Rule 1: one request at a time, each with a deadline. When the caller stops waiting (deadline or
+#         cancellation) a task is stopped between two of its chunks. If that takes longer than
+#         STOP_S, or the caller is cancelled again, the process is killed, because there is no other
+#         way to stop a model. Every other request is ended by killing at once.
+# Rule 2: the process leads its own process group, so the processes that it forked die with it.
+# Rule 3: the error after the death of a process says how it ended (signal or exit status), and has
+#         its last lines.
+# Rule 4: the process is confined (sandboxes.py). Callers name files by their own paths, and the
+#         process gets them in its folder (given_files.py).
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NoReturn, Protocol, TypeVar
+
+import idunno
+from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, from_code
+from idunno.base.os_errors import reason
+from idunno.ipc import control as protocol
+from idunno.ipc.control import (
+    Answer,
+    Count,
+    Counted,
+    Load,
+    Loaded,
+    Ran,
+    Ready,
+    Refused,
+    Request,
+    Run,
+    Settle,
+    Stop,
+    one_line,
+)
+from idunno.ipc.last_lines import LastLines
+from idunno.models import model_toml
+from idunno.models.signature import Contract, call_timeout_s
+from idunno.models.timeouts import CALL_S, TIMED_OUT, how_to_raise
+from idunno.sandbox.host.sandboxes import INHERITED, VARIABLES, Sandbox, Sandboxes
+from idunno.scheduler.state.printed_lines import LAST_LINES
+from idunno.worker.hosting.channels import Door, Doors
+from idunno.worker.hosting.cpu_use import CoreUse
+from idunno.worker.hosting.shared_files import GivenFiles
+
+log = logging.getLogger("idunno.worker")
+
+START_S: Final = 30.0
+"""To import the runtime: 0.1 s from a warm page cache, ten and more from a cold SD card."""
+END_S: Final = 2.0
+"""An idle child ends within milliseconds after its stdin is closed. A slower one is killed."""
+LAST_LINES_S: Final = 0.1
+"""To read what a process has printed before its end."""
+STOP_S: Final = 5.0
+"""For a task that is not wanted any more. Chunks take a quarter of a second; only one that is much
+slower costs the process, and with it seconds without answers."""
+LOOK_S: Final = 5.0
+"""How often the process is looked at for a request that hangs in it."""
+GIVEN_BACK_S: Final = 0.01
+"""A task that is late only because of requests gets the time that they took, if it is worth it."""
+GIVEN_BACK_MAX: Final = 10
+"""Times its limit, because a task is owed a tenth of the time, and the process says itself what
+requests took."""
+
+LOAD: Final = "load"
+
+REFUSALS: Final = (InvalidArgument.code, ModelFailed.code, DiskFailed.code)
+"""The errors with which a child may refuse a request.
+
+With others, above all "not ready", it could make a task run for ever, because no attempt would be
+counted.
+"""
+
+RUNNER: Final[dict[str, dict[str, str]]] = {
+    "starting": {"ready": "idle", "died": "dead"},
+    "idle": {"asked": "busy", "died": "dead"},
+    "busy": {"answered": "idle", "died": "dead"},
+    "dead": {"died": "dead"},
+}
+
+A = TypeVar("A", Loaded, Counted, Ran)
+
+
+class ModelDied(ModelFailed):
+    """The model's process died. `killed`: by signal 9, which is not the model's doing."""
+
+    def __init__(self, text: str, how: str, *, killed: bool) -> None:
+        super().__init__(text)
+        self.how, self.killed = how, killed
+
+
+class Runner(Protocol):
+    """A process that holds at most one model.
+
+    Every method but `close` raises ModelDied when the process died, and ModelFailed when it was too
+    slow and was killed. It also raises the error with which the child refused: InvalidArgument for
+    an unreadable input, ModelFailed with the model's own message.
+    """
+
+    @property
+    def alive(self) -> bool: ...
+
+    @property
+    def memory_bytes(self) -> int:
+        """What the process has allocated. 0: unknown."""
+        ...
+
+    @property
+    def cores_used(self) -> float:
+        """How many cores the process keeps busy while it computes. 0: unknown."""
+        ...
+
+    @property
+    def asked_s(self) -> float:
+        """When a person last asked the process directly, by the loop's clock; 0: never."""
+        ...
+
+    async def load(
+        self,
+        model: str,
+        folder: str,
+        runtime: str,
+        *,
+        threads: int,
+        timeout_s: float,
+        contract: Contract | None = None,
+        prove: bool = True,
+        version: int = 0,
+        ended: Callable[[bool], None] = lambda was_useful: None,
+    ) -> Loaded:
+        """Load the model from the absolute `folder`. Without a contract the process makes it, and
+        tries made-up queries for it if `prove`. `timeout_s` holds unless model.toml has another.
+        `ended` is called when the process has ended, for whatever reason, and hears whether it had
+        taken requests of people."""
+        ...
+
+    async def settle(self, contract: Contract, *, timeout_s: float) -> Loaded:
+        """Give the process the contract that was settled elsewhere."""
+        ...
+
+    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
+        """How many queries the input has."""
+        ...
+
+    async def run(
+        self,
+        path: str,
+        kind: str,
+        first: int,
+        last: int,
+        out_path: str,
+        *,
+        timeout_s: float,
+        rules: str = "",
+        bad: dict[int, str] | None = None,
+        inline: int = 0,
+        more: Sequence[tuple[int, int]] = (),
+        only_timed: bool = False,
+    ) -> Ran:
+        """Answer queries [first, last), as JSON lines in `out_path`; those of `bad` with the errors
+        given there. An output of at most `inline` bytes comes back instead. `more`, `only_timed`:
+        as in protocol.Run."""
+        ...
+
+    async def close(self) -> None:
+        """End the process; returns when it is gone."""
+        ...
+
+
+class RunnerFactory(Protocol):
+    async def __call__(self, environment: str = "") -> Runner:
+        """A started process with its runtimes imported and no model. `environment`: the folder with
+        its packages; "": it has the node's. Raises ModelFailed when it does not start."""
+        ...
+
+
+class ChildFactory:
+    """Starts real child processes. `doors`: by which the gateway reaches them; None: there is no
+    gateway."""
+
+    def __init__(self, sandboxes: Sandboxes, doors: Doors | None = None) -> None:
+        self._sandboxes, self._doors = sandboxes, doors
+
+    async def __call__(self, environment: str = "") -> Runner:
+        door: Door | None = None
+        try:
+            door = None if self._doors is None else Door()
+            inherited = door.descriptors if door is not None else ()
+            sandbox = await self._sandboxes.start(
+                "idunno.runner.main", list(map(str, inherited)), inherited=inherited, environment=environment
+            )
+        except BaseException as error:
+            if door is not None:
+                door.inherited()
+                door.close()
+            if isinstance(error, OSError):
+                raise ModelFailed(f"no process for a model can be started: {reason(error)}") from error
+            raise
+        if door is not None:
+            door.inherited()
+        runner = ChildRunner(sandbox, door, self._doors)
+        try:
+            await runner.started()
+        except BaseException:
+            await runner.close()
+            raise
+        return runner
+
+
+def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
+    """The environment of a process that runs only idunno's code: a few variables of `environment`,
+    and our own."""
+    kept = {name: environment[name] for name in (*INHERITED, "TMPDIR") if name in environment}
+    paths = [str(Path(idunno.__file__).resolve().parent.parent), environment.get("PYTHONPATH", "")]
+    return {**kept, **VARIABLES, "PYTHONPATH": os.pathsep.join(filter(None, paths)), "PYTHONUNBUFFERED": "1"}
+
+
+class ChildRunner:
+    """Implements Runner over a child process (child.py)."""
+
+    def __init__(self, sandbox: Sandbox, door: Door | None = None, doors: Doors | None = None) -> None:
+        self._sandbox, self._files, pipes = sandbox, GivenFiles(sandbox), sandbox.pipes
+        self._transport, self._exited, self._doors = sandbox.transport, pipes.exited, doors or Doors()
+        self._door = door  # None once the process has ended
+        if pipes.stdin is None or pipes.stdout is None or pipes.stderr is None:
+            raise AssertionError("a model's process has three pipes")
+        self._stdin, self._stdout, self._stderr = pipes.stdin, pipes.stdout, pipes.stderr
+        self._in_request = False  # whether the process died while it answered a request
+        self._state = "starting"
+        self._model = ""
+        self._ended: Callable[[bool], None] = lambda was_useful: None
+        self._call_s = CALL_S
+        self._hung: asyncio.TimerHandle | None = None
+        self._head = b""  # of an answer whose rest has not been read yet
+        self._lines = LastLines()
+        self._use: CoreUse | None = None
+        self._tasks = [asyncio.create_task(self._lines.read(self._stderr)), asyncio.create_task(self._end_group())]
+
+    @property
+    def alive(self) -> bool:
+        return self._state != "dead" and not self._exited.is_set()
+
+    @property
+    def memory_bytes(self) -> int:
+        """What the process has allocated. Files that it has mapped do not count, because the system
+        can drop them."""
+        try:
+            status = Path(f"/proc/{self.pid}/status").read_text(encoding="utf-8")
+        except OSError:  # it has just ended, or the system has no such file
+            return 0
+        return next((int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("RssAnon:")), 0)
+
+    @property
+    def asked_s(self) -> float:
+        return 0.0 if self._door is None else self._door.activity.last_s
+
+    @property
+    def cores_used(self) -> float:
+        return self._use.cores(0.0 if self._door is None else self._door.activity.requests_s) if self._use else 0.0
+
+    @property
+    def pid(self) -> int:
+        return self._transport.get_pid()
+
+    @property
+    def returncode(self) -> int | None:
+        """None while it runs, negative for a signal."""
+        return self._transport.get_returncode()
+
+    async def started(self) -> None:
+        """Raises ModelFailed when the process does not come up within START_S."""
+        answer = await self._answer("start", START_S)
+        if not isinstance(answer, Ready):
+            await self._broken(f"its first word is {type(answer).__name__}")
+        self._step("ready")
+
+    async def load(
+        self,
+        model: str,
+        folder: str,
+        runtime: str,
+        *,
+        threads: int,
+        timeout_s: float,
+        contract: Contract | None = None,
+        prove: bool = True,
+        version: int = 0,
+        ended: Callable[[bool], None] = lambda was_useful: None,
+    ) -> Loaded:
+        self._model, self._ended = model, ended
+        timeout_s = (contract.load_timeout_s if contract else await _load_timeout_s(folder)) or timeout_s
+        folder = await self._files.model(folder) if self.alive else folder
+        loaded = await self._ask(Load(folder, runtime, threads, contract, prove), Loaded, LOAD, timeout_s)
+        self._use, self._call_s = CoreUse(self.pid), call_timeout_s(loaded.contract)
+        if self._door is not None:
+            self._door.model, self._door.version = model, version
+            self._hung = asyncio.get_running_loop().call_later(min(LOOK_S, self._call_s), self._look)
+        self._opened(loaded.contract)
+        return loaded
+
+    async def settle(self, contract: Contract, *, timeout_s: float) -> Loaded:
+        loaded = await self._ask(Settle(contract), Loaded, "take a contract", timeout_s)
+        self._opened(loaded.contract)
+        return loaded
+
+    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
+        path = await self._files.input(path) if self.alive else path
+        return await self._ask(Count(path, kind, rules), Counted, "count the queries", timeout_s)
+
+    async def run(
+        self,
+        path: str,
+        kind: str,
+        first: int,
+        last: int,
+        out_path: str,
+        *,
+        timeout_s: float,
+        rules: str = "",
+        bad: dict[int, str] | None = None,
+        inline: int = 0,
+        more: Sequence[tuple[int, int]] = (),
+        only_timed: bool = False,
+    ) -> Ran:
+        path = await self._files.input(path) if self.alive else path
+        request = Run(path, kind, first, last, self._files.output, rules, bad or {}, inline, list(more), only_timed)
+        ran = await self._ask(request, Ran, "finish a task", timeout_s)
+        if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
+            await self._broken(f"it left no output of the {ran.size} bytes that it named")
+        if ran.contract is not None:
+            self._opened(ran.contract)
+        return ran
+
+    async def close(self) -> None:
+        if self._door is not None:
+            await self._doors.withdraw(self._door)
+        if self._state == "idle":
+            self._stdin.close()
+            if not await self._ends(END_S):
+                log.info("model process killed at its end", extra={"model": self._model, "pid": self.pid})
+        await self._bury()
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _step(self, event: str) -> None:
+        new = RUNNER[self._state].get(event)
+        if new is None:
+            raise AssertionError(f"runner of {self._model!r}: no {event!r} in {self._state!r}")
+        self._state = new
+
+    async def _ask(self, request: Request, kind: type[A], what: str, timeout_s: float) -> A:
+        if not self.alive:
+            await self._bury()
+            raise self._died()
+        self._step("asked")
+        try:
+            self._stdin.write(protocol.encode(request))
+        except (BrokenPipeError, ConnectionResetError):
+            await self._bury()
+            raise self._died() from None
+        began_s = asyncio.get_running_loop().time()
+        answer = await self._answer(what, timeout_s, stoppable=isinstance(request, Run))
+        if self._use is not None:
+            self._use.tasks_s += asyncio.get_running_loop().time() - began_s
+        self._step("answered")
+        if isinstance(answer, Refused):
+            code = answer.code if answer.code in REFUSALS else ModelFailed.code
+            raise from_code(code, one_line(answer.text, characters_max=1000))
+        if not isinstance(answer, kind):
+            await self._broken(f"answered {type(answer).__name__} to {type(request).__name__}")
+        return answer
+
+    async def _answer(self, what: str, timeout_s: float, *, stoppable: bool = False) -> Answer:
+        """Return the next answer. If this raises an error instead, the process is gone, or has
+        stopped what it did and is idle."""
+        try:
+            return await self._within(timeout_s)
+        except TimeoutError:
+            slow = f"model {self._name} did not {what} within {timeout_s:g} s and was "
+            if stoppable and await self._stops():
+                raise ModelFailed(f"{slow}stopped") from None
+            await self._bury()
+            hint = f"; {how_to_raise('load_timeout')}" if what == LOAD else ""
+            raise ModelFailed(f"{slow}killed{hint}{self._last()}") from None
+        except DecodeError as error:
+            await self._broken(str(error))
+        except (asyncio.IncompleteReadError, ConnectionError):
+            await self._bury()
+            raise self._died() from None
+        except asyncio.CancelledError:
+            if not stoppable or not await self._stops():
+                self._give_up()
+            raise
+        except BaseException:
+            self._give_up()
+            raise
+
+    async def _within(self, timeout_s: float) -> Answer:
+        """The next answer. Time that the process spends on people's requests does not count. Raises
+        TimeoutError."""
+        now_s, activity = asyncio.get_running_loop().time, None if self._door is None else self._door.activity
+        ends_s, others_s = now_s() + timeout_s, 0.0 if activity is None else activity.requests_s
+        latest_s = now_s() + GIVEN_BACK_MAX * timeout_s
+        while True:
+            try:
+                async with asyncio.timeout_at(min(latest_s, ends_s)):
+                    return await self._next()
+            except TimeoutError:
+                if self._door is None or activity is None or activity.requests_s - others_s < GIVEN_BACK_S:
+                    raise
+                if now_s() >= latest_s:
+                    raise
+                ends_s, others_s = now_s() + activity.requests_s - others_s, activity.requests_s
+
+    async def _next(self) -> Answer:
+        """Read an answer. After a cancellation the next call goes on with the same one."""
+        if not self._head:
+            self._head = await self._stdout.readexactly(protocol.LENGTH.size)
+        payload = await self._stdout.readexactly(protocol.frame_length(self._head))
+        self._head = b""
+        return protocol.decode_answer(payload)
+
+    async def _stops(self) -> bool:
+        """Whether the process ended its task when it was told to, and is idle now."""
+        try:
+            self._stdin.write(protocol.encode(Stop()))
+            async with asyncio.timeout(STOP_S):
+                await self._next()
+        except (TimeoutError, DecodeError, asyncio.IncompleteReadError, ConnectionError) as error:
+            log.info("model not stopped", extra={"model": self._model, "error": str(error)})
+            return False
+        except BaseException:
+            self._give_up()
+            raise
+        self._step("answered")
+        return True
+
+    def _give_up(self) -> None:
+        self._kill()
+        self._state = "dead"
+
+    async def _broken(self, how: str) -> NoReturn:
+        await self._bury()
+        raise ModelFailed(f"the process of model {self._name} broke the protocol and was killed: {how}")
+
+    def _kill(self) -> None:
+        try:
+            os.killpg(self.pid, signal.SIGKILL)
+        except ProcessLookupError:
+            return  # the whole group is gone
+
+    async def _ends(self, within_s: float) -> bool:
+        try:
+            async with asyncio.timeout(within_s):
+                await self._exited.wait()
+        except TimeoutError:
+            return False
+        return True
+
+    async def _end_group(self) -> None:
+        """After the process has exited, kill what it forked, so that the pipes are released."""
+        await self._exited.wait()
+        self._kill()
+        if self._hung is not None:
+            self._hung.cancel()
+        door, was_useful = self._door, False
+        self._in_request = door is not None and door.activity.request_since() is not None
+        if self._sandbox.passed or self._in_request:  # perhaps no task will tell of it
+            await asyncio.wait(self._tasks[:1], timeout=LAST_LINES_S)
+            # The last lines may hold a user's data, which does not belong into the log.
+            log.warning("model's process ended", extra={"model": self._model, "error": self._how()})
+        if door is not None:
+            # Otherwise a few deadly requests in a row would keep all others waiting for half a
+            # minute.
+            was_useful = door.activity.requests_s > 0 or self._in_request
+            if self._in_request:
+                door.tell_death(self._how() + self._last())
+            self._doors.ended(door)
+            door.close()
+            self._door = None
+        self._ended(was_useful)
+
+    def _opened(self, contract: Contract | None) -> None:
+        if self._door is not None:
+            self._doors.opened(self._door, contract)
+
+    def _look(self) -> None:
+        """Kill the process if a request hangs in it. The gateway cannot tell that from a task."""
+        loop, door = asyncio.get_running_loop(), self._door
+        since_s, is_idle = None, self._state == "idle"
+        if door is not None:
+            since_s = door.activity.request_since() or door.unread_since(loop.time(), is_idle=is_idle)
+        left_s = self._call_s - (0 if since_s is None else loop.time() - since_s)
+        if left_s <= 0:
+            log.warning("request hangs: model killed", extra={"model": self._model, "seconds": self._call_s})
+            self._sandbox.passed = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout')}"
+            self._kill()
+        else:
+            self._hung = loop.call_later(min(LOOK_S, left_s), self._look)
+
+    async def _bury(self) -> None:
+        """Kill what is left of the group and wait until the process is reaped and its last lines
+        are read."""
+        if self._stdout.at_eof():
+            # It is ending by itself, and its own exit status says more than our signal.
+            await self._ends(END_S)
+        if not self._exited.is_set():
+            self._kill()
+        await self._exited.wait()
+        self._step("died")
+        # A grandchild that left the group may hold the pipe open. The lines read so far are enough.
+        _, pending = await asyncio.wait(self._tasks, timeout=END_S)
+        for task in pending:
+            task.cancel()
+        await self._sandbox.close()
+
+    @property
+    def _name(self) -> str:
+        return self._model or "(none loaded)"
+
+    def _last(self) -> str:
+        return LAST_LINES + said if (said := self._lines.last()) else ""
+
+    def _how(self) -> str:
+        return self._sandbox.passed or ending(self.returncode)
+
+    def _died(self) -> ModelDied | NotReady:
+        how = self._how()
+        if self._in_request:
+            return NotReady(f"model {self._name} died of a request, not of this task: {how}")
+        killed = self.returncode == -signal.SIGKILL and not self._sandbox.passed
+        return ModelDied(f"model {self._name} died: {how}{self._last()}", how, killed=killed)
+
+
+async def _load_timeout_s(folder: str) -> float | None:
+    try:
+        return (await asyncio.to_thread(model_toml.of_folder, Path(folder))).load_timeout_s
+    except (InvalidArgument, OSError):  # the process reads the file too, and reports that
+        return None
+
+
+def ending(returncode: int | None) -> str:
+    """How a process ended, as a text for users."""
+    if returncode is None:
+        return "its process did not end"
+    if returncode < 0:
+        return f"signal {-returncode} ({(signal.strsignal(-returncode) or 'unknown').lower()})"
+    return f"exit status {returncode}"

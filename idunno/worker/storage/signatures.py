@@ -1,0 +1,105 @@
+# idunno/worker/storage/signatures.py: the contracts of models, which lie in SDFS, one file a version.
+#
+# Rule 1: a contract is written once, by the first worker that loads the version. Whoever loses that
+#         race goes on with the winner's. It is written again only when real queries have settled
+#         whether they run together.
+# Rule 2: a contract names the files that it was made for. One of another model that had the same
+#         name and version counts as none.
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+import msgspec
+
+from idunno.base.disk import Buffer
+from idunno.base.errors import Conflict, DecodeError, NotFound
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.models import signature as contracts
+from idunno.models.signature import Contract
+from idunno.sdfs.client.download import Sink
+from idunno.sdfs.client.file_client import source_of
+from idunno.sdfs.client.upload import Source
+from idunno.sdfs.core.api import FileInfo, PutAnswer
+
+STORE_S: Final = 300.0
+"""To read or write a contract: long enough to wait out elections and restarts of nodes."""
+WRITES_MAX: Final = 5
+"""A write that is refused has found another worker's contract. Only a model that is deployed again
+and again at that moment takes it away before it is read."""
+
+
+class Store(Protocol):
+    """The part of FileClient (sdfs/client/file_client.py) that holds contracts."""
+
+    async def put(
+        self, source: Source, name: str, *, size: int | None, if_version: int | None, timeout_s: float, system: bool
+    ) -> PutAnswer: ...
+
+    async def get(self, name: str, sink: Sink, *, timeout_s: float) -> FileInfo: ...
+
+
+class StoredContract:
+    """The contract of one version of a model, as it was read or written last."""
+
+    def __init__(self, store: Store, model: str, version: int, files: Sequence[ModelFile]) -> None:
+        self._store, self._name = store, contracts.contract_name(model, version)
+        self._files = digest(files)
+        self._version = 0  # of the file in SDFS; 0: there is none
+        self.contract: Contract | None = None
+
+    async def read(self, timeout_s: float = STORE_S) -> Contract | None:
+        """What is stored now. Raises IdunnoError."""
+        content = bytearray()
+
+        async def keep(offset: int, piece: Buffer) -> None:
+            content.extend(piece)
+
+        self.contract = None
+        try:
+            self._version = (await self._store.get(self._name, keep, timeout_s=timeout_s)).version
+            found = contracts.decode(content)
+        except NotFound:
+            self._version = 0
+        except DecodeError:  # a later release wrote it, or nobody knows who did: it is made anew
+            return None
+        else:
+            self.contract = found if found.files == self._files else None
+        return self.contract
+
+    def signed(self, contract: Contract) -> Contract:
+        """The contract as one of this model's files."""
+        return msgspec.structs.replace(contract, files=self._files)
+
+    async def write(self, contract: Contract) -> Contract:
+        """Store the contract, unless another worker was faster. Returns the one that counts. Raises
+        IdunnoError."""
+        contract = self.signed(contract)
+        content = contracts.encode(contract)
+        for left in reversed(range(WRITES_MAX)):
+            try:
+                done = await self._store.put(
+                    source_of(content),
+                    self._name,
+                    size=len(content),
+                    if_version=self._version,
+                    timeout_s=STORE_S,
+                    system=True,
+                )
+            except Conflict:
+                if await self.read() is not None:
+                    assert self.contract is not None
+                    return self.contract
+                if not left:
+                    raise
+                continue  # it was removed, or is another model's
+            self._version, self.contract = done.version, contract
+            break
+        return contract
+
+
+def digest(files: Sequence[ModelFile]) -> str:
+    """What the files of a model hold, in 16 hex digits."""
+    parts = [f"{file.path}\n{' '.join(block.block for block in file.blocks)}" for file in files]
+    return hashlib.sha256("\n".join(sorted(parts)).encode()).hexdigest()[:16]

@@ -1,0 +1,95 @@
+# idunno/worker/storage/stored_files.py: moves whole files between the store and this machine's disk, past
+# the cache: wheels and the data of trainings may be larger than that, and are needed only once.
+#
+# Rule 1: a file streams, so its size costs no memory.
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Final, Protocol, TypeVar
+
+from idunno.base.disk import Buffer
+from idunno.base.errors import DiskFailed, Exhausted
+from idunno.base.os_errors import reason
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.sandbox.host.limits import DISK_KEPT_BYTES, DISK_LEAST_BYTES, megabytes
+from idunno.sdfs.client.download import Sink
+from idunno.sdfs.client.file_client import source_of
+from idunno.worker.storage.cache import Fetcher
+from idunno.worker.storage.signatures import STORE_S, Store
+
+TRANSFER_S: Final = 3_600.0
+
+T = TypeVar("T")
+
+
+class Files(Store, Fetcher, Protocol):
+    """The part of FileClient (sdfs/client/file_client.py) that is used here."""
+
+
+async def on_disk(work: Callable[[], T]) -> T:
+    """Do the work in a thread. Raises DiskFailed."""
+    try:
+        return await asyncio.to_thread(work)
+    except OSError as error:
+        raise DiskFailed(f"the worker's disk refused: {reason(error)}") from error
+
+
+async def read(files: Files, name: str) -> tuple[bytes, int]:
+    """The content and the version of a small file. Raises NotFound."""
+    content = bytearray()
+
+    async def keep(offset: int, piece: Buffer) -> None:
+        content.extend(piece)
+
+    version = (await files.get(name, keep, timeout_s=STORE_S)).version
+    return bytes(content), version
+
+
+async def write(files: Files, name: str, content: bytes, *, if_version: int | None = None) -> int:
+    """Returns the new version. Raises Conflict."""
+    source, size = source_of(content), len(content)
+    return (await files.put(source, name, size=size, if_version=if_version, timeout_s=STORE_S, system=True)).version
+
+
+async def fetch(files: Files, file: ModelFile, path: str) -> None:
+    async with _sink(path, file.size) as sink:
+        await files.fetch(file.blocks, sink, what=file.path, timeout_s=TRANSFER_S)
+
+
+async def get(files: Files, name: str, size: int, path: str) -> None:
+    async with _sink(path, size) as sink:
+        await files.get(name, sink, timeout_s=TRANSFER_S)
+
+
+async def put(files: Files, path: str, name: str) -> int:
+    """Returns the new version."""
+    with await on_disk(lambda: open(path, "rb")) as file:
+
+        async def source(length: int) -> Buffer:
+            return await on_disk(lambda: file.read(length))
+
+        size = os.fstat(file.fileno()).st_size
+        return (await files.put(source, name, size=size, if_version=None, timeout_s=TRANSFER_S, system=True)).version
+
+
+@asynccontextmanager
+async def _sink(path: str, size: int) -> AsyncIterator[Sink]:
+    def free_bytes() -> int:
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        disk = os.statvfs(os.path.dirname(path))
+        return disk.f_bavail * disk.f_frsize
+
+    free = await on_disk(free_bytes)
+    if size > max(DISK_LEAST_BYTES, free - DISK_KEPT_BYTES):
+        name = os.path.basename(path)
+        raise Exhausted(f"{name} has {megabytes(size)}, and the worker's disk has only {megabytes(free)} free")
+    with await on_disk(lambda: open(path, "wb")) as file:
+
+        async def sink(offset: int, piece: Buffer) -> None:
+            await on_disk(lambda: file.write(piece))
+
+        yield sink
+        await on_disk(file.flush)

@@ -1,0 +1,418 @@
+# idunno/worker/tasks/task.py: one task from its lease to its report.
+#
+# Rule 1: a task is fetched, waits for a slot, is computed, stored and reported (see TASK). It holds
+#         a slot and a process only while it is computed.
+# Rule 2: a task ends in one of four ways: the scheduler accepts its result; the scheduler accepts
+#         the report of its failed attempt; it is dropped (cancelled from outside); or it is given
+#         back untouched, because this worker does not hold its model now.
+# Rule 3: the report carries an output of at most SMALL_BYTES_MAX. A larger one is stored under an
+#         open put, whose id depends only on the attempt. One command of the scheduler commits the
+#         put together with the task. The leader aborts a put that nobody commits, after a time.
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import itertools
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager
+from typing import Final, Protocol, TypeVar
+
+import msgspec
+
+from idunno.base.disk import Buffer, Disk
+from idunno.base.errors import DiskFailed, Exhausted, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotReady
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.records import NOTE_CHARACTERS_MAX, SMALL_BYTES_MAX, Timing
+from idunno.ipc.control import Counted, Ran, one_line
+from idunno.models.signature import batching_note
+from idunno.scheduler.core.common.messages import (
+    ATTEMPT_FAILED,
+    PLAN_DONE,
+    TASK_DONE,
+    AttemptFailed,
+    Held,
+    Lease,
+    PlanDone,
+    TaskDone,
+)
+from idunno.scheduler.core.dispatch.task_size import Cost
+from idunno.sdfs.client.file_client import Uploaded, source_of
+from idunno.sdfs.client.upload import Source
+from idunno.wire.calls import Method
+from idunno.worker.core.task_groups import taken_along
+from idunno.worker.core.task_times import TaskTimes
+from idunno.worker.hosting.host import Host
+from idunno.worker.hosting.process import Runner
+from idunno.worker.storage.cache import Cache, Fetcher, Part, Pin
+from idunno.worker.storage.signatures import Store
+from idunno.worker.tasks.poison_rows import DeadlyQueries, Processes, Run, answer
+from idunno.worker.tasks.slots import Slots
+
+log = logging.getLogger("idunno.worker")
+
+PLAN: Final = -1
+"""The task number that stands for counting the queries of a job's input."""
+STORE_S: Final = 300.0
+"""To store an output: long enough to wait out elections and restarts of nodes."""
+ERROR_CHARACTERS_MAX: Final = 1_000
+"""The length of an attempt's error that the ledger keeps."""
+INLINE_BYTES_MAX: Final = 96 * 1024
+"""An output up to this size comes by the pipe, which saves a millisecond; from 250 KB on a file is
+faster. Those of a whole group of tasks fit into one frame."""
+
+TASK: Final[dict[str, dict[str, str]]] = {
+    "fetching": {"fetched": "queued", "failed": "reporting", "ended": "over"},
+    "queued": {"slot": "computing", "failed": "reporting", "ended": "over"},
+    "computing": {"computed": "storing", "failed": "reporting", "ended": "over"},
+    "storing": {"stored": "reporting", "failed": "reporting", "ended": "over"},
+    "reporting": {"ended": "over"},
+    "over": {},
+}
+
+Q = TypeVar("Q", bound=msgspec.Struct)
+A = TypeVar("A", bound=msgspec.Struct)
+
+
+class Files(Fetcher, Store, Protocol):
+    """The part of FileClient (sdfs/client/file_client.py) that tasks use."""
+
+    async def upload(
+        self, source: Source, name: str, *, size: int | None, timeout_s: float, system: bool, put: str
+    ) -> Uploaded:
+        """Store blocks under an open put, and leave it open."""
+        ...
+
+
+class Insist(Protocol):
+    async def __call__(self, method: Method[Q, A], request: Q, body: Buffer = b"") -> A: ...
+
+
+class Workplace(msgspec.Struct, frozen=True, kw_only=True):
+    """What the tasks of one worker share."""
+
+    me: NodeId
+    boot: int
+    cache: Cache
+    files: Files
+    disk: Disk
+    slots: Slots
+    stores: asyncio.Semaphore  # for outputs that are stored as blocks: each takes memory
+    task_limit_s: float
+    temporary: str  # the folder for outputs on their way
+    host: Callable[[tuple[str, int]], Host | None]
+    insist: Insist
+    freed: Callable[[], None]  # called when a task was computed, and another may be asked for
+    others: Callable[[], Iterable[Work]]  # all tasks of this worker
+    slot_count: int
+    ailing: Callable[[], None]  # called when this worker itself failed, not the model or the input
+    numbers: Iterator[int] = msgspec.field(
+        default_factory=itertools.count
+    )  # of output files: job ids cannot name files
+
+
+class Work:
+    """The work on one lease. Run `run` as an asyncio task, and cancel that to drop the work."""
+
+    def __init__(self, lease: Lease, place: Workplace, cost_us: int) -> None:
+        """`cost_us`: how long such tasks take to compute; 0: not known."""
+        self.cost_us = cost_us
+        self.held = Held(lease.job, lease.task, lease.attempt)
+        self._computing_from_s: float | None = None
+        self._has_file = True  # as far as is known, there is an output file to be removed
+        self._answered: Ran | None = None  # another task took this one along
+        self.model = (lease.model, lease.model_version)
+        self.state = "fetching"
+        now_s = asyncio.get_running_loop().time()
+        self.times = TaskTimes(lease.job, lease.task, lease.attempt, lease.model, lease.last - lease.first, now_s)
+        self.task: asyncio.Task[None] | None = None
+        self.given_back = False
+        self.lease, self._place = lease, place
+        self._out = f"{place.temporary}/out-{next(place.numbers)}.jsonl"
+
+    @property
+    def now_held(self) -> Held:
+        """As `held`, with the time that the task has been computed for, or has waited for that."""
+        if self.state not in ("queued", "computing"):
+            return self.held
+        now_s = asyncio.get_running_loop().time()
+        if self._computing_from_s is None:
+            return msgspec.structs.replace(self.held, queued_ms=int((now_s - self.times.ended_s) * 1000))
+        return msgspec.structs.replace(self.held, computing_ms=max(1, int((now_s - self._computing_from_s) * 1000)))
+
+    @property
+    def computed(self) -> bool:
+        """Whether the work no longer needs a slot."""
+        return self.state in ("storing", "reporting", "over")
+
+    async def run(self) -> None:
+        """Work until the lease is over. Raises only CancelledError."""
+        try:
+            await self._run()
+        except NotReady as error:
+            log.info("task given back", extra=self._fields(error))
+            self.given_back, self.times.error = True, "given back"
+        except IdunnoError as error:
+            log.warning("report not taken", extra=self._fields(error))
+        finally:
+            self._step("ended")
+            if self._has_file:
+                await self._remove_output()
+
+    async def _run(self) -> None:
+        try:
+            result, body = await self._attempt()
+        except NotReady:
+            raise
+        except IdunnoError as error:
+            self._step("failed")
+            self.times.error = error.code
+            of_machine = isinstance(error, (DiskFailed, Exhausted))
+            # Every user may search the logs, and other errors may quote the job's data.
+            said = str(error) if of_machine else f"{error.code}: the job's results say more"
+            log.warning("attempt failed", extra=self._fields(error) | {"error": said})
+            if of_machine:
+                self._place.ailing()
+            await self._fail(error)
+            return
+        if isinstance(result, TaskDone):
+            await self._place.insist(TASK_DONE, result, body)
+        else:
+            await self._place.insist(PLAN_DONE, result)
+
+    async def _attempt(self) -> tuple[TaskDone | PlanDone, bytes]:
+        """Return the report and its body.
+
+        Raises NotReady when the task has to be given back, and any other IdunnoError for a failed
+        attempt.
+        """
+        lease, place = self.lease, self._place
+        if self._host() is None:
+            raise NotReady(f"model {lease.model} version {lease.model_version} is not held here")
+        pin = await self._fetch()
+        try:
+            self._step("fetched")
+            path = place.disk.local_path(f"{pin.folder}/{_input_file(lease)}")
+            # First the model, then the slot: others may compute while the model is loaded.
+            async with self._awake(), place.slots.taken(self.model, is_plan=lease.task == PLAN):
+                self._step("slot")
+                outcome = await self._compute(path)
+        finally:
+            pin.release()
+        self._step("computed")
+        place.freed()
+        if isinstance(outcome, Counted):
+            self._step("stored")
+            host = self._host()
+            cost = host.cost.now if host is not None else Cost()
+            return PlanDone(place.me, lease.job, outcome.queries, outcome.rules, outcome.note, *cost), b""
+        done = await self._store(outcome)
+        self._step("stored")
+        return done
+
+    def _host(self) -> Host | None:
+        host = self._place.host(self.model)
+        return host if host is not None and host.serves else None
+
+    def _limit_s(self, host: Host) -> float:
+        """A task has time for at least one call as long as the model allows."""
+        return self._place.task_limit_s + (0 if host.contract is None else host.contract.timeout_s)
+
+    def _awake(self) -> AbstractAsyncContextManager[None]:
+        host = self._host()
+        if host is None:
+            raise NotReady(f"model {self.lease.model} version {self.lease.model_version} is not held here any more")
+        return host.awake()
+
+    async def _fetch(self) -> Pin:
+        lease = self.lease
+        name = f"{lease.input_name} version {lease.input_version}"
+        return await self._place.cache.pin(
+            [Part(_input_file(lease), name, lease.input_size, tuple(lease.input_blocks))]
+        )
+
+    async def _compute(self, path: str) -> Ran | Counted:
+        """Return the child's account of the input for PLAN, otherwise of the task."""
+        lease, host = self.lease, self._host()
+        if host is None:
+            raise NotReady(f"model {lease.model} version {lease.model_version} is not held here any more")
+        if self._answered is not None:
+            host.cost.timed(self._answered.timing)
+            return self._answered
+        runner, limit_s = await host.acquire(), self._limit_s(host)
+        self._computing_from_s = asyncio.get_running_loop().time()
+        processes = Processes(host, runner, self._runner_of(path), asyncio.get_running_loop().time, limit_s)
+        done = False
+        try:
+            if lease.task == PLAN:
+                counted = await runner.count(path, lease.input_kind, timeout_s=limit_s, rules=lease.rules)
+                await self._time_queries(host, runner, path, counted)
+                if counted.queries > 1 and host.contract is not None and (note := batching_note(host.contract)):
+                    note = "; ".join(filter(None, (counted.note, note)))
+                    counted = msgspec.structs.replace(counted, note=one_line(note, characters_max=NOTE_CHARACTERS_MAX))
+                outcome: Ran | Counted = counted
+            else:
+                outcome = await self._answer(host, processes)
+            done = True
+            return outcome
+        except (asyncio.CancelledError, DeadlyQueries):
+            done = True  # we stopped or killed the process, or a query did: the model did not crash by itself
+            raise
+        finally:
+            if processes.runner is not None:
+                await host.release(processes.runner, done=done)
+
+    async def _answer(self, host: Host, processes: Processes) -> Ran:
+        lease = self.lease
+        ran = await answer(processes, lease.first, lease.last, lease.deadly)
+        new, runner = ran.contract, processes.runner
+        if new is not None and runner is not None and not await host.settled(new, runner):
+            ran = await answer(processes, lease.first, lease.last, lease.deadly)
+        host.cost.timed(ran.timing)
+        if ran.done + ran.errors != lease.last - lease.first:
+            raise ModelFailed(
+                f"the process of model {lease.model} answered {ran.done + ran.errors} queries of a task "
+                f"of {lease.last - lease.first}"
+            )
+        return ran
+
+    def _alike(self) -> list[Work]:
+        """The tasks of the same input that wait for a slot."""
+        return [
+            other
+            for other in self._place.others()
+            if other.state == "queued"
+            and other.model == self.model
+            and other.lease.job == self.lease.job
+            and other.lease.task != PLAN
+            and not other.lease.deadly
+            and other._answered is None
+        ]
+
+    def take_answer(self, ran: Ran) -> None:
+        """Another task took this one along."""
+        if ran.contract is None and not ran.short and ran.done + ran.errors == self.lease.last - self.lease.first:
+            self._answered = ran
+
+    async def _time_queries(self, host: Host, runner: Runner, path: str, counted: Counted) -> None:
+        lease, out, limit_s = self.lease, self._place.disk.local_path(self._out), self._limit_s(host)
+
+        async def run(queries: int, *, is_again: bool = False) -> Timing:
+            ran = await runner.run(
+                path, lease.input_kind, 0, queries, out, timeout_s=limit_s, rules=counted.rules, only_timed=True
+            )
+            if ran.contract is not None:
+                await host.settled(ran.contract, runner)
+                if not is_again:  # each query was run alone, too, which tasks will not do
+                    return await run(queries, is_again=True)
+            return ran.timing
+
+        await host.cost.measure(run, counted.queries)
+
+    def _runner_of(self, path: str) -> Run:
+        """How a process answers some queries of the input at `path`."""
+        lease, out = self.lease, self._place.disk.local_path(self._out)
+
+        async def run(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
+            is_whole = not bad and (first, last) == (lease.first, lease.last)
+            others = taken_along(self, self._alike(), self._place.slot_count) if is_whole else []
+            ran = await runner.run(
+                path,
+                lease.input_kind,
+                first,
+                last,
+                out,
+                timeout_s=timeout_s,
+                rules=lease.rules,
+                bad=bad,
+                inline=INLINE_BYTES_MAX,
+                more=[(other.lease.first, other.lease.last) for other in others],
+            )
+            for other, answered in zip(others, ran.more, strict=False):
+                other.take_answer(answered)
+            return ran
+
+        return run
+
+    async def _store(self, ran: Ran) -> tuple[TaskDone, bytes]:
+        lease, place = self.lease, self._place
+        put, blocks, body = "", [], ran.content
+        self._has_file = len(body) < ran.size
+        if ran.size > SMALL_BYTES_MAX:
+            async with place.stores:
+                uploaded = await (
+                    self._upload_file(ran.size) if self._has_file else self._upload(source_of(body), ran.size)
+                )
+            put, blocks, body = uploaded.put, list(uploaded.blocks), b""
+        elif self._has_file:
+            body = await place.disk.read_all(self._out, bytes_max=SMALL_BYTES_MAX)
+        return TaskDone(place.me, lease.job, lease.task, put, ran.size, blocks, ran.done, ran.errors, ran.timing), body
+
+    async def _upload_file(self, size: int) -> Uploaded:
+        file = await self._place.disk.open(self._out)
+        offset = 0
+
+        async def source(length: int) -> Buffer:
+            nonlocal offset
+            piece = await file.read(offset, length)
+            offset += len(piece)
+            return piece
+
+        try:
+            return await self._upload(source, size)
+        finally:
+            await file.close()
+
+    async def _upload(self, source: Source, size: int) -> Uploaded:
+        lease, place = self.lease, self._place
+        return await place.files.upload(
+            source,
+            output_name(lease.job, lease.task),
+            size=size,
+            timeout_s=STORE_S,
+            system=True,
+            put=f"{lease.job[:64]}-{lease.task}-{lease.attempt}-{place.me}-{place.boot}",
+        )
+
+    async def _fail(self, error: IdunnoError) -> None:
+        lease = self.lease
+        failed = AttemptFailed(
+            self._place.me,
+            lease.job,
+            lease.task,
+            lease.attempt,
+            one_line(str(error), characters_max=ERROR_CHARACTERS_MAX),
+            # No other worker can read such an input either.
+            fatal=isinstance(error, InvalidArgument),
+            deadly=error.queries if isinstance(error, DeadlyQueries) else [],
+        )
+        await self._place.insist(ATTEMPT_FAILED, failed)
+
+    async def _remove_output(self) -> None:
+        try:
+            await self._place.disk.remove(self._out)
+        except NotFound:
+            return
+        except IdunnoError as error:
+            log.warning("output of a task not removed", extra=self._fields(error))
+
+    def _step(self, event: str) -> None:
+        new = TASK[self.state].get(event)
+        if new is None:
+            raise AssertionError(f"task {self.held}: no {event!r} in {self.state!r}")
+        self.times.stages.append((self.state, asyncio.get_running_loop().time()))
+        self.state = new
+
+    def _fields(self, error: IdunnoError) -> dict[str, object]:
+        return {"job": self.lease.job, "task": self.lease.task, "attempt": self.lease.attempt, "error": str(error)}
+
+
+def _input_file(lease: Lease) -> str:
+    """The name of the input's file in its cache entry.
+
+    It is the same for all tasks of all jobs with this input, and different for any other content,
+    because a child keeps inputs open by path.
+    """
+    digest = hashlib.sha256(" ".join(block.block for block in lease.input_blocks).encode())
+    return f"input-{digest.hexdigest()[:32]}.{lease.input_kind}"
