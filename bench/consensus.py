@@ -1,4 +1,4 @@
-# bench/consensus.py: commits per second of three nodes in one process on the real disk, beside the
+# Commits per second of three nodes in one process on the real disk, beside the
 # disk's own sync rate.
 #
 # What is measured: propose -> append, sync, replicate, commit, apply, answer; messages are packed

@@ -1,4 +1,4 @@
-# bench/log_search.py: counting matches in ten logs of 60 MB on ten nodes, beside `rg` on the same
+# Counting matches in ten logs of 60 MB on ten nodes, beside `rg` on the same
 # files; and how long a line takes to reach its two copies.
 #
 #   python bench/log_search.py [--port 7400] [--without-rg] [--mb 60]

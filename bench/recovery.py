@@ -1,4 +1,4 @@
-# bench/recovery.py: a backup and a restore of many files: time, memory, and how long the loop is
+# A backup and a restore of many files: time, memory, and how long the loop is
 # held.
 #
 # python -m bench.recovery [FILES [snapshot]]: makes a machine with that many files of one version

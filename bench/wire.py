@@ -1,4 +1,4 @@
-# bench/wire.py: what a call and a byte cost on the wire, plain and over TLS, beside the limit of
+# What a call and a byte cost on the wire, plain and over TLS, beside the limit of
 # the loopback itself.
 #
 # Two processes on one machine, uvloop: one serves, one asks. Small calls: 64 in flight on one

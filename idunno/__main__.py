@@ -1,4 +1,4 @@
-# idunno/__main__.py: `python -m idunno` is the command `idunno`.
+# `python -m idunno` is the command `idunno`.
 from __future__ import annotations
 
 from idunno.cli.main import main

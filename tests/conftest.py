@@ -1,4 +1,4 @@
-# tests/conftest.py: `async def test_...` runs as it is, on an event loop of its own.
+# `async def test_...` runs as it is, on an event loop of its own.
 #
 # A test marked `virtual_time` runs on the loop that jumps to the next timer, and one with a
 # parameter `loop` on the loop of that name.

@@ -1,4 +1,4 @@
-# tests/loops.py: the event loops that tests run on, and how a test ends.
+# The event loops that tests run on, and how a test ends.
 #
 # Rule 1: a test has a deadline, and fails when anything went wrong behind its back: a task that
 #         died unobserved, a callback.

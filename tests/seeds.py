@@ -1,4 +1,4 @@
-# tests/seeds.py: how many worlds the tests search: a fifth, always the same ones, and all with
+# How many worlds the tests search: a fifth, always the same ones, and all with
 # IDUNNO_LONG=1.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# bench/coord/cluster.py: three real nodes for the benchmark, and real clients of them over TLS.
+# Three real nodes for the benchmark, and real clients of them over TLS.
 #
 # Rule 1: nothing here is special to the benchmark: `idunno up`, a token, `idunno login`, the
 #         client's own session.

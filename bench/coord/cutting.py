@@ -1,4 +1,4 @@
-# bench/coord/cutting.py: cuts a process of this machine off, silently: no packet of its sockets
+# Cuts a process of this machine off, silently: no packet of its sockets
 # gets through, and nobody is told.
 #
 # Rule: the same for us and for etcd, whose side runs in a Python of its own: nothing of the project

@@ -1,4 +1,4 @@
-# bench/coord/etcd_side.py: the same loads against etcd, run by the peers' own Python (grpcio):
+# The same loads against etcd, run by the peers' own Python (grpcio):
 # prints JSON lines.
 #
 # The peers' script is loaded from where it lies (argument 1) for its cluster of three and its

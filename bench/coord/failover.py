@@ -1,4 +1,4 @@
-# bench/coord/failover.py: for how long no write succeeds after the leader is killed, frozen, or cut
+# For how long no write succeeds after the leader is killed, frozen, or cut
 # off.
 #
 # A put every 10 ms to the survivors, whatever became of those before (open loop). The gap is the

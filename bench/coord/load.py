@@ -1,4 +1,4 @@
-# bench/coord/load.py: a closed loop of small puts or linearizable reads, so many in flight, over at
+# A closed loop of small puts or linearizable reads, so many in flight, over at
 # most 8 connections.
 from __future__ import annotations
 

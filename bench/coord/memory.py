@@ -1,4 +1,4 @@
-# bench/coord/memory.py: what a machine of many files takes: memory, seconds to restore, the longest
+# What a machine of many files takes: memory, seconds to restore, the longest
 # slice of its snapshot.
 #
 # Each step in a process of its own, so that its memory is its own: one makes the snapshot, another

@@ -1,4 +1,4 @@
-# bench/coord/sent.py: how long the loops stand still while a leader sends the snapshot of many
+# How long the loops stand still while a leader sends the snapshot of many
 # files, and a follower takes it in.
 #
 # Three real nodes; two hold the machine as a snapshot on disk, the third an empty log. When it

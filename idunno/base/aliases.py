@@ -1,4 +1,4 @@
-# idunno/base/aliases.py: names that get the requests for another name at the addresses of other
+# Names that get the requests for another name at the addresses of other
 # systems (docs/decisions/0022-aliases-have-one-owner.md).
 #
 # Rule 1: every such mapping is listed here. The leader then keeps both names with one owner

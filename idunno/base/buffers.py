@@ -1,4 +1,4 @@
-# idunno/base/buffers.py: reusable memory for large pieces on their way between disk and network.
+# Reusable memory for large pieces on their way between disk and network.
 #
 # Rule 1: a room is lent again only when no view of it is left. A transport may hold one, or a
 #         thread that writes to a disk.

@@ -1,4 +1,4 @@
-# idunno/base/descriptors.py: complete reads and writes at an offset of a file descriptor, through
+# Complete reads and writes at an offset of a file descriptor, through
 # the page cache or past it.
 #
 # Rule 1: `read` and `write` go on after a short step, until everything is done or the file ends.

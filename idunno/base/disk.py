@@ -1,4 +1,4 @@
-# idunno/base/disk.py: the disk as all code except the composition root sees it.
+# The disk as all code except the composition root sees it.
 #
 # Rule 1: paths are relative to the node's data directory, with '/', e.g. "log/0000000001.seg".
 # Rule 2: nothing is durable until it is synced. `sync` does that for data, and `sync_directory` for

@@ -1,4 +1,4 @@
-# idunno/base/errors.py: every error that a caller may see.
+# Every error that a caller may see.
 #
 # Rule 1: there are few classes. Each has a stable code, and says whether the request may have had
 #         an effect. Its text ends in the next step where there is one. The text may change, the

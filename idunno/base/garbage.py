@@ -1,4 +1,4 @@
-# idunno/base/garbage.py: keeps the garbage collector away from objects that stay until the
+# Keeps the garbage collector away from objects that stay until the
 # process ends.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/base/ids.py: the identities that everything else refers to, as types.
+# The identities that everything else refers to, as types.
 from __future__ import annotations
 
 import re

@@ -1,4 +1,4 @@
-# idunno/base/latency.py: the durations of queries, as counts in buckets that grow by
+# The durations of queries, as counts in buckets that grow by
 # 5 %.
 #
 # Rule 1: The machine merges these counts, so bucket numbers are computed only with whole numbers. A
@@ -13,8 +13,19 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Final
 
+import msgspec
+
 from idunno.base.errors import InvalidArgument
-from idunno.coordinator.state_machine.schema.records import Timing
+
+
+class Timing(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
+    """Processing times of queries, in whole microseconds. It is stored in the replicated log."""
+
+    count: int = 0
+    sum_us: int = 0
+    sum_squares_us2: int = 0
+    buckets: tuple[tuple[int, int], ...] = ()  # (bucket number, count), rising
+
 
 DURATION_US_MAX: Final = 10**12
 """Eleven days for one query. A longer duration counts as this long."""

@@ -1,4 +1,4 @@
-# idunno/base/malloc.py: has the C library give large blocks of memory back to the system as soon as
+# Has the C library give large blocks of memory back to the system as soon as
 # they are freed.
 #
 # Why: after the first large block is freed, glibc keeps those after it, in an arena for each

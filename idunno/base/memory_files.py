@@ -1,4 +1,4 @@
-# idunno/base/memory_files.py: files without a name that lie in memory, to hand to other processes.
+# Files without a name that lie in memory, to hand to other processes.
 from __future__ import annotations
 
 import fcntl

@@ -1,4 +1,4 @@
-# idunno/base/open_files.py: how many files and connections this process may have open at once.
+# How many files and connections this process may have open at once.
 #
 # Why: a shell or systemd allows a process 1,024, because select(2) knows no higher numbers. A node
 #      waits by epoll. Each of its models, connections and reads takes some files, so it may use all

@@ -1,4 +1,4 @@
-# idunno/base/os_errors.py: says what a system error is about, where the system itself does not.
+# Says what a system error is about, where the system itself does not.
 from __future__ import annotations
 
 import contextlib

@@ -1,4 +1,4 @@
-# idunno/base/safe_logs.py: what a log may say of a record and its exception.
+# What a log may say of a record and its exception.
 #
 # Rule 1: every user may search the logs, so they hold no content of a request or response. The
 #         text of an exception may quote such content, so a log has only its type and its stack.

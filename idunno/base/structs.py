@@ -1,4 +1,4 @@
-# idunno/base/structs.py: makes answers to programs look like dataclasses, so that other libraries
+# Makes answers to programs look like dataclasses, so that other libraries
 # know what to do with them.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/base/tasks.py: background tasks that are kept, ended, and whose failure is never
+# Background tasks that are kept, ended, and whose failure is never
 # overlooked.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/base/times.py: times in the form that users and programs read and write.
+# Times in the form that users and programs read and write.
 from __future__ import annotations
 
 import re

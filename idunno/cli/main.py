@@ -1,4 +1,4 @@
-# idunno/cli/main.py: the start of the command `idunno`. Slow modules are loaded only after this
+# The start of the command `idunno`. Slow modules are loaded only after this
 # code is in control.
 #
 # Rule 1: Ctrl-C ends the command with one line from its first moment on, even while it still loads.

@@ -1,4 +1,4 @@
-# idunno/cli/overview.py: `idunno --help`, and `help` in the shell: all commands on one screen.
+# `idunno --help`, and `help` in the shell: all commands on one screen.
 #
 # Rule 1: every command of root.py is listed here, in the groups of docs/commands.md. Its
 #         description is so short that two commands fit on a line. `idunno COMMAND --help` has the

@@ -1,4 +1,4 @@
-# idunno/cli/root.py: puts all commands into one group. main.py starts it.
+# Puts all commands into one group. main.py starts it.
 from __future__ import annotations
 
 import sys

@@ -1,4 +1,4 @@
-# idunno/cli/shell.py: runs commands without `idunno` in front, typed by the user or from a script.
+# Runs commands without `idunno` in front, typed by the user or from a script.
 #
 # Rule 1: each line is run by the same commands as on the command line, so nothing works only here.
 # Rule 2: Ctrl-C ends the command that runs, or clears the line that is typed. It never ends the

@@ -1,4 +1,4 @@
-# idunno/client/api.py: `idunno.connect_async`: the client for asyncio programs. sync.py mirrors it.
+# `idunno.connect_async`: the client for asyncio programs. sync.py mirrors it.
 from __future__ import annotations
 
 import asyncio
@@ -20,7 +20,8 @@ from idunno.client.serving.declarations import Declarations
 from idunno.client.serving.jobs import Job, Jobs
 from idunno.client.serving.predictions import Predictions
 from idunno.features.dashboard.client import Dashboard
-from idunno.features.doctor.client import Diagnosis
+from idunno.features.doctor.client import Doctor
+from idunno.features.tracing.client import Tracing
 from idunno.features.training.client import Trainings
 
 CONNECT_S: Final = 10.0
@@ -33,7 +34,7 @@ LOOK_S: Final = 0.5
 __all__ = ["Cluster", "Job", "connect_async", "open_cluster"]
 
 
-class Cluster(Jobs, Trainings, Declarations, Predictions, Operations, Backups, Dashboard, Diagnosis, Dumps):
+class Cluster(Jobs, Trainings, Declarations, Predictions, Operations, Backups, Dashboard, Doctor, Tracing, Dumps):
     """A connection to a cluster; it goes on when nodes are lost. `idunno.connect_async` makes one.
 
     Use it with `async with`, or call `close` at the end.

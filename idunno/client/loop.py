@@ -1,4 +1,4 @@
-# idunno/client/loop.py: an event loop in a thread of its own, for programs without asyncio.
+# An event loop in a thread of its own, for programs without asyncio.
 #
 # Rule 1: no caller waits for a loop that can no longer run (closed, after a fork, at the end of the
 #         program). `run` says so at once.

@@ -1,4 +1,4 @@
-# idunno/client/public.py: all public names of `idunno`: the two functions that connect, the types
+# All public names of `idunno`: the two functions that connect, the types
 # that they return, and the errors.
 #
 # Rule 1: this file lists every type that a public method takes or returns, so that programs can
@@ -58,8 +58,9 @@ from idunno.coordinator.api import (
     UserRow,
 )
 from idunno.features.dashboard.api import DashboardLink
-from idunno.features.doctor.api import Finding, Span, Trace
+from idunno.features.doctor.api import Finding
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Quality, QualityDay
+from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
 from idunno.grep.messages import CopyUsed, Line
 from idunno.models.signature import PictureRule, Port

@@ -1,4 +1,4 @@
-# idunno/client/sync.py: `idunno.connect`: the client for programs without asyncio.
+# `idunno.connect`: the client for programs without asyncio.
 #
 # Rule 1: an event loop runs in one private thread (loop.py). Every method gives its work to that
 #         loop and waits for it.

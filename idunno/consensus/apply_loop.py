@@ -1,4 +1,4 @@
-# idunno/consensus/apply_loop.py: hands committed entries to the machine.
+# Hands committed entries to the machine.
 #
 # Rule 1: entries are applied in order and once each, from index 1 or from after the snapshot. They
 #         are applied in slices of a few ms, and other tasks run between the slices.

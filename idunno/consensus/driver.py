@@ -1,4 +1,4 @@
-# idunno/consensus/driver.py: what the rest of a node sees of the replicated log, also before the
+# What the rest of a node sees of the replicated log, also before the
 # log is open and after it is closed. replica.py does the work in between.
 #
 # Rule: the log says which nodes vote. The node says which others have the log, and how many copies

@@ -1,4 +1,4 @@
-# idunno/consensus/entry_sender.py: finds the entries that the core wants to send. Recent ones come
+# Finds the entries that the core wants to send. Recent ones come
 # from memory at once, older ones from the disk.
 #
 # Rule: entries are sent only while this node still leads the term in which they were ordered. A

@@ -1,4 +1,4 @@
-# idunno/consensus/flush_loop.py: makes durable what the core orders, and only then sends the
+# Makes durable what the core orders, and only then sends the
 # messages that promise it.
 #
 # Rule 1: what a Persist promises is sent only after its flush. All Persists that wait share one

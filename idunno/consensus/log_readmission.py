@@ -1,4 +1,4 @@
-# idunno/consensus/log_readmission.py: brings back a node whose disk is an old image, or whose log
+# Brings back a node whose disk is an old image, or whose log
 # lost entries that the node had acknowledged.
 #
 # Such a node has forgotten promises: votes, and acknowledged entries. Its word may count again when

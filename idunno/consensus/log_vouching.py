@@ -1,4 +1,4 @@
-# idunno/consensus/log_vouching.py: confirms the logs of restarted nodes. It is the asyncio shell
+# Confirms the logs of restarted nodes. It is the asyncio shell
 # around log_claims.py: it decides which nodes this one listens to, and asks others to listen to it.
 #
 # Rule 1: this process takes no part until others have accepted its claim. Together with this node

@@ -1,4 +1,4 @@
-# idunno/consensus/participation.py: whether a node can keep its promises in the consensus, and if
+# Whether a node can keep its promises in the consensus, and if
 # not, why.
 #
 # Rule 1: a disk that refuses does not end the node. The node steps aside (Halt), tries the work

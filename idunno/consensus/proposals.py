@@ -1,4 +1,4 @@
-# idunno/consensus/proposals.py: answers callers that propose to the replicated log, read its index,
+# Answers callers that propose to the replicated log, read its index,
 # or wait for an entry to be applied.
 #
 # Rule 1: a proposal is answered when it is committed, applied and synced on `copies_needed` nodes.

@@ -1,4 +1,4 @@
-# idunno/consensus/replica.py: this node's part in the consensus, from the moment at which its log
+# This node's part in the consensus, from the moment at which its log
 # is open. It is the asyncio shell around the Raft core, and connects the core with the log, the
 # timer, the other nodes and the callers.
 #

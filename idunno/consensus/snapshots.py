@@ -1,4 +1,4 @@
-# idunno/consensus/snapshots.py: takes snapshots, sends them to followers that need one, and
+# Takes snapshots, sends them to followers that need one, and
 # receives them.
 #
 # Rule 1: the machine is captured between two entries and encoded in slices of a few ms. A snapshot

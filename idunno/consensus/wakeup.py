@@ -1,4 +1,4 @@
-# idunno/consensus/wakeup.py: wakes a waiting task of the shell.
+# Wakes a waiting task of the shell.
 from __future__ import annotations
 
 import asyncio

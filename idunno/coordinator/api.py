@@ -1,4 +1,4 @@
-# idunno/coordinator/api.py: the calls of clients about the cluster itself: joining, members,
+# The calls of clients about the cluster itself: joining, members,
 # clocks, backups, tokens and users. They are promised: fields may be added, and none goes or
 # changes.
 from __future__ import annotations

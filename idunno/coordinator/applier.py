@@ -1,4 +1,4 @@
-# idunno/coordinator/applier.py: passes committed entries to the machine, and the effects of these
+# Passes committed entries to the machine, and the effects of these
 # entries to the followers.
 #
 # Rule 1: The machine comes first. Followers are told after the entry is applied, in the order of

@@ -1,4 +1,4 @@
-# idunno/coordinator/backup_file.py: the file of `idunno snapshot`: the metadata of a cluster, and
+# The file of `idunno snapshot`: the metadata of a cluster, and
 # small contents, for another cluster.
 #
 # Rule 1: Without a passphrase the file holds no secrets: no key, no token, no user.

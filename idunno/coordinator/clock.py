@@ -1,4 +1,4 @@
-# idunno/coordinator/clock.py: the time in the cluster, with which a leader stamps commands.
+# The time in the cluster, with which a leader stamps commands.
 #
 # Rule 1: The time is what the median clock shows, or this node's clock if that is near it. A change
 #         of the clocks counts only after it has held for a while. Until then time goes on by a

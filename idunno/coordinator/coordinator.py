@@ -1,4 +1,4 @@
-# idunno/coordinator/coordinator.py: how all other parts of a node ask the coordinator, wherever its
+# How all other parts of a node ask the coordinator, wherever its
 # leader is.
 #
 # Rule 1: A command goes to the leader. While there is no leader, or the leader changes, the asker

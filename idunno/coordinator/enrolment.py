@@ -1,4 +1,4 @@
-# idunno/coordinator/enrolment.py: the leader's part when a newcomer with a token becomes a node or
+# The leader's part when a newcomer with a token becomes a node or
 # a user.
 #
 # Rule 1: The secret is compared in constant time. A client that does not know it learns nothing

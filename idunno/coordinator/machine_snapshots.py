@@ -1,4 +1,4 @@
-# idunno/coordinator/machine_snapshots.py: the machine as consensus sees it: how it becomes a
+# The machine as consensus sees it: how it becomes a
 # snapshot, and how a snapshot becomes the machine.
 #
 # Rule 1: A snapshot does not hold the contents of small files. All contents to which it refers must

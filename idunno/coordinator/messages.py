@@ -1,4 +1,4 @@
-# idunno/coordinator/messages.py: calls between nodes, and between a node and the coordinator's
+# Calls between nodes, and between a node and the coordinator's
 # leader. api.py has those of clients.
 from __future__ import annotations
 

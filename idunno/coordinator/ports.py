@@ -1,4 +1,4 @@
-# idunno/coordinator/ports.py: what the file store and the scheduler need of the coordinator.
+# What the file store and the scheduler need of the coordinator.
 # coordinator/coordinator.py implements it.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/coordinator/read_rounds.py: many reads share one round to the leader.
+# Many reads share one round to the leader.
 #
 # Rule 1: A read may only use an index that was asked for after the read began (Raft thesis, 6.4).
 #         So a read that comes while a round is under way takes part in the next one.

@@ -1,4 +1,4 @@
-# idunno/coordinator/refounding.py: turns a machine into the first state of a new cluster, with a
+# Turns a machine into the first state of a new cluster, with a
 # new identity and roster and the same metadata.
 #
 # Rule 1: Use this only for a machine that nothing else holds. The result is written as the snapshot

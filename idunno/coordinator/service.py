@@ -1,4 +1,4 @@
-# idunno/coordinator/service.py: the coordinator's calls: proposing, reading, tokens, users,
+# The coordinator's calls: proposing, reading, tokens, users,
 # joining.
 #
 # Rule 1: Any node answers. What only the leader can do is passed on to the leader, but only once. A

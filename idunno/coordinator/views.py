@@ -1,4 +1,4 @@
-# idunno/coordinator/views.py: how the machine's records look to people.
+# How the machine's records look to people.
 from __future__ import annotations
 
 from idunno.base.times import iso_time

@@ -1,4 +1,4 @@
-# idunno/fs/cache_files.py: keeps half-written files of fsspec's caches out of the cluster.
+# Keeps half-written files of fsspec's caches out of the cluster.
 #
 # The caches (`simplecache::`, `filecache::`) write a local temporary file, and put it when it is
 # closed. They put whatever is there over the good file, even the half that a failed program has

@@ -1,4 +1,4 @@
-# idunno/fs/connection.py: one connection to a cluster, shared by all filesystems and threads of a
+# One connection to a cluster, shared by all filesystems and threads of a
 # process.
 #
 # Rule 1: a filesystem holds no connection, only the arguments that find one here. So it can be

@@ -1,4 +1,4 @@
-# idunno/fs/errors.py: turns the cluster's errors into those that programs expect of a filesystem.
+# Turns the cluster's errors into those that programs expect of a filesystem.
 #
 # Rule 1: every error is an OSError with the cluster's own text. The original is its `__cause__`.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# idunno/fs/exception_in_with.py: tells a file that is being closed whether an exception is leaving
+# Tells a file that is being closed whether an exception is leaving
 # its `with`.
 #
 # Most code that holds an open file (pandas, pyarrow, fsspec, contextlib.closing, Python's text

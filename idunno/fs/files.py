@@ -1,4 +1,4 @@
-# idunno/fs/files.py: open files.
+# Open files.
 #
 # Rule 1: a file that is open for reading stays at its version, whatever is written meanwhile.
 # Rule 2: a file that is open for writing becomes a version at `close`, in one step. It stores

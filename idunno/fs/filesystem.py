@@ -1,4 +1,4 @@
-# idunno/fs/filesystem.py: `idunno://`, the file store for libraries that use fsspec (pandas, numpy,
+# `idunno://`, the file store for libraries that use fsspec (pandas, numpy,
 # pyarrow, dask).
 #
 # Rule 1: an instance holds only its arguments. fsspec caches and pickles it by them, and it is safe

@@ -1,4 +1,4 @@
-# idunno/fs/listing.py: shows directories, although the store has only flat names with '/' as an
+# Shows directories, although the store has only flat names with '/' as an
 # ordinary character.
 #
 # Rule 1: a directory exists while a file lies below it.

@@ -1,4 +1,4 @@
-# idunno/fs/patterns.py: which names a pattern stands for.
+# Which names a pattern stands for.
 #
 # Rule 1: a name that exists means itself, in the cluster and on the local disk, even when it looks
 #         like a pattern. So `a[1].txt` is the file of that name, and stands for a1.txt only when

@@ -1,4 +1,4 @@
-# idunno/fs/streams.py: moves content between an open file and the cluster, in the connection's
+# Moves content between an open file and the cluster, in the connection's
 # loop.
 #
 # Rule 1: memory is bounded. A Reader fetches at most AHEAD blocks besides the one asked for. A

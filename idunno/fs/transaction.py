@@ -1,4 +1,4 @@
-# idunno/fs/transaction.py: `with fs.transaction`: files that are committed together, one after
+# `with fs.transaction`: files that are committed together, one after
 # another.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/gateway/process.py: the process of a node that answers people's requests, started by the
+# The process of a node that answers people's requests, started by the
 # node as `python -m idunno.gateway.process`.
 #
 # Rule 1: the process ends with the node. What it needs comes over its socket to the node
@@ -24,7 +24,7 @@ from idunno.base.safe_logs import text_of, trace_of
 from idunno.base.tasks import Tasks
 from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.channels.node_link import NodeLink
-from idunno.gateway.control import rpc_requests as application_answers
+from idunno.gateway.control import rpc_requests
 from idunno.gateway.control.messages import GRPC, AskApplication, Invitation, Invite, Listen, Look, Routes, Seen
 from idunno.gateway.http.tls import follow, http_context
 from idunno.gateway.inference.core.history import NodeRequest
@@ -128,8 +128,8 @@ class Process:
     def invited(self, node: str, invitation: Invitation) -> None:
         self.dispatcher.neighbours.invited(node, invitation)
 
-    def ask_application(self, asked: AskApplication, data: bytes, reply: application_answers.Reply) -> None:
-        application_answers.answer(self.models.applications, asked, data, reply)
+    def ask_application(self, asked: AskApplication, data: bytes, reply: rpc_requests.Reply) -> None:
+        rpc_requests.answer(self.models.applications, asked, data, reply)
 
     def drain(self, grace_s: float) -> None:
         self.dispatcher.guests.leave()

@@ -1,4 +1,4 @@
-# idunno/gateway/reader_process.py: a process that reads large requests of the Open Inference
+# A process that reads large requests of the Open Inference
 # Protocol for the gateway. In its loop they would hold up all others, and in a thread as well,
 # because JSON is decoded without a pause for other threads.
 #

@@ -1,4 +1,4 @@
-# idunno/gateway/server.py: all routes of one address on one HTTP server.
+# All routes of one address on one HTTP server.
 from __future__ import annotations
 
 import os

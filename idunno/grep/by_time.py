@@ -1,4 +1,4 @@
-# idunno/grep/by_time.py: merges the lines of several nodes by their times (pure code).
+# Merges the lines of several nodes by their times (pure code).
 from __future__ import annotations
 
 import re

@@ -1,4 +1,4 @@
-# idunno/grep/child.py: a process that searches one node's logs for one query, and ends.
+# A process that searches one node's logs for one query, and ends.
 #
 #   python -m idunno.grep.child  < Order in MessagePack  > answers in MessagePack, one after another
 #

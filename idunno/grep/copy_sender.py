@@ -1,4 +1,4 @@
-# idunno/grep/copy_sender.py: sends this node's log to the next two nodes of the ring, so that its
+# Sends this node's log to the next two nodes of the ring, so that its
 # last minutes can be searched when the machine is gone.
 #
 # Rule 1: while nothing is logged and no member changes, nothing runs here, not even a timer.

@@ -1,4 +1,4 @@
-# idunno/grep/copy_store.py: the copies that this node keeps of other nodes' logs.
+# The copies that this node keeps of other nodes' logs.
 #
 # Rule 1: a copy is two files of about FILE_BYTES_MAX, and there are at most COPIES_MAX copies. For
 #         a new one the copy of a living node goes first, because that node has its own log.

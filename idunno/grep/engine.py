@@ -1,4 +1,4 @@
-# idunno/grep/engine.py: the search itself, over the bytes of log files (pure code).
+# The search itself, over the bytes of log files (pure code).
 #
 # Rule 1: the search gets files as iterables of bytes and yields lines in their order. It opens
 #         nothing and reads no clock.

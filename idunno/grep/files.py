@@ -1,4 +1,4 @@
-# idunno/grep/files.py: opens the files that an order names: a node's logs, a copy of another's, or
+# Opens the files that an order names: a node's logs, a copy of another's, or
 # those that an admin chose.
 #
 # Rule 1: an admin's pattern finds only regular files, and of a node's directory only the logs. The

@@ -1,4 +1,4 @@
-# idunno/grep/log_tail.py: the last lines of this process's log, in memory, until they are copied to
+# The last lines of this process's log, in memory, until they are copied to
 # other nodes.
 #
 # Rule: adding a line never waits. If lines come faster than they are sent, the oldest are dropped.

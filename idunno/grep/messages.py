@@ -1,4 +1,4 @@
-# idunno/grep/messages.py: the messages of a query over the whole ring, and of its part on one node.
+# The messages of a query over the whole ring, and of its part on one node.
 #
 # The answers to queries and searches stream items of LineBatch.
 from __future__ import annotations

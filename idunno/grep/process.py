@@ -1,4 +1,4 @@
-# idunno/grep/process.py: the interface to the child process of a search. A simulated node passes in
+# The interface to the child process of a search. A simulated node passes in
 # another implementation.
 from __future__ import annotations
 

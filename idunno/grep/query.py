@@ -1,4 +1,4 @@
-# idunno/grep/query.py: one query over the whole ring.
+# One query over the whole ring.
 #
 # Rule 1: all living members are asked at the same time, including this node. The lines of each are
 #         passed on as they come, in its order.

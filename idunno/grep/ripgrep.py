@@ -1,4 +1,4 @@
-# idunno/grep/ripgrep.py: counts matching lines with `rg`, on machines that have it. That is 4 to 40
+# Counts matching lines with `rg`, on machines that have it. That is 4 to 40
 # times as fast as Python, and needs no interpreter to start.
 #
 # Rule 1: `rg` gets only patterns that mean the same to it as to Python. Whatever it cannot do, or

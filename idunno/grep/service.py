@@ -1,4 +1,4 @@
-# idunno/grep/service.py: the calls of grep on a node.
+# The calls of grep on a node.
 #
 # Rule 1: `grep.query` (for all users who may read) asks the ring. `grep.search` (only for nodes)
 #         searches this node's files. Only admins choose other files than the logs.

@@ -1,4 +1,4 @@
-# idunno/inputs/formats.py: opens a job's input by its content and the rules of its job.
+# Opens a job's input by its content and the rules of its job.
 #
 # Rule 1: the kind that the client names is a hint. The first bytes decide: people rename files.
 from __future__ import annotations
@@ -11,14 +11,14 @@ from gzip import GzipFile
 from typing import IO, Final, cast
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.arrays import numpy_files as arrays
-from idunno.inputs.common import decompression as streams
+from idunno.inputs.arrays import numpy_files
+from idunno.inputs.common import decompression
 from idunno.inputs.common.archive_names import wanted as wanted_member
 from idunno.inputs.common.detection import HEAD_BYTES, is_text, kind_of_bytes
 from idunno.inputs.common.rows import Source
 from idunno.inputs.common.wanted_columns import wanted
 from idunno.inputs.images.archives import OnePicture, TarArchive, ZipArchive, only_table, open_zip
-from idunno.inputs.legacy import readers as first_rules
+from idunno.inputs.legacy import readers
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, is_meant
@@ -29,9 +29,9 @@ _FIRST_RULES: Final[dict[str, Callable[[str], Source]]] = {
     "image": OnePicture,
     "zip": ZipArchive,
     "tar": TarArchive,
-    "npy": first_rules.Npy,
-    "jsonl": first_rules.JsonLines,
-    "csv": first_rules.Csv,
+    "npy": readers.Npy,
+    "jsonl": readers.JsonLines,
+    "csv": readers.Csv,
 }
 KINDS: Final = tuple(_FIRST_RULES)
 
@@ -67,7 +67,7 @@ def _by_content(path: str, kind: str, contract: Contract) -> Source:
     file: IO[bytes] = open(path, "rb")  # noqa: SIM115 - closed by the source
     try:
         return _opened(path, file, kind, contract)
-    except streams.DAMAGED as error:
+    except decompression.DAMAGED as error:
         file.close()
         raise InvalidArgument(f"the input is cut off or damaged: {error}") from error
     except OSError as error:
@@ -103,16 +103,16 @@ def _opened(path: str | None, file: IO[bytes], kind: str, contract: Contract, pa
     if found == "sheet":
         return _sheet(file, contract)
     if found == "npy":
-        return arrays.npy(path, file, contract)
+        return numpy_files.npy(path, file, contract)
     if found in ("parquet", "arrow"):
-        return Columnar(file if path else io.BytesIO(streams.whole(file, "file", "store it unpacked")), contract)
+        return Columnar(file if path else io.BytesIO(decompression.whole(file, "file", "store it unpacked")), contract)
     if not is_text(head):
         _check_known(head)
     if "image" in (kind, found) or (head[:1], head[4:8]) == (b"\0", b"ftyp"):  # its reader tells a video
         return OnePicture(_unpacked(path))
     if kind == "tar":
         return TarArchive(_unpacked(path), meant=True)
-    return _text(streams.text(file), kind, contract)
+    return _text(decompression.text(file), kind, contract)
 
 
 def _check_known(head: bytes) -> None:
@@ -186,7 +186,7 @@ def _zipped(path: str | None, file: IO[bytes], contract: Contract, packings: int
         return _sheet(file, contract)
     if names and all(name.endswith(".npy") for name in names):
         file.seek(0)
-        return arrays.npz(file, contract)
+        return numpy_files.npz(file, contract)
     if any(name.endswith("/data.pkl") for name in names):
         raise InvalidArgument("the input is a file of torch.save, which is not read: use numpy.save")
     if (table := only_table(archive)) is not None:

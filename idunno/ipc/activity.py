@@ -1,4 +1,4 @@
-# idunno/ipc/activity.py: whether a model's process answers a request of people at the moment, as
+# Whether a model's process answers a request of people at the moment, as
 # a page of memory that the process writes and its agent reads.
 #
 # Why: these requests come to the process past the agent (doors.py). If it hangs or dies, only this

@@ -1,4 +1,4 @@
-# idunno/ipc/chunk_size.py: how many queries of a task a model gets at once.
+# How many queries of a task a model gets at once.
 #
 # Rule 1: between two chunks the process can be told to stop, and can answer others. So a chunk is
 #         bounded by the time that queries have taken so far.

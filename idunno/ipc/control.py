@@ -1,4 +1,4 @@
-# idunno/ipc/control.py: the messages between the agent and a model's child process, over the
+# The messages between the agent and a model's child process, over the
 # child's stdin and stdout.
 #
 # Rule 1: a frame is a length (4 bytes, little-endian) and that many bytes of MessagePack, at most
@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from idunno.base.errors import DecodeError
-from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.base.latency import Timing
 from idunno.models.signature import Contract
 
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -136,18 +136,3 @@ def decode_answer(payload: bytes) -> Answer:
         return _ANSWERS.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"{len(payload)} bytes are no answer of a child: {error}") from error
-
-
-def one_line(text: str, *, characters_max: int = 500) -> str:
-    """`text` as one printable line of bounded length, for errors that quote a text from elsewhere.
-
-    A long text is cut in the middle: an error says what failed at its beginning, and why at its
-    end.
-    """
-    if len(text) > 8 * characters_max:
-        text = f"{text[: 4 * characters_max]} {text[-4 * characters_max :]}"
-    line = " ".join("".join(c if c.isprintable() else " " for c in text).split())
-    if len(line) <= characters_max:
-        return line
-    tail = characters_max // 2
-    return f"{line[: characters_max - tail - 5].rstrip()} ... {line[-tail:].lstrip()}"

@@ -1,4 +1,4 @@
-# idunno/ipc/inference.py: the messages between the gateway and a model's process. They go
+# The messages between the gateway and a model's process. They go
 # over a door, a socket pair that the agent makes for each process (doors.py, packets.py).
 #
 # Rule 1: at most one question is with a process. It has exactly one answer, with its id. An answer

@@ -1,11 +1,11 @@
-# idunno/ipc/last_lines.py: the last lines that a child process has written, to say why it ended.
+# The last lines that a child process has written, to say why it ended.
 from __future__ import annotations
 
 import asyncio
 from collections import deque
 from typing import Final
 
-from idunno.ipc.control import one_line
+from idunno.base.text import one_line
 
 KEPT: Final = 20
 CHARACTERS_MAX: Final = 300

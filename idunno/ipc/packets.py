@@ -1,4 +1,4 @@
-# idunno/ipc/packets.py: messages with bytes behind them between two processes of this machine,
+# Messages with bytes behind them between two processes of this machine,
 # over a Unix socket that keeps the bounds of messages (SOCK_SEQPACKET).
 #
 # Rule 1: a packet is a head (a text of MessagePack) and data, which the head describes. What is
@@ -177,3 +177,9 @@ def _descriptors(ancillary: Sequence[tuple[int, int, bytes]]) -> tuple[int, ...]
         if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
             found.frombytes(data[: len(data) - len(data) % _ITEM])
     return tuple(found)
+
+
+def inherited_socket(descriptor: int) -> socket.socket:
+    """The process's end, in the process. What the model forks does not get it."""
+    os.set_inheritable(descriptor, False)
+    return socket.socket(fileno=descriptor)

@@ -1,4 +1,4 @@
-# idunno/ipc/parent.py: ties a process to the node that started it.
+# Ties a process to the node that started it.
 from __future__ import annotations
 
 import ctypes

@@ -1,4 +1,4 @@
-# idunno/ipc/sample_page.py: a sample of the rows that a model's process answered today, in
+# A sample of the rows that a model's process answered today, in
 # memory that the process writes (sampler.py) and its node reads.
 #
 # Why: the node can read it at any time, also when the process is busy or has died, and the process

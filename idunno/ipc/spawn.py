@@ -1,4 +1,4 @@
-# idunno/ipc/spawn.py: starts the gateway's process, and the one that reads for it. A simulated
+# Starts the gateway's process, and the one that reads for it. A simulated
 # node has none.
 from __future__ import annotations
 
@@ -7,12 +7,23 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Protocol
+from pathlib import Path
+from typing import Final, Protocol
 
+import idunno
 from idunno.ipc.last_lines import LastLines
-from idunno.worker.hosting.process import child_environment, ending
+
+INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
+VARIABLES: Final = {
+    # numpy's own thread pool would cost each process a stack per core: the runtime has its own.
+    "OPENBLAS_NUM_THREADS": "1",
+    "OMP_NUM_THREADS": "1",
+    # Without this, onnxruntime makes an identifier of this machine when it is imported, and reports
+    # to its makers.
+    "ORT_DISABLE_TELEMETRY": "1",
+}
 
 
 class Child(Protocol):
@@ -73,3 +84,20 @@ async def spawn(module: str, control: socket.socket) -> Child:
     finally:
         control.close()
     return _Process(process)
+
+
+def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
+    """The environment of a process that runs only idunno's code: a few variables of `environment`,
+    and our own."""
+    kept = {name: environment[name] for name in (*INHERITED, "TMPDIR") if name in environment}
+    paths = [str(Path(idunno.__file__).resolve().parent.parent), environment.get("PYTHONPATH", "")]
+    return {**kept, **VARIABLES, "PYTHONPATH": os.pathsep.join(filter(None, paths)), "PYTHONUNBUFFERED": "1"}
+
+
+def ending(returncode: int | None) -> str:
+    """How a process ended, as a text for users."""
+    if returncode is None:
+        return "its process did not end"
+    if returncode < 0:
+        return f"signal {-returncode} ({(signal.strsignal(-returncode) or 'unknown').lower()})"
+    return f"exit status {returncode}"

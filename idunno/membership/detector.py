@@ -1,4 +1,4 @@
-# idunno/membership/detector.py: the failure detector on a UDP socket.
+# The failure detector on a UDP socket.
 #
 # Rule 1: this file moves datagrams, sets one timer, and decides nothing: swim.py decides. What goes
 #         over TCP is in tcp_fallback.py.

@@ -1,4 +1,4 @@
-# idunno/membership/service.py: the detector's two calls between nodes. One only answers, the other
+# The detector's two calls between nodes. One only answers, the other
 # exchanges lists.
 #
 # Rule 1: both are for nodes only. The caller's certificate says whose list it is.

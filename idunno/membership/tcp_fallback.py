@@ -1,4 +1,4 @@
-# idunno/membership/tcp_fallback.py: what the detector does over TCP: a probe, and an exchange of
+# What the detector does over TCP: a probe, and an exchange of
 # lists. Both are optional.
 #
 # Rule 1: at most PROBES_MAX probes and EXCHANGES_MAX exchanges run at once, and one of each kind

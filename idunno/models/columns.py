@@ -1,9 +1,8 @@
-# idunno/models/columns.py: what users hear of the columns that a model gets.
+# What users hear of the columns that a model gets.
 from __future__ import annotations
 
 from collections.abc import Sequence, Set
-
-from idunno.runtimes.onnx.categories import GAPS
+from typing import Final
 
 
 def by_place(names: Sequence[str]) -> str:
@@ -30,3 +29,11 @@ def listed(names: Sequence[str], most: int = 5) -> str:
     """Names in a message, however many there are."""
     short = [name if len(name) <= 24 else f"{name[:21]}..." for name in names]
     return ", ".join(short if len(short) <= most else [*short[: most - 1], "...", short[-1]])
+
+
+GAPS: Final = frozenset(
+    ("", "#N/A", "#N/A N/A", "#NA", "-NaN", "-nan", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null")
+)
+"""What pandas reads as a missing text in a text table."""
+FILLED: Final = frozenset(("missing", "Missing", "MISSING", "missing_value"))
+"""What people write into gaps before they train a model, and scikit-learn's SimpleImputer."""

@@ -1,4 +1,4 @@
-# idunno/models/configs.py: what the config files beside a model say about its pictures and labels.
+# What the config files beside a model say about its pictures and labels.
 #
 # Rule 1: understood are Hugging Face's preprocessor_config.json and config.json, and timm's
 #         config.json. What such a file leaves out is what its image processor does by default.

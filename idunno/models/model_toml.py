@@ -1,4 +1,4 @@
-# idunno/models/model_toml.py: the file model.toml, in which a user says what a model's own files do
+# The file model.toml, in which a user says what a model's own files do
 # not: names of columns, how pictures are prepared, labels, and which axis is the queries.
 #
 # Rule 1: every mistake is an InvalidArgument that names the line or the key, and says what is

@@ -1,4 +1,4 @@
-# idunno/models/parts.py: what one source says of a model's contract: a model.toml, or the
+# What one source says of a model's contract: a model.toml, or the
 # configuration files in a model's folder.
 #
 # Rule 1: a source says only a part. What it leaves out is None or empty here, and another source

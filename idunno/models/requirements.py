@@ -1,4 +1,4 @@
-# idunno/models/requirements.py: reads the requirements.txt of a model.
+# Reads the requirements.txt of a model.
 #
 # Rule 1: a line names a package, and perhaps extras, versions, a marker and hashes. Options, paths
 #         and addresses are refused, because only the operator of a worker says where packages come

@@ -1,4 +1,4 @@
-# idunno/models/signature.py: what a model takes and gives, and how queries become its inputs.
+# What a model takes and gives, and how queries become its inputs.
 #
 # Rule 1: a contract is settled once for each version of a model, by the first worker that loads it,
 #         and stored in SDFS (`contract_name`). All workers read inputs by it, so one job is never

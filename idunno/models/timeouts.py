@@ -1,4 +1,4 @@
-# idunno/models/timeouts.py: how long a model may take to load, and for one call.
+# How long a model may take to load, and for one call.
 from __future__ import annotations
 
 from typing import Final, NamedTuple

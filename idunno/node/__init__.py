@@ -1,4 +1,4 @@
-# idunno/node: the package that runs a node. Every command that needs a node imports this file
+# The package that runs a node. Every command that needs a node imports this file
 # first, so it reports a system that cannot run one.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/node/__main__.py: `python -m idunno.node --dir DIR`: one node in the foreground, without
+# `python -m idunno.node --dir DIR`: one node in the foreground, without
 # loading the command line.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/node/node.py: starts and stops the parts of a node (parts.py), and hands on their events.
+# Starts and stops the parts of a node (parts.py), and hands on their events.
 #
 # Rule 1: the parts do not know each other. Only this file decides which part hears which events.
 # Rule 2: parts start from the bottom up and stop from the top down. Every part that was started is

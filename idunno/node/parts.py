@@ -1,4 +1,4 @@
-# idunno/node/parts.py: the composition root. It makes every part of a node, and hands each part
+# The composition root. It makes every part of a node, and hands each part
 # what it needs. Nothing runs yet: node.py starts them.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/node/platform.py: everything that a node gets from outside: disks, threads, clocks, random
+# Everything that a node gets from outside: disks, threads, clocks, random
 # numbers, processes, secrets.
 #
 # Rule 1: a node touches the world only through its Platform and its event loop. `real_platform` is

@@ -1,4 +1,4 @@
-# idunno/node/process.py: runs one node as a process, from its start to its end, with its lock, its
+# Runs one node as a process, from its start to its end, with its lock, its
 # log and its signals.
 from __future__ import annotations
 

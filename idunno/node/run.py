@@ -1,4 +1,4 @@
-# idunno/node/run.py: runs the node of a directory in the foreground. Most modules are loaded only
+# Runs the node of a directory in the foreground. Most modules are loaded only
 # when `run` is called.
 from __future__ import annotations
 

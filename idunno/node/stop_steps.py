@@ -1,4 +1,4 @@
-# idunno/node/stop_steps.py: stops the parts of a node in bounded time.
+# Stops the parts of a node in bounded time.
 from __future__ import annotations
 
 import asyncio

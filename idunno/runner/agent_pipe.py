@@ -1,4 +1,4 @@
-# idunno/runner/agent_pipe.py: the child's end of the pipe on which the agent's requests come.
+# The child's end of the pipe on which the agent's requests come.
 #
 # Rule 1: nothing is read ahead, so that `select` tells whether there is something to read.
 from __future__ import annotations
@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import select
 
-from idunno.ipc import control as protocol
+from idunno.ipc import control
 from idunno.ipc.control import Request, Stop
 
 
@@ -19,9 +19,9 @@ class AgentPipe:
 
     def read(self) -> Request | None:
         """Wait for the next message. None: the agent has closed the pipe."""
-        head = self._exactly(protocol.LENGTH.size)
-        payload = self._exactly(protocol.frame_length(head)) if head else b""
-        return protocol.decode_request(payload) if payload else None
+        head = self._exactly(control.LENGTH.size)
+        payload = self._exactly(control.frame_length(head)) if head else b""
+        return control.decode_request(payload) if payload else None
 
     def stopped(self) -> bool:
         """Whether the agent no longer wants the answer to its last request. It sends nothing else

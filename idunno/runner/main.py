@@ -1,4 +1,4 @@
-# idunno/runner/main.py: the process that holds one model, started by the agent (model_process.py)
+# The process that holds one model, started by the agent (model_process.py)
 # in a sandbox (launcher.py).
 #
 # Rule 1: the process dies with the agent. A signal kills it when the agent's process ends, and it
@@ -30,12 +30,12 @@ import msgspec
 from idunno.base.errors import Cancelled, DiskFailed, IdunnoError, InvalidArgument, ModelFailed
 from idunno.base.latency import TimingTotal
 from idunno.base.malloc import give_back_free_memory
-from idunno.coordinator.state_machine.schema.records import NOTE_CHARACTERS_MAX
+from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
 from idunno.features.drift.runner import Sampler
 from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, QueryId, Source
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
-from idunno.ipc import control as protocol
+from idunno.ipc import control
 from idunno.ipc.activity import Activity
 from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import (
@@ -52,20 +52,19 @@ from idunno.ipc.control import (
     Run,
     Settle,
     Stop,
-    one_line,
 )
-from idunno.ipc.packets import Ended, Packets
+from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.sample_page import SamplePage
 from idunno.models.signature import rules_of
 from idunno.runner import merging
 from idunno.runner.agent_pipe import AgentPipe
-from idunno.runner.interface.model import Answered, Model, Rejected, Watcher, load_model, spread
+from idunno.runner.interface.model import Answered, Model, Rejected, Watcher, spread
+from idunno.runner.predictor.model import load_model
 from idunno.runner.requests import Online
 from idunno.runner.tally import Tally, are_good
 from idunno.runner.task_output import TaskOutput
 from idunno.runner.turns import Turns
 from idunno.sandbox.child.launcher import PACKAGES
-from idunno.worker.hosting.channels import inherited_socket
 
 NICE: Final = 5
 """The node goes first: its heartbeats and the syncs of its log must not wait for a model."""
@@ -398,8 +397,8 @@ def main() -> None:
         work.open(Online(Packets(inherited_socket(door)), child.model, Activity(page)))
         child.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
         os.close(page)
-    answers.write(protocol.encode(Ready()))
+    answers.write(control.encode(Ready()))
     answers.flush()
     for request in work.requests():
-        answers.write(protocol.encode(child.handle(request)))
+        answers.write(control.encode(child.handle(request)))
         answers.flush()

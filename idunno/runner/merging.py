@@ -1,4 +1,4 @@
-# idunno/runner/merging.py: which requests share a call of the model.
+# Which requests share a call of the model.
 #
 # Rule 1: requests share a call only if the model's rows are known to be independent
 #         (Contract.merged), and only if their shapes, columns and types are equal.

@@ -1,4 +1,4 @@
-# idunno/runner/requests.py: answers people's requests in the process that holds a model.
+# Answers people's requests in the process that holds a model.
 #
 # Rule 1: a question holds the requests of several clients, which may run together (merging.py). A
 #         response depends on its request alone: what is wrong with one refuses only that one.
@@ -35,13 +35,12 @@ from idunno.base.errors import (
     from_code,
 )
 from idunno.base.memory_files import memory_file
-from idunno.coordinator.state_machine.schema.records import NOTE_CHARACTERS_MAX
+from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
 from idunno.inputs.common.rows import Array, Bad, Budget
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.activity import Activity
 from idunno.ipc.chunk_size import ChunkSize
-from idunno.ipc.control import one_line
 from idunno.ipc.inference import (
     ROWS_MAX,
     Answered,

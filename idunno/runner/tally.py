@@ -1,4 +1,4 @@
-# idunno/runner/tally.py: counts the answers of a task.
+# Counts the answers of a task.
 #
 # Rule 1: an error is a query's own only if the model answers others. So a task whose queries the
 #         model rejects all fails as a whole.

@@ -1,4 +1,4 @@
-# idunno/runner/task_output.py: the child's side of a task's output.
+# The child's side of a task's output.
 #
 # Rule 1: a small output rides in the answer to the agent, and no file is made: that would take as
 #         long as a short task does.

@@ -1,4 +1,4 @@
-# idunno/runner/tensors.py: a model's outputs as bytes, for clients that want tensors.
+# A model's outputs as bytes, for clients that want tensors.
 from __future__ import annotations
 
 from functools import cache

@@ -1,4 +1,4 @@
-# idunno/runner/turns.py: whose turn it is in a model's process.
+# Whose turn it is in a model's process.
 #
 # Rule 1: people's requests go first. But a chunk of a task is due as soon as requests have had
 #         SHARE times as long as the last chunk took.

@@ -1,4 +1,4 @@
-# idunno/scheduler/service.py: the scheduler as the node sees it. It has the handlers, takes in the
+# The scheduler as the node sees it. It has the handlers, takes in the
 # machine's effects, and starts and stops the leader's work.
 #
 # Rule 1: Every node answers what its machine knows. What only the leader knows is asked of the

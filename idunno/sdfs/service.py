@@ -1,4 +1,4 @@
-# idunno/sdfs/service.py: the calls that write files: begin, commit, put-small, abort, delete.
+# The calls that write files: begin, commit, put-small, abort, delete.
 #
 # Calls that only read are in file_queries.py.
 #

@@ -1,4 +1,4 @@
-# idunno/wire/attempts.py: sends a request again until it is answered or its time is over.
+# Sends a request again until it is answered or its time is over.
 #
 # Rule 1: one place decides whether a request is sent again, and what it calls sends it once. A
 #         client chooses the node (client/connection/session.py, for files sdfs/client/retry.py), and that node

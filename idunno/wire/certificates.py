@@ -1,4 +1,4 @@
-# idunno/wire/certificates.py: certificates of the cluster's own CA, and the TLS contexts made from
+# Certificates of the cluster's own CA, and the TLS contexts made from
 # them.
 #
 # Rule 1: TLS 1.3 only, and both sides verify under the cluster's CA. Host names are not checked,

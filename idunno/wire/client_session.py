@@ -1,4 +1,4 @@
-# idunno/wire/client_session.py: the calling side of a connection.
+# The calling side of a connection.
 #
 # Rule 1: every call has a deadline and ends by then. When the connection is lost, all its calls end
 #         at once.

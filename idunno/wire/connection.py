@@ -1,4 +1,4 @@
-# idunno/wire/connection.py: frames over one transport (TLS, Unix socket), for either side.
+# Frames over one transport (TLS, Unix socket), for either side.
 #
 # Rule 1: a session decides, and this file moves bytes. Frames of one turn of the loop leave in one
 #         write.

@@ -1,4 +1,4 @@
-# idunno/wire/deadlines.py: the deadlines of all calls of one side of a connection, kept by one
+# The deadlines of all calls of one side of a connection, kept by one
 # timer.
 #
 # Rule 1: a call is told of its deadline when that is over, and not a moment earlier, however many

@@ -1,4 +1,4 @@
-# idunno/wire/http_keys.py: the text by which a program proves over HTTP for whom it acts:
+# The text by which a program proves over HTTP for whom it acts:
 # "idunno_http_" and 52 characters. It goes into a header, so it has no other letters than a-z, 2-7.
 #
 # Rule 1: the cluster stores only the hash of the whole text. The text has 256 random bits, so a

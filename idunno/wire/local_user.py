@@ -1,4 +1,4 @@
-# idunno/wire/local_user.py: the name under which a user of this machine acts without a certificate.
+# The name under which a user of this machine acts without a certificate.
 #
 # Rule 1: it is NAME@local, under which no user can log in. So what this user owns here does not
 #         belong to a user who chooses the same name elsewhere.

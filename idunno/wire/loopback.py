@@ -1,4 +1,4 @@
-# idunno/wire/loopback.py: lets a node call its own handlers exactly as it calls those of others.
+# Lets a node call its own handlers exactly as it calls those of others.
 #
 # Rule 1: the same two sessions as over a socket are joined directly, with the same checks,
 #         deadlines, flow control, bounds and errors. Only the bytes are saved: frames are handed

@@ -1,4 +1,4 @@
-# idunno/wire/peers.py: callers to the other nodes, by id. A connection is made when it is first
+# Callers to the other nodes, by id. A connection is made when it is first
 # used.
 #
 # Rule 1: there is one connection for each (node, lane), so that a heartbeat never waits for a

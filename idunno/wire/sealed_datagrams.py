@@ -1,4 +1,4 @@
-# idunno/wire/sealed_datagrams.py: datagrams that only members can make and read, and that are
+# Datagrams that only members can make and read, and that are
 # opened only once.
 #
 # Rule 1: no nonce is used twice under one key. Each (cluster key, node, boot, boot salt) has its

@@ -1,4 +1,4 @@
-# idunno/wire/server.py: listens, identifies each peer that connects, and admits or refuses it.
+# Listens, identifies each peer that connects, and admits or refuses it.
 #
 # Rule 1: a peer is identified by its certificate, through `identify` (TLS), or by the kernel (Unix
 #         socket): never by what it says.

@@ -1,4 +1,4 @@
-# idunno/wire/server_session.py: the serving side of one connection: requests come in, handlers run,
+# The serving side of one connection: requests come in, handlers run,
 # answers go out.
 #
 # Rule 1: a request is answered exactly once, by its handler or by the deadline. It is not answered

@@ -1,4 +1,4 @@
-# idunno/wire/sockets.py: listens over TCP and UDP. At "::" that includes IPv4.
+# Listens over TCP and UDP. At "::" that includes IPv4.
 #
 # Why: asyncio's TCP servers at "::" accept only IPv6, while its UDP endpoints accept what the
 #      machine's settings say. A node that hears only half of its peers would be called dead by the

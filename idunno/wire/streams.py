@@ -1,4 +1,4 @@
-# idunno/wire/streams.py: the two ends of a stream of items, with flow control by credit.
+# The two ends of a stream of items, with flow control by credit.
 #
 # Rule 1: an item costs its bytes plus ITEM_OVERHEAD_BYTES. A sender never has more than
 #         STREAM_CREDIT_BYTES of cost under way that the reader has not taken. A peer that sends

@@ -1,4 +1,4 @@
-# idunno/worker/agent.py: the worker of a node. It asks the scheduler for work, holds models and
+# The worker of a node. It asks the scheduler for work, holds models and
 # runs tasks.
 #
 # Rule 1: the scheduler is the node that leads the coordinator. A report is repeated until the
@@ -32,8 +32,8 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, StaleTerm
 from idunno.base.ids import NodeId, Term
+from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.ipc.control import one_line
 from idunno.scheduler.core.common.messages import (
     DEMAND,
     MODEL_FILES,

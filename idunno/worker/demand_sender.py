@@ -1,4 +1,4 @@
-# idunno/worker/demand_sender.py: hands what this node's gateway has counted to the scheduler.
+# Hands what this node's gateway has counted to the scheduler.
 #
 # Rule 1: Nothing is sent again or piles up. The next second brings newer figures, and none may
 #         count twice.

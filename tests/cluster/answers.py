@@ -1,4 +1,4 @@
-# tests/cluster/answers.py: what a job over the digits must have answered, whatever died meanwhile.
+# What a job over the digits must have answered, whatever died meanwhile.
 from __future__ import annotations
 
 import csv

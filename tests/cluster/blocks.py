@@ -1,4 +1,4 @@
-# tests/cluster/blocks.py: the blocks of files as they lie on the nodes' disks, whatever the cluster
+# The blocks of files as they lie on the nodes' disks, whatever the cluster
 # says of them.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# tests/cluster/harness.py: real clusters of processes on loopback, for tests that kill for real.
+# Real clusters of processes on loopback, for tests that kill for real.
 #
 # Rule 1: every wait is for a condition, with a deadline that names what was waited for.
 # Rule 2: a cluster is gone when its test ends, whatever happened.

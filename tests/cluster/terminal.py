@@ -1,4 +1,4 @@
-# tests/cluster/terminal.py: runs `idunno` on a pseudo-terminal, and shows what a user would see.
+# Runs `idunno` on a pseudo-terminal, and shows what a user would see.
 #
 # Each command is forked from one process that has imported the command line. Hundreds of new
 # interpreters would take minutes.

@@ -20,7 +20,7 @@ from idunno.gateway.control.messages import Address
 from idunno.gateway.inference.core.breaker import FAILURES
 from idunno.gateway.protocols.hydro.routes import id_of
 from idunno.node.directory.config import HTTP_ADDRESSES_MAX
-from idunno.node.gateway import probes as http_probes
+from idunno.node.gateway import probes
 from tests.cluster.harness import Cluster, CommandFailed, free_ports, listens, until
 from tests.cluster.test_gateway import children
 
@@ -138,11 +138,11 @@ def test_all_addresses_answer_and_doctor_says_so(cluster) -> None:
 
 
 def test_a_gateway_that_hangs_is_noticed(cluster, monkeypatch) -> None:
-    monkeypatch.setattr(http_probes, "ANSWER_S", 0.2)
+    monkeypatch.setattr(probes, "ANSWER_S", 0.2)
     (gateway,) = children(cluster, "n2", "idunno.gateway.process")
     os.kill(gateway, signal.SIGSTOP)
     try:
-        why = asyncio.run(http_probes.why_silent("127.0.0.1", cluster.ports["own"], Address()))
+        why = asyncio.run(probes.why_silent("127.0.0.1", cluster.ports["own"], Address()))
     finally:
         os.kill(gateway, signal.SIGCONT)
     (found,) = (one for one in of_machines([Facts(node="n2", http={"a:1": "", "b:2": why})]) if one.check == "http")

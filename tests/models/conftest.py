@@ -1,4 +1,4 @@
-# tests/models/conftest.py: a cluster for the tests, and how far its answers are from other
+# A cluster for the tests, and how far its answers are from other
 # libraries'.
 from __future__ import annotations
 

@@ -17,8 +17,8 @@ import onnxruntime as ort
 
 from idunno.base.errors import IdunnoError
 from idunno.inputs.common.rows import Bad, Chunk
-from idunno.runner.interface.model import load_model
 from idunno.runner.interface.signature import TYPES
+from idunno.runner.predictor.model import load_model
 
 
 def cases(modules: Iterable[str] = ()) -> Iterator[Any]:

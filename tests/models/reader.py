@@ -1,4 +1,4 @@
-# tests/models/reader.py: somebody who follows a page of docs/, block by block.
+# Somebody who follows a page of docs/, block by block.
 from __future__ import annotations
 
 import json

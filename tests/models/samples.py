@@ -1,4 +1,4 @@
-# tests/models/samples.py: the tables and photos that the pages about models speak of.
+# The tables and photos that the pages about models speak of.
 from __future__ import annotations
 
 from pathlib import Path

@@ -1,4 +1,4 @@
-# tests/simulation/admin.py: the person who looks after a simulated cluster: machines that say they
+# The person who looks after a simulated cluster: machines that say they
 # cannot go on are replaced.
 #
 # Rule 1: an admin acts on what a node said when it ended, or says while it runs (its status has

@@ -1,4 +1,4 @@
-# tests/simulation/applications.py: a user who changes applications, tries versions and sends
+# A user who changes applications, tries versions and sends
 # durable requests, and writes down what was promised.
 #
 # Rule 1: an application or trial is known by one number: the weight of its last variant, or 0 if it

@@ -1,4 +1,4 @@
-# tests/simulation/checkers.py: what must hold at every moment of every world, whatever its faults.
+# What must hold at every moment of every world, whatever its faults.
 #
 # Rule 1: a checker listens; it asks nothing of a node that a node would notice.
 # Rule 2: machines: the same entry at the same index on every node, applied one after another, and

@@ -1,4 +1,4 @@
-# tests/simulation/clients.py: users of the simulated cluster, who write down what they were
+# Users of the simulated cluster, who write down what they were
 # promised.
 #
 # Rule 1: a client runs on a machine of its own, talks to any node over the product's own session,

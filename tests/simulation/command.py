@@ -1,4 +1,4 @@
-# tests/simulation/command.py: `tests/simulation/run`: one world with its story, or a night of them.
+# `tests/simulation/run`: one world with its story, or a night of them.
 from __future__ import annotations
 
 import argparse

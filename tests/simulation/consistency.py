@@ -1,4 +1,4 @@
-# tests/simulation/consistency.py: worlds that prove the coordinator: users write the same names at
+# Worlds that prove the coordinator: users write the same names at
 # once while everything goes wrong, and afterwards the history must be one that a single machine
 # could have given.
 from __future__ import annotations

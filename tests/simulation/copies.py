@@ -1,4 +1,4 @@
-# tests/simulation/copies.py: the copies on the disks, held against what was promised of them, at
+# The copies on the disks, held against what was promised of them, at
 # every moment of a world.
 #
 # Rule 1: at an acknowledgement as many disks as it says have the block whole, so that no loss of

@@ -1,4 +1,4 @@
-# tests/simulation/disk.py: a machine's disk, with everything that real ones do to those who trust
+# A machine's disk, with everything that real ones do to those who trust
 # them.
 #
 # Rule 1: what a process wrote is there for the next process. What was not synced may be gone after

@@ -1,4 +1,4 @@
-# tests/simulation/dose.py: how often each kind of fault struck which stage: a test that never hits
+# How often each kind of fault struck which stage: a test that never hits
 # anything proves nothing.
 from __future__ import annotations
 

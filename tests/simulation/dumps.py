@@ -1,4 +1,4 @@
-# tests/simulation/dumps.py: a world that begins with the metadata of `idunno dump`: to look at a
+# A world that begins with the metadata of `idunno dump`: to look at a
 # state, and to go on with it.
 #
 # Rule 1: every node of the roster is a machine here, with its id, name and boot number, and the

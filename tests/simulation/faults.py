@@ -1,4 +1,4 @@
-# tests/simulation/faults.py: everything that goes wrong, drawn from the world's seed or scripted by
+# Everything that goes wrong, drawn from the world's seed or scripted by
 # a story.
 #
 # Rule 1: a fault begins, lasts, and ends by itself; `end_all` ends what is left. It never goes

@@ -1,4 +1,4 @@
-# tests/simulation/gateway.py: what stands for a node's gateway, as far as durable requests need it.
+# What stands for a node's gateway, as far as durable requests need it.
 #
 # Rule 1: it never gives the same answer twice. So a checker can tell when a request that was
 #         computed again has got a second answer.

@@ -1,4 +1,4 @@
-# tests/simulation/history.py: users who all write the same few names at once, and write down what
+# Users who all write the same few names at once, and write down what
 # they asked and what they heard.
 #
 # Rule 1: the shipped client asks; an answer is noted as it came. An error that says "may have

@@ -1,4 +1,4 @@
-# tests/simulation/joining.py: a machine that was in no world before becomes a member: `idunno
+# A machine that was in no world before becomes a member: `idunno
 # join`, then its first start.
 #
 # Rule 1: a process of its own on the new machine runs the shipped lifecycle's `enroll`, over the

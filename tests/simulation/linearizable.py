@@ -1,4 +1,4 @@
-# tests/simulation/linearizable.py: whether a history of concurrent operations could have happened
+# Whether a history of concurrent operations could have happened
 # one at a time.
 #
 # Rule 1: linearizable (Herlihy and Wing, 1990): there is an order of the operations, each at one

@@ -1,4 +1,4 @@
-# tests/simulation/logs.py: what the nodes of a world log goes into its trace, and their errors into
+# What the nodes of a world log goes into its trace, and their errors into
 # its findings.
 from __future__ import annotations
 

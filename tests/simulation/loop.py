@@ -1,4 +1,4 @@
-# tests/simulation/loop.py: many machines' event loops on one virtual clock.
+# Many machines' event loops on one virtual clock.
 #
 # Rule 1: time moves only when nothing is ready, and then to the next deadline. No thread, no
 #         socket, no sleep, no real clock.

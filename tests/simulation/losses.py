@@ -1,4 +1,4 @@
-# tests/simulation/losses.py: machines are lost with their disks while files are put, the store
+# Machines are lost with their disks while files are put, the store
 # repairs itself, and nothing that was acknowledged is gone.
 #
 # Rule 1: a world is one of four kinds. `gone`: machines never return and are removed by an admin (7

@@ -1,4 +1,4 @@
-# tests/simulation/machine.py: one machine of the world: its disk, its clock, its network card, and
+# One machine of the world: its disk, its clock, its network card, and
 # the node that runs on it.
 #
 # Rule 1: what runs is the product's Node, unchanged, on a Platform made here. Each start has a

@@ -1,4 +1,4 @@
-# tests/simulation/models.py: what stands for a model's child process: a declared cost instead of a
+# What stands for a model's child process: a declared cost instead of a
 # computation.
 #
 # Rule 1: inputs are `.jsonl`, a query a line. The answer to a line is a function of the line alone

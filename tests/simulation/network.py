@@ -1,4 +1,4 @@
-# tests/simulation/network.py: the wires between simulated machines: datagrams, byte streams, and
+# The wires between simulated machines: datagrams, byte streams, and
 # what goes wrong with them.
 #
 # Rule 1: the network decides by its own chance alone when, how often and whether a packet arrives;

@@ -1,4 +1,4 @@
-# tests/simulation/planted.py: mistakes that somebody could make in the file store, and worlds in
+# Mistakes that somebody could make in the file store, and worlds in
 # which they cost something.
 #
 # Rule 1: a mistake is the product with one thing changed; its world is one in which that matters

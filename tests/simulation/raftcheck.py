@@ -1,4 +1,4 @@
-# tests/simulation/raftcheck.py: the properties of Raft (Ongaro's thesis, figure 3.2), watched
+# The properties of Raft (Ongaro's thesis, figure 3.2), watched
 # inside the nodes of a world.
 #
 # Rule 1: log matching: an entry is known by index and term, for ever: what it holds, and which term

@@ -1,4 +1,4 @@
-# tests/simulation/scenario.py: the mixed-fault world: clients work, faults rain, everything is
+# The mixed-fault world: clients work, faults rain, everything is
 # mended, every promise is checked.
 from __future__ import annotations
 

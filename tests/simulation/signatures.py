@@ -1,4 +1,4 @@
-# tests/simulation/signatures.py: what stands for signatures and private keys while a world runs, as
+# What stands for signatures and private keys while a world runs, as
 # the trust in `ssl_object` stands for TLS.
 #
 # Rule 1: a request is signed by naming its holder; who shows a certificate is believed. Everything

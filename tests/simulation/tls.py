@@ -1,4 +1,4 @@
-# tests/simulation/tls.py: what stands for TLS on a simulated stream: a handshake of its lengths,
+# What stands for TLS on a simulated stream: a handshake of its lengths,
 # then bytes as they are.
 #
 # Rule 1: as in TLS 1.3 the caller has shaken hands with the answer to its hello, the server with

@@ -1,4 +1,4 @@
-# tests/simulation/trace.py: everything that happens in a world, as one hash, and the lines of its
+# Everything that happens in a world, as one hash, and the lines of its
 # story.
 #
 # Rule 1: what goes in is made of virtual time, names, sizes and texts: equal in every process that

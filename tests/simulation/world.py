@@ -1,4 +1,4 @@
-# tests/simulation/world.py: a cluster of real nodes in one process, on one clock, from one seed.
+# A cluster of real nodes in one process, on one clock, from one seed.
 #
 # Rule 1: the same seed, arguments and commit give the same run, byte for byte: all chance is drawn
 #         from generators named after the seed, all time is the scheduler's.

@@ -1,4 +1,4 @@
-# tests/unit/fakes.py: stand-ins for the outside world that several packages' tests share.
+# Stand-ins for the outside world that several packages' tests share.
 #
 # Rule 1: MemoryDisk keeps what a real disk may keep, and no more: after `crash()` unsynced bytes
 #         are gone or torn, and unsynced names are as they were at the last `sync_directory`.

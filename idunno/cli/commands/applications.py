@@ -1,4 +1,4 @@
-# idunno/cli/commands/applications.py: the commands about applications and trials, and the file that holds
+# The commands about applications and trials, and the file that holds
 # all models and applications.
 from __future__ import annotations
 

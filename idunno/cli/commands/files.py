@@ -1,4 +1,4 @@
-# idunno/cli/commands/files.py: the commands about files: put, get and others.
+# The commands about files: put, get and others.
 from __future__ import annotations
 
 import os

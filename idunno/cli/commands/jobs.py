@@ -1,4 +1,4 @@
-# idunno/cli/commands/jobs.py: the commands about jobs, from their input to their results.
+# The commands about jobs, from their input to their results.
 from __future__ import annotations
 
 import os

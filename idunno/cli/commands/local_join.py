@@ -1,4 +1,4 @@
-# idunno/cli/commands/local_join.py: lets a new node join through a node that runs on this machine, so that
+# Lets a new node join through a node that runs on this machine, so that
 # the user needs neither an address nor a token.
 from __future__ import annotations
 

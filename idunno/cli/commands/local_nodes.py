@@ -1,4 +1,4 @@
-# idunno/cli/commands/local_nodes.py: the commands that make, start and stop the nodes of this machine.
+# The commands that make, start and stop the nodes of this machine.
 from __future__ import annotations
 
 import os

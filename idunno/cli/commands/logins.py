@@ -1,4 +1,4 @@
-# idunno/cli/commands/logins.py: the commands about this user's certificates for clusters on other machines.
+# The commands about this user's certificates for clusters on other machines.
 from __future__ import annotations
 
 import os

@@ -1,4 +1,4 @@
-# idunno/cli/commands/logs.py: `idunno grep`.
+# `idunno grep`.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any

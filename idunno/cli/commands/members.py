@@ -1,4 +1,4 @@
-# idunno/cli/commands/members.py: the commands about the cluster's members: how they are, who leaves or
+# The commands about the cluster's members: how they are, who leaves or
 # pauses, which release they run, and what their clocks show.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/cli/commands/models.py: the commands that deploy models, and that answer questions about them and
+# The commands that deploy models, and that answer questions about them and
 # their work.
 from __future__ import annotations
 

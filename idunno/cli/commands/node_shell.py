@@ -1,4 +1,4 @@
-# idunno/cli/commands/node_shell.py: runs a node for as long as the user is in its shell (`idunno node run
+# Runs a node for as long as the user is in its shell (`idunno node run
 # --shell`).
 #
 # Rule: the node is a process of its own, so that Ctrl-C ends a command and not the node. The node

@@ -1,4 +1,4 @@
-# idunno/cli/commands/predictions.py: asks a model about a few values or files at once (`idunno predict`).
+# Asks a model about a few values or files at once (`idunno predict`).
 from __future__ import annotations
 
 import json

@@ -1,4 +1,4 @@
-# idunno/cli/commands/recovery.py: the commands for a lost quorum, for backups, and for bug reports.
+# The commands for a lost quorum, for backups, and for bug reports.
 #
 # Rule: a command shows what will be lost or replaced before it does anything, and asks the user.
 #       With --json, or without a terminal, it cannot ask, so the user has to give --yes.

@@ -1,4 +1,4 @@
-# idunno/cli/commands/service.py: `idunno service`: systemd units for the nodes of this machine.
+# `idunno service`: systemd units for the nodes of this machine.
 from __future__ import annotations
 
 import os

@@ -1,4 +1,4 @@
-# idunno/cli/commands/tokens_and_users.py: the commands about who may join the cluster and log in to it.
+# The commands about who may join the cluster and log in to it.
 from __future__ import annotations
 
 import click

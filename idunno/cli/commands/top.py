@@ -1,4 +1,4 @@
-# idunno/cli/commands/top.py: `idunno top`.
+# `idunno top`.
 from __future__ import annotations
 
 import sys

@@ -1,4 +1,4 @@
-# idunno/cli/commands/top_loop.py: asks the cluster for `idunno top`, and reads the keys.
+# Asks the cluster for `idunno top`, and reads the keys.
 #
 # Rule 1: what cannot be asked is named on the screen, and the rest is still shown. So `top` goes on
 #         through elections, and while the cluster is down.

@@ -1,4 +1,4 @@
-# idunno/cli/commands/top_screen.py: lays out one screen of `idunno top`.
+# Lays out one screen of `idunno top`.
 #
 # Rule: when the screen is too short, each table keeps its rows that matter most: machines that are
 #       not well, the busiest models, the oldest jobs.

@@ -1,4 +1,4 @@
-# idunno/cli/commands/upkeep.py: the commands retain, trash, repair and scrub: how long files are kept, and
+# The commands retain, trash, repair and scrub: how long files are kept, and
 # whether all copies are there.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/cli/common/attention.py: prints the list of what needs a decision.
+# Prints the list of what needs a decision.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-# idunno/cli/common/bar.py: the progress bar. render.py loads this only if there is a terminal.
+# The progress bar. render.py loads this only if there is a terminal.
 from __future__ import annotations
 
 import contextlib

@@ -1,4 +1,4 @@
-# idunno/cli/common/options.py: the options and types of arguments that all commands share.
+# The options and types of arguments that all commands share.
 #
 # Rule 1: --json, --cluster and --timeout are options of every command and every group, so they may
 #         stand anywhere. The one nearest to the end wins.

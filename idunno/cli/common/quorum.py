@@ -1,4 +1,4 @@
-# idunno/cli/common/quorum.py: questions with which people look for what is wrong, when there is no quorum.
+# Questions with which people look for what is wrong, when there is no quorum.
 #
 # Rule 1: a person hears of it after a second. A program (--json), and whoever gives --timeout, is
 #         told the same but goes on waiting, because the nodes may just be starting.

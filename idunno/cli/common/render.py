@@ -1,4 +1,4 @@
-# idunno/cli/common/render.py: tables and progress bars.
+# Tables and progress bars.
 #
 # Rule 1: on a terminal, a table is made to fit: ids are short, and less important columns are left
 #         out. If it still does not fit, or the output is not a terminal, the table is plain aligned

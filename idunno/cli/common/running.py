@@ -1,4 +1,4 @@
-# idunno/cli/common/running.py: runs the body of any command, and turns its outcome into an exit status.
+# Runs the body of any command, and turns its outcome into an exit status.
 #
 # Rule 1: the exit status is 0 for done, 1 for failed with one line `error: what, numbers, next
 #         step`, 2 for wrong usage, 3 for an unknown outcome. Only `exit_code_of` and `report` know

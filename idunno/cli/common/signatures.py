@@ -1,4 +1,4 @@
-# idunno/cli/common/signatures.py: shows what a model takes and gives (`idunno models NAME`).
+# Shows what a model takes and gives (`idunno models NAME`).
 from __future__ import annotations
 
 import json

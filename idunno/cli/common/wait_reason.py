@@ -1,4 +1,4 @@
-# idunno/cli/common/wait_reason.py: tells a waiting user why the work stands still.
+# Tells a waiting user why the work stands still.
 #
 # Rule 1: on a terminal, the reason is shown below the progress bar for as long as it holds.
 #         Elsewhere it is written once as a line on standard error, and again only when it has

@@ -1,4 +1,4 @@
-# idunno/client/admin/backups.py: `snapshot`: writes a cluster's metadata to a file.
+# `snapshot`: writes a cluster's metadata to a file.
 #
 # Rule 1: the file is whole or not there, and no other user may read it (0600).
 # Rule 2: keys are encrypted in this process. The passphrase never leaves it, and the keys never

@@ -1,4 +1,4 @@
-# idunno/client/admin/dumps.py: `dump`: writes the state that the nodes report into one zip file, for a
+# `dump`: writes the state that the nodes report into one zip file, for a
 # bug report.
 #
 # Rule 1: each node has a folder. `manifest.json` says which nodes answered, which did not and why,

@@ -1,4 +1,4 @@
-# idunno/client/admin/operations.py: client methods about the cluster itself: members, status, tokens,
+# Client methods about the cluster itself: members, status, tokens,
 # users, logs.
 from __future__ import annotations
 

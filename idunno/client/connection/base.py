@@ -1,4 +1,4 @@
-# idunno/client/connection/base.py: the base of all groups of client methods: the session, the file client, and
+# The base of all groups of client methods: the session, the file client, and
 # time limits.
 #
 # Rule 1: every method has a time limit: the cluster's `timeout_s` if one was given, otherwise the

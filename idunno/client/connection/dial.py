@@ -1,4 +1,4 @@
-# idunno/client/connection/dial.py: connects to a node through a "door" (an address or a socket), and gets the
+# Connects to a node through a "door" (an address or a socket), and gets the
 # certificate that a remote door needs (`idunno login`).
 #
 # Rule 1: the first answer of an unknown server is not trusted. It brings a CA, which must have the

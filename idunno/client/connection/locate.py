@@ -1,4 +1,4 @@
-# idunno/client/connection/locate.py: finds the "doors" (addresses and sockets of nodes) for the WHERE that a
+# Finds the "doors" (addresses and sockets of nodes) for the WHERE that a
 # user writes.
 #
 # Rule 1: WHERE is the directory of an `idunno up` (any node of it), the directory of one node (that

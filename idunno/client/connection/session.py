@@ -1,4 +1,4 @@
-# idunno/client/connection/session.py: one caller that stays connected to a living node of the cluster. A
+# One caller that stays connected to a living node of the cluster. A
 # "door" is an address at which a node can be reached.
 #
 # Rule 1: a request that only asks, or carries an id that makes it safe to send twice

@@ -1,4 +1,4 @@
-# idunno/client/connection/watch.py: leaves a node that stands still as soon as the cluster calls it failed.
+# Leaves a node that stands still as soon as the cluster calls it failed.
 #
 # Rule 1: silence proves nothing: the kernel of a frozen process keeps its connections open, and a
 #         node with a slow disk is silent as well. So when a node does not even answer a greeting,

@@ -1,4 +1,4 @@
-# idunno/client/files/files.py: moves files between the user's machine and SDFS.
+# Moves files between the user's machine and SDFS.
 #
 # Rule 1: memory is bounded. Content of any size passes through in pieces; of a folder's small
 #         files, several are transferred at once.

@@ -1,4 +1,4 @@
-# idunno/client/files/folders.py: puts, gets, deletes and restores whole folders.
+# Puts, gets, deletes and restores whole folders.
 #
 # Rule 1: many files are transferred at once, within the bounds of `several`, so that they take no
 #         more memory than one large transfer.

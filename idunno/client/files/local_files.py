@@ -1,4 +1,4 @@
-# idunno/client/files/local_files.py: files on the user's own machine.
+# Files on the user's own machine.
 #
 # Rule 1: a fetched file appears whole or not at all: temporary file in the target's directory,
 #         sync, rename, sync. If the file system allows it, the temporary file has no name until it

@@ -1,4 +1,4 @@
-# idunno/client/files/local_folder.py: lists the files below a folder on the user's machine, before any of
+# Lists the files below a folder on the user's machine, before any of
 # them is stored.
 #
 # Rule 1: one look finds everything that cannot be stored, with the reason. Permissions and content

@@ -1,4 +1,4 @@
-# idunno/client/files/sources.py: checks the sources and targets that a program gives to `put` and `get`:
+# Checks the sources and targets that a program gives to `put` and `get`:
 # a path, bytes, or a binary file of any kind.
 #
 # Rule 1: an object that cannot be stored as it is, or cannot be written to, is refused at once. The

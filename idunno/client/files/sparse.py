@@ -1,4 +1,4 @@
-# idunno/client/files/sparse.py: writes a fetched file so that long runs of zeros take no space on the
+# Writes a fetched file so that long runs of zeros take no space on the
 # disk.
 #
 # Rule 1: use this only for a new file that is written from its beginning to its end. Only there do

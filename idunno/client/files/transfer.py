@@ -1,4 +1,4 @@
-# idunno/client/files/transfer.py: helpers for moving content: local files as sources and sinks, several
+# Helpers for moving content: local files as sources and sinks, several
 # transfers at once, and their progress.
 #
 # Rule 1: small files and memory are read on the loop, large files in a thread. A source that may

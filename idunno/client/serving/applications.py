@@ -1,4 +1,4 @@
-# idunno/client/serving/applications.py: client methods about applications and trials
+# Client methods about applications and trials
 # (docs/applications.md).
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/client/serving/cluster_file.py: all models and applications as one TOML file
+# All models and applications as one TOML file
 # (docs/applications.md).
 #
 # Rule 1: an unknown key is refused, because a misspelt one would silently do nothing.

@@ -1,4 +1,4 @@
-# idunno/client/serving/declarations.py: makes the cluster what a file says, and writes such a file.
+# Makes the cluster what a file says, and writes such a file.
 #
 # Rule 1: the file is read and compared as a whole before anything is changed.
 # Rule 2: models come before the applications that name them, and go after these. So a run that ends

@@ -1,4 +1,4 @@
-# idunno/client/serving/descriptions.py: what people say about a model. Its owner and admins may write it.
+# What people say about a model. Its owner and admins may write it.
 from __future__ import annotations
 
 from idunno.base.errors import InvalidArgument, NotFound

@@ -1,4 +1,4 @@
-# idunno/client/serving/failures.py: the reasons why queries of a finished job failed, with counts.
+# The reasons why queries of a finished job failed, with counts.
 #
 # Rule 1: the reason of the first failed query comes first. The others follow, sorted by how many
 #         queries they concern.

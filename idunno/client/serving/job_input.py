@@ -1,4 +1,4 @@
-# idunno/client/serving/job_input.py: turns what a user gives as a job's input into one file of a kind that
+# Turns what a user gives as a job's input into one file of a kind that
 # workers can read.
 #
 # Rule 1: the suffix decides the kind. If there is no known suffix, the first bytes decide.

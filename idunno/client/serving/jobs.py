@@ -1,4 +1,4 @@
-# idunno/client/serving/jobs.py: jobs from input to results.
+# Jobs from input to results.
 #
 # Rule 1: the client makes the job's id before it sends anything, so that a retry finds the job.
 # Rule 2: results come in input order, with one line for each query. It is a line from the file of a
@@ -29,7 +29,7 @@ from idunno.client.serving.failures import FinishedJob, by_reason, errors_in
 from idunno.client.serving.job_input import kind_of_stored, stored_name
 from idunno.client.serving.models import Models, shortened
 from idunno.client.serving.python_input import open_path, open_value
-from idunno.features.doctor.client import join_trace
+from idunno.features.tracing.client import join_trace
 from idunno.scheduler.api.calls import (
     CANCEL,
     FORGET,

@@ -1,4 +1,4 @@
-# idunno/client/serving/model_files.py: stores the files of a model that a user deploys. Its kind says which
+# Stores the files of a model that a user deploys. Its kind says which
 # these are (models/kinds).
 from __future__ import annotations
 

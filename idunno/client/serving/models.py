@@ -1,4 +1,4 @@
-# idunno/client/serving/models.py: client methods that deploy models, and that answer questions about them.
+# Client methods that deploy models, and that answer questions about them.
 from __future__ import annotations
 
 import asyncio

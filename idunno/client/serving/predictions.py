@@ -1,4 +1,4 @@
-# idunno/client/serving/predictions.py: has a model answer a few rows at once, without a job.
+# Has a model answer a few rows at once, without a job.
 from __future__ import annotations
 
 import asyncio

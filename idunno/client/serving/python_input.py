@@ -1,4 +1,4 @@
-# idunno/client/serving/python_input.py: turns arrays, tables, lists, dicts and pictures of Python programs
+# Turns arrays, tables, lists, dicts and pictures of Python programs
 # into one file that workers can read.
 #
 # Rule 1: a value means what the same data means in a file. Numbers become .npy, rows with names or

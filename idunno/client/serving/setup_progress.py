@@ -1,4 +1,4 @@
-# idunno/client/serving/setup_progress.py: tells what workers install while somebody waits for a deploy.
+# Tells what workers install while somebody waits for a deploy.
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,4 @@
-# idunno/client/serving/signatures.py: tells what a model takes and gives. The first worker that loads a
+# Tells what a model takes and gives. The first worker that loads a
 # version of a model writes that down in SDFS (idunno/models/signature.py).
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/client/serving/stage_notation.py: a stage of an application as a line of text, as the command and
+# A stage of an application as a line of text, as the command and
 # the file take it (docs/applications.md).
 #
 #     digits@1=90,digits@2=10,digits@3=shadow     a split

@@ -1,4 +1,4 @@
-# idunno/client/serving/tables.py: tables that Python programs have in memory, those of pandas, polars and
+# Tables that Python programs have in memory, those of pandas, polars and
 # pyarrow, as rows for a job.
 #
 # Rule 1: the libraries are known by their methods. None of them is imported here.

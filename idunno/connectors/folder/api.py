@@ -1,4 +1,4 @@
-# idunno/connectors/folder/api.py: what has become of each entry of a node's folder of models. The
+# What has become of each entry of a node's folder of models. The
 # process that watches the folder keeps it in the node's directory, and `idunno up` reads it there.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/connectors/folder/cli.py: `idunno up --models DIR`: gives a node the folder, and tells what
+# `idunno up --models DIR`: gives a node the folder, and tells what
 # becomes of the models in it.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/connectors/folder/main.py: deploys what lies in a folder, and what is copied there later. A
+# Deploys what lies in a folder, and what is copied there later. A
 # node runs it as a process of its own (connectors/folder/service.py), and logs the lines that it
 # prints.
 #

@@ -1,4 +1,4 @@
-# idunno/connectors/folder/service.py: runs the process that deploys the models in the folder which
+# Runs the process that deploys the models in the folder which
 # `models` in node.toml names (connectors/folder/main.py), and logs what it says.
 #
 # Rule 1: `models` is read again whenever node.toml changes, so `idunno up --models` needs no

@@ -1,4 +1,4 @@
-# idunno/consensus/core/batching.py: decides when proposals become an append.
+# Decides when proposals become an append.
 #
 # Rule 1: an append costs every node a sync, a message and an answer, whatever is in it. A caller
 #         that was answered a moment ago mostly asks again at once (a folder that is copied, a job's

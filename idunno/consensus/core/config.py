@@ -1,4 +1,4 @@
-# idunno/consensus/core/config.py: the numbers of consensus, each with its unit and its reason.
+# The numbers of consensus, each with its unit and its reason.
 from __future__ import annotations
 
 from dataclasses import dataclass

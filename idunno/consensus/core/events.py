@@ -1,4 +1,4 @@
-# idunno/consensus/core/events.py: all inputs and outputs of the Raft core, as small frozen values.
+# All inputs and outputs of the Raft core, as small frozen values.
 #
 # Rule 1: a promise (a granted vote, the acknowledgement of an append) leaves the core only inside
 #         `Persist.then`, or if what it promises is synced already. The driver syncs first, then

@@ -1,4 +1,4 @@
-# idunno/consensus/core/log_claims.py: which nodes' words count: what each node is known to have
+# Which nodes' words count: what each node is known to have
 # promised, and whether its disk still has that.
 #
 # Raft relies on disks that keep what was synced. An old image, a copied directory, or a log that

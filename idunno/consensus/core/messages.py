@@ -1,4 +1,4 @@
-# idunno/consensus/core/messages.py: the messages between voters and learners.
+# The messages between voters and learners.
 #
 # Rule 1: messages may be lost, repeated and reordered. Each says enough (term, index, round) to be
 #         judged on its own.

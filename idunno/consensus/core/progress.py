@@ -1,4 +1,4 @@
-# idunno/consensus/core/progress.py: what a leader knows of one follower's log, and how much it may
+# What a leader knows of one follower's log, and how much it may
 # send ahead.
 #
 # Rule 1: `match` only rises. The follower has acknowledged that much, synced, in this term.

@@ -1,4 +1,4 @@
-# idunno/consensus/core/quorum.py: the rules of majorities and votes, as pure functions.
+# The rules of majorities and votes, as pure functions.
 from __future__ import annotations
 
 from collections.abc import Iterable

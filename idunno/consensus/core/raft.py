@@ -1,4 +1,4 @@
-# idunno/consensus/core/raft.py: the Raft core: which node leads, what the log holds, what is
+# The Raft core: which node leads, what the log holds, what is
 # committed.
 #
 # Source: Diego Ongaro, Consensus: Bridging Theory and Practice (the Raft thesis); numbers in

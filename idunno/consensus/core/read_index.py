@@ -1,4 +1,4 @@
-# idunno/consensus/core/read_index.py: the reads of a leader. They wait for proof that it still led
+# The reads of a leader. They wait for proof that it still led
 # after they came.
 #
 # Source: the Raft thesis, 6.4. Nothing here changes term, vote, role, log or commit: raft.py does

@@ -1,4 +1,4 @@
-# idunno/consensus/core/voters.py: the entries of the log that say which nodes vote.
+# The entries of the log that say which nodes vote.
 #
 # Rule 1: the newest such entry in the log counts, committed or not (Raft thesis, 4.1). When it is
 #         cut, the one before it does.

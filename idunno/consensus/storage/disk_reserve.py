@@ -1,4 +1,4 @@
-# idunno/consensus/storage/disk_reserve.py: disk space that is held for later by a file without
+# Disk space that is held for later by a file without
 # content.
 #
 # Rule 1: a reserve shrinks only if something is written in its place, or if less is wanted. One

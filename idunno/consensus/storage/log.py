@@ -1,4 +1,4 @@
-# idunno/consensus/storage/log.py: the durable log and hard state of one node, through `Disk`.
+# The durable log and hard state of one node, through `Disk`.
 #
 # Rule 1: files are only appended to. An entry whose index is not new replaces that one and all
 #         after it. The write that needs this truncation also makes it durable, so there is no

@@ -1,4 +1,4 @@
-# idunno/consensus/storage/log_records.py: the bytes of the log: segment headers, records, the hard
+# The bytes of the log: segment headers, records, the hard
 # state. No I/O.
 #
 # Rule 1: all integers are little-endian. The format's version is in every segment's header and in

@@ -1,4 +1,4 @@
-# idunno/consensus/storage/log_recovery.py: reads the log back at the start, and tells a torn write
+# Reads the log back at the start, and tells a torn write
 # from damage.
 #
 # Rule 1: every segment except the last was synced whole before the next was begun, so any fault in

@@ -1,4 +1,4 @@
-# idunno/consensus/storage/snapshot_file.py: the file of a snapshot: a head that says what it
+# The file of a snapshot: a head that says what it
 # covers, and a stream of bytes that only the machine understands.
 #
 # Rule 1: a new snapshot is written to another file and synced, and then one rename puts it in the

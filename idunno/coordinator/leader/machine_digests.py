@@ -1,4 +1,4 @@
-# idunno/coordinator/leader/machine_digests.py: compares the machines of all nodes now and then. A
+# Compares the machines of all nodes now and then. A
 # node whose machine differs says so and stops.
 #
 # Rule 1: A log entry says when to compare. Every node captures its machine right after this entry,

@@ -1,4 +1,4 @@
-# idunno/coordinator/leader/node_pauses.py: the leader's part of `idunno pause` and `idunno resume`,
+# The leader's part of `idunno pause` and `idunno resume`,
 # which decide whether a node gets work.
 from __future__ import annotations
 

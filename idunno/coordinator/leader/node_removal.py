@@ -1,4 +1,4 @@
-# idunno/coordinator/leader/node_removal.py: the leader's part of `idunno leave` and `idunno
+# The leader's part of `idunno leave` and `idunno
 # remove`, which take a node out for good.
 #
 # Rule 1: The order is fixed. First the node's copies are moved (`leave` only), then the node stops

@@ -1,4 +1,4 @@
-# idunno/coordinator/leader/version_upgrade.py: `idunno upgrade`, which raises the cluster's machine
+# `idunno upgrade`, which raises the cluster's machine
 # version to the newest that all nodes know.
 #
 # Rule 1: Each node is asked which versions it knows. The log cannot hold that, because older nodes

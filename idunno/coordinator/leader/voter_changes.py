@@ -1,4 +1,4 @@
-# idunno/coordinator/leader/voter_changes.py: the leader's part in changing the voters. It checks
+# The leader's part in changing the voters. It checks
 # twice a second, and takes one step at a time.
 #
 # Rule 1: A step is decided by what this leader sees itself (which nodes have its log, and which

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/alias_owners.py: keeps a name and its aliases (base/aliases.py) with
+# Keeps a name and its aliases (base/aliases.py) with
 # one owner, so that no user gets the requests that are meant for another.
 #
 # Rule 1: apply never calls this. The leader checks a new name before it proposes, so the rule

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/file_changes.py: what commands about files and the trash do. The rules
+# What commands about files and the trash do. The rules
 # of machine.py hold here.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/job_changes.py: what commands about jobs and durable requests do. The
+# What commands about jobs and durable requests do. The
 # rules of machine.py hold here.
 from __future__ import annotations
 

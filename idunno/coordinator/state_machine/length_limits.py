@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/length_limits.py: limits for texts that a command leaves in the
+# Limits for texts that a command leaves in the
 # machine, if no other part limits them.
 #
 # Rule 1: Every text that the machine keeps has a limit, either in the part that keeps it or here. A

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/machine.py: the replicated state machine. It applies log entries to
+# The replicated state machine. It applies log entries to
 # roster, namespace, registry, applications and ledger.
 #
 # Rule 1: The same entries make the same machine on every node, byte for byte. So it uses no clock,

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/model_changes.py: what commands about models and applications do. The
+# What commands about models and applications do. The
 # rules of machine.py hold here.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/permissions.py: what each role may do. This is the table of
+# What each role may do. This is the table of
 # docs/roles.md, as code.
 #
 # Rule 1: Every command has exactly one rule here. Nobody may give a command without a rule.

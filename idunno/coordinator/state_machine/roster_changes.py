@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/roster_changes.py: what commands about nodes, users, keys and time do.
+# What commands about nodes, users, keys and time do.
 # The rules of machine.py hold here.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/snapshot.py: the whole machine as a stream of bytes, and back.
+# The whole machine as a stream of bytes, and back.
 #
 # Rule 1: Equal machines give equal bytes. So each part gives its rows in an order that is part of
 #         its state, never in that of a set. Pages are cut by the weight of their rows and by their

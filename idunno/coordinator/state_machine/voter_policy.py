@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/voter_policy.py: which nodes should vote. The rule is one pure
+# Which nodes should vote. The rule is one pure
 # function, next to its numbers.
 #
 # Rule 1: The number of voters is the largest odd number that is at most min(7, nodes of the

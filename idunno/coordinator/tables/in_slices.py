@@ -1,4 +1,4 @@
-# idunno/coordinator/tables/in_slices.py: work on a million things that does not keep other threads
+# Work on a million things that does not keep other threads
 # waiting.
 #
 # Rule 1: One call into the interpreter's own code (a sort, the freeing of a table) holds the

@@ -1,4 +1,4 @@
-# idunno/coordinator/tables/insertion_ordered.py: a table in the order of insertion that finds its
+# A table in the order of insertion that finds its
 # oldest item at once.
 #
 # Rule 1: The table is a list of small tables, the oldest first. In one large table, removed items

@@ -1,4 +1,4 @@
-# idunno/coordinator/tables/sorted_names.py: a million names in order, to which a name is added as
+# A million names in order, to which a name is added as
 # fast as to a thousand.
 #
 # Rule 1: The names are in parts, each a sorted list: the leaves of a B+-tree below a root that is

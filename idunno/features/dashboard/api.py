@@ -1,4 +1,4 @@
-# idunno/features/dashboard/api.py: the calls by which a person gets a link to the dashboard, and those by
+# The calls by which a person gets a link to the dashboard, and those by
 # which a gateway asks its node for what pages and Prometheus see.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/features/dashboard/cli.py: `idunno dashboard`, and the link that `idunno up` prints.
+# `idunno dashboard`, and the link that `idunno up` prints.
 from __future__ import annotations
 
 from pathlib import Path

@@ -1,4 +1,4 @@
-# idunno/features/dashboard/client.py: links to the dashboard.
+# Links to the dashboard.
 from __future__ import annotations
 
 from idunno.client.connection.base import Base

@@ -1,4 +1,4 @@
-# idunno/features/doctor/api.py: the calls of clients for `doctor` and `trace`. They are promised:
+# The calls of clients for `doctor` and `trace`. They are promised:
 # fields may be added, and none goes or changes.
 from __future__ import annotations
 
@@ -24,36 +24,4 @@ class Findings(msgspec.Struct, frozen=True):
     findings: list[Finding]
 
 
-class GetTrace(msgspec.Struct, frozen=True):
-    what: str  # the id of a job, of a request, or of a W3C trace
-
-
-class JoinTrace(msgspec.Struct, frozen=True):
-    """The job is part of the caller's trace."""
-
-    job: str
-    traceparent: str
-
-
-class Span(msgspec.Struct, AsDataclass, frozen=True):
-    """A stretch of time in which one thing was done. Ids are those of W3C Trace Context."""
-
-    span: str
-    parent: str  # "": it has none
-    name: str
-    node: str
-    start: float  # seconds since 1970, by the clock of its node
-    seconds: float
-    error: str = ""
-
-
-class Trace(msgspec.Struct, AsDataclass, frozen=True):
-    trace: str
-    spans: list[Span]  # each comes after its parent
-    stages: dict[str, float]  # seconds by the name of the stage, also of spans that are left out
-    notes: list[str] = []  # what is missing, and why
-
-
 CHECK: Final = Method("cluster.check", Empty, Findings, Role.ADMIN, provisional=True)
-TRACE: Final = Method("trace.get", GetTrace, Trace, Role.READER)
-JOIN_TRACE: Final = Method("trace.join", JoinTrace, Empty, Role.USER, provisional=True)

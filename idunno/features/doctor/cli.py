@@ -1,4 +1,4 @@
-# idunno/features/doctor/cli.py: `idunno doctor`.
+# `idunno doctor`.
 #
 # Rule: whatever cannot be asked is a finding, not an error, and the rest is still checked.
 from __future__ import annotations

@@ -1,40 +1,15 @@
-# idunno/features/doctor/client.py: client methods that find out what is wrong, and where the time went.
+# Client methods that find out what is wrong, and where the time went.
 from __future__ import annotations
 
-import contextlib
-import os
-from typing import Final
-
-from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import Base
-from idunno.client.connection.session import Session
-from idunno.features.doctor.api import CHECK, JOIN_TRACE, TRACE, Finding, GetTrace, JoinTrace, Trace
+from idunno.features.doctor.api import CHECK, Finding
 from idunno.wire.calls import Empty
 
-JOIN_S: Final = 2.0
 
-
-async def join_trace(session: Session, job: str) -> None:
-    """Make the job part of the trace in $TRACEPARENT, where OpenTelemetry puts it for a process."""
-    if traceparent := os.environ.get("TRACEPARENT", "").strip():
-        # By the standard a wrong value is passed over. The job runs, and keeps a trace of its own.
-        with contextlib.suppress(IdunnoError):
-            await session.call(JOIN_TRACE, JoinTrace(job, traceparent), timeout_s=JOIN_S)
-
-
-class Diagnosis(Base):
+class Doctor(Base):
     async def check(self) -> list[Finding]:
         """Have all nodes test their machines and their links. Raises PermissionDenied.
 
         >>> [row.next for row in await cluster.check() if row.level != "ok"]
         """
         return (await self._ask(CHECK, Empty())).findings
-
-    async def trace(self, what: str) -> Trace:
-        """Tell where the time went, by the id of a job, of a request, or of a W3C trace.
-
-        Raises NotFound, PermissionDenied.
-
-        >>> (await cluster.trace(job.id)).stages
-        """
-        return await self._ask(TRACE, GetTrace(what))

@@ -1,4 +1,4 @@
-# idunno/features/doctor/service.py: `cluster.check`: all living nodes test their machines, and their
+# `cluster.check`: all living nodes test their machines, and their
 # links to each other.
 #
 # Rule 1: it needs no scheduler and no quorum, because it is asked when those are missing.

@@ -1,4 +1,4 @@
-# idunno/features/drift/api.py: the call of clients about what a model was asked and answered, day by day.
+# The call of clients about what a model was asked and answered, day by day.
 # It is promised: fields may be added, and none goes or changes.
 from __future__ import annotations
 

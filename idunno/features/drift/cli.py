@@ -1,4 +1,4 @@
-# idunno/features/drift/cli.py: shows in `idunno models NAME` whether a day differs from those before it.
+# Shows in `idunno models NAME` whether a day differs from those before it.
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-# idunno/features/drift/runner.py: draws a sample of the day's rows and their answers, in a model's
+# Draws a sample of the day's rows and their answers, in a model's
 # process.
 #
 # Rule 1: each row of the day has the same chance, whether a request or a job brought it. Otherwise

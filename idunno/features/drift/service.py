@@ -1,4 +1,4 @@
-# idunno/features/drift/service.py: keeps a profile a day of what each model was asked and answered
+# Keeps a profile a day of what each model was asked and answered
 # on this node, and answers `model.quality` with those of all nodes.
 #
 # Rule 1: the samples of the models' processes are read now and then, when a process ends, and when

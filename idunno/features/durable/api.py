@@ -1,4 +1,4 @@
-# idunno/features/durable/api.py: durable requests (docs/durable-requests.md): the call that
+# Durable requests (docs/durable-requests.md): the call that
 # makes one, and its answer as it is stored.
 from __future__ import annotations
 

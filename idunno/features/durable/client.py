@@ -1,4 +1,4 @@
-# idunno/features/durable/client.py: stores a durable request, and reads its answer. The gateway
+# Stores a durable request, and reads its answer. The gateway
 # does that for those who ask over HTTP (docs/durable-requests.md).
 #
 # Rule 1: each step may be repeated with the same id, also at the same time.

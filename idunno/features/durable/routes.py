@@ -1,4 +1,4 @@
-# idunno/features/durable/routes.py: requests that are stored before they are answered, and GET /jobs/ID
+# Requests that are stored before they are answered, and GET /jobs/ID
 # (docs/durable-requests.md).
 #
 # Rule 1: the gateway only stores and waits. If it dies, or the client leaves, the job goes on.

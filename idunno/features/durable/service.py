@@ -1,4 +1,4 @@
-# idunno/features/durable/service.py: the scheduler's node has durable requests answered, and
+# The scheduler's node has durable requests answered, and
 # stores their answers (docs/durable-requests.md).
 #
 # Rule 1: it asks as any client does, so applications, trials and batches are those of all requests.
@@ -16,13 +16,14 @@ import msgspec
 from idunno.base.disk import Buffer
 from idunno.base.errors import DeadlineExceeded, IdunnoError, NotFound, TooLarge
 from idunno.base.ids import Index, NodeId
+from idunno.base.latency import Timing
 from idunno.base.tasks import Tasks
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.schema.commands import CompleteTask
 from idunno.coordinator.state_machine.schema.effects import Effect, JobChanged
 from idunno.coordinator.state_machine.schema.names import output_name
-from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, JobRecord, Timing
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, JobRecord
 from idunno.features.durable.api import StoredAnswer
 from idunno.gateway.inference.core.request import DEADLINE_S
 from idunno.scheduler.api.calls import PREDICT, PredictFile

@@ -1,4 +1,4 @@
-# idunno/features/tracing/cli.py: `idunno trace`: draws spans as bars on one axis of time.
+# `idunno trace`: draws spans as bars on one axis of time.
 from __future__ import annotations
 
 import heapq
@@ -14,7 +14,7 @@ from idunno.cli.common.options import TEXT, command
 from idunno.cli.common.running import note, result, work
 
 if TYPE_CHECKING:
-    from idunno.features.doctor.api import Span, Trace
+    from idunno.features.tracing.api import Span, Trace
 
 ROWS_MAX: Final = 30
 MARKS: Final = {

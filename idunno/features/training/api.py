@@ -1,4 +1,4 @@
-# idunno/features/training/api.py: the calls of clients about trainings. They are promised, as
+# The calls of clients about trainings. They are promised, as
 # those of api.py are.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/features/training/cli.py: the commands that train a model on a worker.
+# The commands that train a model on a worker.
 from __future__ import annotations
 
 from datetime import UTC, datetime

@@ -1,4 +1,4 @@
-# idunno/features/training/client.py: client methods that have a worker train a model.
+# Client methods that have a worker train a model.
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,4 @@
-# idunno/gateway/access/access.py: who may ask for what (docs/http.md#who-may).
+# Who may ask for what (docs/http.md#who-may).
 #
 # Rule 1: on loopback everybody may look and predict. Elsewhere each request needs a key, which is
 #         checked before its body is read, and again when it is carried out: a known head comes

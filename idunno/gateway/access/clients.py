@@ -1,4 +1,4 @@
-# idunno/gateway/access/clients.py: the way from a route to the cluster: the Python client, acting as
+# The way from a route to the cluster: the Python client, acting as
 # the person who asks.
 #
 # Rule 1: the gateway has no rights of its own. It names the person, and the node serves the

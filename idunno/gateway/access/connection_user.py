@@ -1,4 +1,4 @@
-# idunno/gateway/access/connection_user.py: asks the kernel whose a connection from this machine is.
+# Asks the kernel whose a connection from this machine is.
 from __future__ import annotations
 
 import os

@@ -1,4 +1,4 @@
-# idunno/gateway/channels/channel.py: the ways to a process that holds a model. They make one question of the
+# The ways to a process that holds a model. They make one question of the
 # predictions of a batch, and hand the answer to each.
 #
 # Rule 1: at most one question is on a way. The next one leaves before the answers of the last are

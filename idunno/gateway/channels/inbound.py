@@ -1,4 +1,4 @@
-# idunno/gateway/channels/inbound.py: the gateways of other nodes that ask the processes of this one.
+# The gateways of other nodes that ask the processes of this one.
 #
 # Rule 1: only who shows a ticket is let in. Tickets go to members, over the nodes' own connections.
 # Rule 2: nothing listens before the first invitation.

@@ -1,4 +1,4 @@
-# idunno/gateway/channels/links.py: a link between the gateways of two nodes, and what they say over it
+# A link between the gateways of two nodes, and what they say over it
 # (docs/decisions/0017-gateways-talk-to-each-other.md).
 #
 # Rule 1: the guest asks, the host answers. A gateway that needs both has two links.

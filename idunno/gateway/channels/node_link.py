@@ -1,4 +1,4 @@
-# idunno/gateway/channels/node_link.py: the gateway's end of its connection to the node.
+# The gateway's end of its connection to the node.
 #
 # Rule 1: the node tells what there is (routes, doors), and gives away predictions for which this
 #         node has no process.
@@ -17,7 +17,7 @@ from typing import Final, Protocol, TypeAlias
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, from_code
 from idunno.gateway.access.core.keys import Key
 from idunno.gateway.channels.channel import Owner, RelayedPrediction, Way
-from idunno.gateway.control import rpc_requests as application_answers
+from idunno.gateway.control import rpc_requests
 from idunno.gateway.control.messages import (
     AskApplication,
     Called,
@@ -77,7 +77,7 @@ class Gateway(Protocol):
     def count(self, ended: NodeRequest) -> None: ...
     def invite(self, invite: Invite) -> None: ...
     def invited(self, node: str, invitation: Invitation) -> None: ...
-    def ask_application(self, asked: AskApplication, data: bytes, reply: application_answers.Reply) -> None: ...
+    def ask_application(self, asked: AskApplication, data: bytes, reply: rpc_requests.Reply) -> None: ...
     def has_no_node(self) -> None: ...
     def fail(self, name: str, error: BaseException) -> None: ...
 

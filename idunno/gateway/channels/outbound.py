@@ -1,4 +1,4 @@
-# idunno/gateway/channels/outbound.py: the gateways of other nodes that this one asks.
+# The gateways of other nodes that this one asks.
 #
 # Rule 1: a link is made when a model needs it, and nothing waits for it: until it is there,
 #         requests stay here or go through the nodes.

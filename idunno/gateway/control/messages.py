@@ -1,4 +1,4 @@
-# idunno/gateway/control/messages.py: the messages between a node and its gateway, over a socket pair
+# The messages between a node and its gateway, over a socket pair
 # (ipc/packets.py).
 #
 # Rule 1: neither side waits for the other. Of routes and doors the node sends the present state; a

@@ -1,4 +1,4 @@
-# idunno/gateway/control/node_api.py: the call of a node that only a route makes.
+# The call of a node that only a route makes.
 from __future__ import annotations
 
 from typing import Final

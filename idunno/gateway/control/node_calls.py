@@ -1,4 +1,4 @@
-# idunno/gateway/control/node_calls.py: has the node carry out what somebody asks over HTTP, as that person.
+# Has the node carry out what somebody asks over HTTP, as that person.
 from __future__ import annotations
 
 import asyncio

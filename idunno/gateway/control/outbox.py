@@ -1,4 +1,4 @@
-# idunno/gateway/control/outbox.py: answers between a node and its gateway, which must arrive. Their socket
+# Answers between a node and its gateway, which must arrive. Their socket
 # has room for three large ones, and the other side may be busy for some milliseconds.
 from __future__ import annotations
 

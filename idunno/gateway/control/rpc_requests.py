@@ -1,4 +1,4 @@
-# idunno/gateway/control/rpc_requests.py: answers what the node asks about applications, for clients
+# Answers what the node asks about applications, for clients
 # that come over the cluster's own port.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/gateway/http/config.py: the limits of the HTTP server, each with its reason.
+# The limits of the HTTP server, each with its reason.
 from __future__ import annotations
 
 from typing import Final

@@ -1,4 +1,4 @@
-# idunno/gateway/http/connection.py: HTTP/1.1 on one connection.
+# HTTP/1.1 on one connection.
 #
 # Rule 1: callbacks only. A task and a future for each request would cost a third of the speed.
 # Rule 2: answers leave in the order of their requests.

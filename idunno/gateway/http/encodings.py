@@ -1,4 +1,4 @@
-# idunno/gateway/http/encodings.py: bodies that are packed, by their senders and for their readers.
+# Bodies that are packed, by their senders and for their readers.
 #
 # Rule 1: threads do it, and unpack no more than the limit for bodies: a megabyte of gzip can hold a
 #         gigabyte.

@@ -1,4 +1,4 @@
-# idunno/gateway/http/errors.py: what only HTTP can refuse. Most have the code of an invalid
+# What only HTTP can refuse. Most have the code of an invalid
 # argument, and a status of their own.
 from __future__ import annotations
 

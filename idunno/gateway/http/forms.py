@@ -1,4 +1,4 @@
-# idunno/gateway/http/forms.py: the fields of a form, with files (multipart/form-data) or without.
+# The fields of a form, with files (multipart/form-data) or without.
 #
 # Rule 1: all other requests wait while a form is read. So what takes long in large ones is bounded.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# idunno/gateway/http/guard.py: keeps web pages of others away.
+# Keeps web pages of others away.
 #
 # Rule 1: the host that is asked for is an address or a known name. A page whose name was pointed to
 #         this machine would otherwise read answers as if they were its own.

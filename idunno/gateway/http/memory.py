@@ -1,4 +1,4 @@
-# idunno/gateway/http/memory.py: one count of the bytes of all requests and answers under way.
+# One count of the bytes of all requests and answers under way.
 #
 # Rule 1: a body of known length gets its room as a whole before it is read. Bodies that each have
 #         half of theirs would wait for each other for ever.

@@ -1,4 +1,4 @@
-# idunno/gateway/http/request.py: one request, and how it is answered.
+# One request, and how it is answered.
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,4 @@
-# idunno/gateway/http/router.py: which function answers a request.
+# Which function answers a request.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable

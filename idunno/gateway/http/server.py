@@ -1,4 +1,4 @@
-# idunno/gateway/http/server.py: the connections of one server, from its sockets to its end.
+# The connections of one server, from its sockets to its end.
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,4 @@
-# idunno/gateway/http/tls.py: the certificate with which the gateway serves other machines.
+# The certificate with which the gateway serves other machines.
 #
 # Rule 1: certificates of public authorities are renewed every few weeks, under the same name. So
 #         the files are read again when they have changed. While they do not fit, the old one stays.

@@ -1,4 +1,4 @@
-# idunno/gateway/inference/dispatcher.py: one way for all requests: from a prediction through the queue of
+# One way for all requests: from a prediction through the queue of
 # its model and the door of a process to the answer.
 #
 # Rule 1: each version of a model has one queue, whichever node's process answers (served.py).

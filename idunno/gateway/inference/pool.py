@@ -1,4 +1,4 @@
-# idunno/gateway/inference/pool.py: the ways to one version of a model, and which of them the next batch
+# The ways to one version of a model, and which of them the next batch
 # takes.
 #
 # Rule 1: an idle process of this node goes first. A replica on another node gets a batch if it

@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/registry.py: the systems as which an address may answer ("NAME@HOST:PORT" in
+# The systems as which an address may answer ("NAME@HOST:PORT" in
 # node.toml), by name. Each is a module below api/ (api/dialects.py).
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/inputs/arrays/numpy_files.py: numpy's .npy and .npz.
+# Numpy's .npy and .npz.
 #
 # Rule 1: objects are never unpickled: that would run the sender's code.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# idunno/inputs/common/archive_names.py: what clients and workers agree on about archives of pictures: clients
+# What clients and workers agree on about archives of pictures: clients
 # pack them, and workers read them.
 from __future__ import annotations
 

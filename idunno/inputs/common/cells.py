@@ -1,4 +1,4 @@
-# idunno/inputs/common/cells.py: how a cell's text shows a number, a gap, or neither.
+# How a cell's text shows a number, a gap, or neither.
 from __future__ import annotations
 
 import math

@@ -1,4 +1,4 @@
-# idunno/inputs/common/decompression.py: files that are packed, or in another encoding, as UTF-8.
+# Files that are packed, or in another encoding, as UTF-8.
 #
 # Rule 1: what has to be converted is converted while it is read. To go back in it, it is read from
 #         its start again.

@@ -1,4 +1,4 @@
-# idunno/inputs/common/detection.py: the kind of a job's input, by its name or by its first bytes. Clients
+# The kind of a job's input, by its name or by its first bytes. Clients
 # name the kind, and workers look again.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/inputs/common/record_file.py: text files with one record after the other, of any size.
+# Text files with one record after the other, of any size.
 #
 # Rule 1: memory holds the records of one chunk, and the offset of one in so many others.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# idunno/inputs/common/rows.py: what every reader of a job's input gives: queries with their ids.
+# What every reader of a job's input gives: queries with their ids.
 #
 # Rule 1: queries are numbered in input order. A query's id is the member's name in an archive, and
 #         the row number, from 0, in everything else.

@@ -1,4 +1,4 @@
-# idunno/inputs/common/shapes.py: which shapes an input takes, and whether a value is one query or
+# Which shapes an input takes, and whether a value is one query or
 # several.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/inputs/common/values.py: numbers and text in the type and shape of a model's input.
+# Numbers and text in the type and shape of a model's input.
 #
 # Rule 1: the input's type decides how a value is read: "007" is text for an input of text, and 7
 #         for one of numbers.

@@ -1,4 +1,4 @@
-# idunno/inputs/common/wanted_columns.py: which columns a model wants of a table.
+# Which columns a model wants of a table.
 from __future__ import annotations
 
 import re

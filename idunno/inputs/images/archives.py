@@ -1,4 +1,4 @@
-# idunno/inputs/images/archives.py: a single picture, and archives of pictures.
+# A single picture, and archives of pictures.
 #
 # Rule 1: pictures come one at a time: memory holds one member, not the archive.
 # Rule 2: jobs of the first release's rules have a query for every member that is not hidden. Others

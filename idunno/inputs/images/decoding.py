@@ -1,4 +1,4 @@
-# idunno/inputs/images/decoding.py: a picture file's bytes -> its pixels, upright, in 8 bits.
+# A picture file's bytes -> its pixels, upright, in 8 bits.
 #
 # Rule 1: a picture is decoded as viewers show it: turned as its camera says, on white where it is
 #         transparent, the first frame of an animation, the first page of a TIFF.

@@ -1,4 +1,4 @@
-# idunno/inputs/images/members.py: which members of an archive are queries, and what they are
+# Which members of an archive are queries, and what they are
 # called.
 #
 # Rule 1: what nobody meant as a query is passed by: files that systems put beside pictures, and

@@ -1,4 +1,4 @@
-# idunno/inputs/images/preprocessing.py: a picture -> the row of a model's input, by the contract's
+# A picture -> the row of a model's input, by the contract's
 # PictureRule.
 #
 # Rule 1: the steps are those of the usual image processors (torchvision, Hugging Face), with the

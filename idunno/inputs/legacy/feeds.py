@@ -1,4 +1,4 @@
-# idunno/inputs/legacy/feeds.py: the arrays that a model's inputs get for some queries, as
+# The arrays that a model's inputs get for some queries, as
 # the first release made them.
 #
 # Rule 1: jobs whose plan names no rules are read so to their end: this never changes.

@@ -1,4 +1,4 @@
-# idunno/inputs/legacy/readers.py: tables as the first release reads them.
+# Tables as the first release reads them.
 #
 # Rule 1: a job is read by one set of rules to its end. A job whose plan names no rules was counted
 #         by a release that had only these.

@@ -1,4 +1,4 @@
-# idunno/inputs/legacy/tensors.py: a query's value as a tensor row, as the first release made
+# A query's value as a tensor row, as the first release made
 # it.
 #
 # Rule 1: without a model.toml the input's signature decides: images are resized to a fixed height

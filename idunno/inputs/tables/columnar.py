@@ -1,4 +1,4 @@
-# idunno/inputs/tables/columnar.py: Parquet, Feather and Arrow files, by pyarrow.
+# Parquet, Feather and Arrow files, by pyarrow.
 #
 # Rule 1: only the batches that a task needs are in memory.
 from __future__ import annotations

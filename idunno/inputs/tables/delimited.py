@@ -1,4 +1,4 @@
-# idunno/inputs/tables/delimited.py: tables as text: commas, semicolons, tabs, bars or blanks.
+# Tables as text: commas, semicolons, tabs, bars or blanks.
 from __future__ import annotations
 
 import csv

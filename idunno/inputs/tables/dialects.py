@@ -1,4 +1,4 @@
-# idunno/inputs/tables/dialects.py: the separator and the quotes of a text table, decided from its
+# The separator and the quotes of a text table, decided from its
 # first lines.
 #
 # Rule 1: of all separators, the right one is that with which the head is a table that the model can

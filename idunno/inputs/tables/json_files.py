@@ -1,4 +1,4 @@
-# idunno/inputs/tables/json_files.py: JSON values line by line, and whole JSON documents.
+# JSON values line by line, and whole JSON documents.
 from __future__ import annotations
 
 import json

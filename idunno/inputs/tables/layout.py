@@ -1,4 +1,4 @@
-# idunno/inputs/tables/layout.py: how a table lies, decided from its first records.
+# How a table lies, decided from its first records.
 #
 # Rule 1: what the model wants decides, never its answers; so all workers of a job read alike.
 # Rule 2: what may mean two things is refused with both. The error says how to write it clearly.

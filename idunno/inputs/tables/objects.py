@@ -1,4 +1,4 @@
-# idunno/inputs/tables/objects.py: JSON values, and rows of columnar files, as queries.
+# JSON values, and rows of columnar files, as queries.
 #
 # Rule 1: names go before order. The names are those of all objects in the head of the file.
 # Rule 2: names of inputs go before the names in which others wrap their rows, and nesting decides

@@ -1,4 +1,4 @@
-# idunno/inputs/tables/records.py: tables for a model that does not say the types of its columns.
+# Tables for a model that does not say the types of its columns.
 #
 # Rule 1: the head of the table settles which columns are text, so all workers of a job read alike.
 #         A column is text if a cell is no number, or has a zero in front, as 01067 has.

@@ -1,4 +1,4 @@
-# idunno/inputs/tables/sheet_formats.py: numbers that a workbook of Excel shows otherwise than it
+# Numbers that a workbook of Excel shows otherwise than it
 # holds them. python-calamine gives the numbers alone.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/inputs/tables/sheets.py: workbooks of Excel and LibreOffice.
+# Workbooks of Excel and LibreOffice.
 from __future__ import annotations
 
 import io

@@ -1,4 +1,4 @@
-# idunno/inputs/tensors/feeds.py: the arrays that a model's inputs get for some queries.
+# The arrays that a model's inputs get for some queries.
 #
 # Rule 1: rows that lie in one array or table are converted together; only if that fails each row is
 #         looked at. Both ways give the same arrays.
@@ -22,9 +22,9 @@ from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common.rows import Array, Bad, Chunk, Picture, Table
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.preprocessing import picture
-from idunno.inputs.tensors import raw_inputs as whole_queries
+from idunno.inputs.tensors import raw_inputs
+from idunno.models.columns import GAPS
 from idunno.models.signature import TEXT, Contract, Port, row_size, takes_whole
-from idunno.runtimes.onnx.categories import GAPS
 
 _WHOLE: Final = re.compile(r"(-?\d+)(\.0+)?")
 
@@ -41,7 +41,7 @@ class Group:
 def feeds(chunk: Chunk, contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
     """The queries of `chunk` as arrays, and by their places those that cannot be used."""
     if takes_whole(contract):
-        places, queries, bad = whole_queries.read(chunk, contract)
+        places, queries, bad = raw_inputs.read(chunk, contract)
         return [Group(places, {contract.inputs[0].name: queries}, {})] if places else [], bad
     groups, bad = _feeds(chunk, contract)
     gaps = GAPS if isinstance(chunk.rows, Table) and chunk.rows.written else frozenset(("",))
@@ -223,7 +223,7 @@ def _array(value: object, port: Port, contract: Contract) -> Array:
     """One query's part of an input. Raises RowError."""
     if port.meaning == "picture" and isinstance(value, str):
         with suppress(RowError):  # any other text gets the error of a text
-            if kind_of_bytes((content := whole_queries.from_base64(value))[:HEAD_BYTES]) == "image":
+            if kind_of_bytes((content := raw_inputs.from_base64(value))[:HEAD_BYTES]) == "image":
                 value = Picture(content)
     if not isinstance(value, Picture):
         return values.row(value, port)

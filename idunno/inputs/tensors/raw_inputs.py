@@ -1,4 +1,4 @@
-# idunno/inputs/tensors/raw_inputs.py: queries for a model that takes them as they come: JSON
+# Queries for a model that takes them as they come: JSON
 # values, rows with any columns, files or pictures.
 #
 # Rule 1: a query that cannot be used is a Bad of its own.

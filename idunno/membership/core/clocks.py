@@ -1,4 +1,4 @@
-# idunno/membership/core/clocks.py: finds members whose wall clock is wrong, and by how much.
+# Finds members whose wall clock is wrong, and by how much.
 #
 # Rule 1: of three clocks or more, those in the middle are right. Of two, it is not known which one
 #         is.

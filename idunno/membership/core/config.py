@@ -1,4 +1,4 @@
-# idunno/membership/core/config.py: the detector's times, each with its reason. Values that
+# The detector's times, each with its reason. Values that
 # contradict each other fail at the start, with the numbers.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/membership/core/events.py: the inputs and outputs of the detector's core, as small frozen
+# The inputs and outputs of the detector's core, as small frozen
 # values.
 from __future__ import annotations
 

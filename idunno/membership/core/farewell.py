@@ -1,4 +1,4 @@
-# idunno/membership/core/farewell.py: how a member tells the others that it stops or leaves.
+# How a member tells the others that it stops or leaves.
 #
 # Rule 1: a few members are told directly, and again after each `retry_ms` until they answer. Gossip
 #         does the rest.

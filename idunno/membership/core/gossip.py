@@ -1,4 +1,4 @@
-# idunno/membership/core/gossip.py: the news that every message carries, and members that are drawn
+# The news that every message carries, and members that are drawn
 # at random to hear it.
 #
 # Rule 1: there is one piece of news for each member, the newest. So the number of members bounds

@@ -1,4 +1,4 @@
-# idunno/membership/core/local_health.py: how much this node may trust itself, and how long a
+# How much this node may trust itself, and how long a
 # suspect may defend itself.
 #
 # Rule 1: (LHA-Probe) whatever speaks against this node raises its score: a probe to which not even

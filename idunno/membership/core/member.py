@@ -1,4 +1,4 @@
-# idunno/membership/core/member.py: the record of one member.
+# The record of one member.
 from __future__ import annotations
 
 from hashlib import blake2b

@@ -1,4 +1,4 @@
-# idunno/membership/core/member_table.py: what this node believes of all members, and the only place
+# What this node believes of all members, and the only place
 # where a belief changes.
 #
 # Rule 1: only `become` changes a state, along the table of states.py. It also updates everything

@@ -1,4 +1,4 @@
-# idunno/membership/core/messages.py: the messages that travel in datagrams, and the whole list that
+# The messages that travel in datagrams, and the whole list that
 # travels over TCP.
 #
 # Rule 1: a datagram is one MessagePack map of at most PAYLOAD_BYTES_MAX bytes. The seal says which

@@ -1,4 +1,4 @@
-# idunno/membership/core/outgoing.py: the messages that this node sends. Each introduces the node
+# The messages that this node sends. Each introduces the node
 # and carries the news that fits.
 #
 # Rule 1: a suspect, or a member that counts as dead, is told so before all else (Lifeguard's buddy

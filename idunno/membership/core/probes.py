@@ -1,4 +1,4 @@
-# idunno/membership/core/probes.py: asks a member whether it lives: directly, through others, and
+# Asks a member whether it lives: directly, through others, and
 # over TCP.
 #
 # Rule 1: a probe goes through steps. First the member is pinged. After retry_ms it is pinged again,

@@ -1,4 +1,4 @@
-# idunno/membership/core/ring.py: which member watches which.
+# Which member watches which.
 #
 # Rule 1: members sorted by id form a ring. A node watches its predecessor, its successor and its
 #         super-successor among the Active ones, so every Active member is watched by three others.

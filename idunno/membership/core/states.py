@@ -1,4 +1,4 @@
-# idunno/membership/core/states.py: tables of a member's states, of which may follow which, and of
+# Tables of a member's states, of which may follow which, and of
 # which statement replaces which.
 #
 # Rule 1: a statement's version is (boot, incarnation). Only the member itself raises either, so the

@@ -1,4 +1,4 @@
-# idunno/membership/core/swim.py: the core of the detector: which members this node believes to be
+# The core of the detector: which members this node believes to be
 # alive.
 #
 # Rule 1: nothing here opens a socket, reads a clock or draws its own random numbers. `handle(event,

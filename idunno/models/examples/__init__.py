@@ -1,4 +1,4 @@
-# idunno/models/examples/__init__.py: small models that come with idunno. examples/manuals/train.py
+# Small models that come with idunno. examples/manuals/train.py
 # makes the two files of ONNX.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/models/examples/echo.py: answers as the echo model of Boat's manual, which shows the bytes
+# Answers as the echo model of Boat's manual, which shows the bytes
 # that it got: Hello becomes b'Hello'.
 def predict(batch: list[str]) -> list[str]:
     return [str(text.encode()) for text in batch]

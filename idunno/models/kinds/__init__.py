@@ -1,4 +1,4 @@
-# idunno/models/kinds: the kinds of models that this machine knows, and which of them a path is.
+# The kinds of models that this machine knows, and which of them a path is.
 #
 # Rule 1: a kind is an entry point of the group `idunno.kinds`. The built-in ones are listed here as
 #         well: their order counts, and a node need not search its packages to know them.

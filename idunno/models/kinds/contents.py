@@ -1,4 +1,4 @@
-# idunno/models/kinds/contents.py: looks into a model's files without their libraries.
+# Looks into a model's files without their libraries.
 from __future__ import annotations
 
 import bz2

@@ -1,4 +1,4 @@
-# idunno/models/kinds/files.py: which local files go with a model.
+# Which local files go with a model.
 #
 # Rule 1: beside a single dog.pkl count only the files that carry its name, and those that they
 #         name.

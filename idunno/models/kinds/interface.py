@@ -1,4 +1,4 @@
-# idunno/models/kinds/interface.py: what a kind of model is. Plug-ins and built-in kinds are written
+# What a kind of model is. Plug-ins and built-in kinds are written
 # against this file (docs/plugins.md).
 #
 # Rule 1: `find` runs where the user deploys, outside any sandbox. It only reads files: it imports,

@@ -1,4 +1,4 @@
-# idunno/models/kinds/requirements.py: the packages that a model needs, as its own files say them.
+# The packages that a model needs, as its own files say them.
 #
 # Rule 1: a library is taken in the version that saved the model, if the file says it. Others may
 #         load the model and answer otherwise.

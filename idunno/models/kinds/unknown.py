@@ -1,4 +1,4 @@
-# idunno/models/kinds/unknown.py: what a user can do with a file that no kind recognises.
+# What a user can do with a file that no kind recognises.
 from __future__ import annotations
 
 from pathlib import Path

@@ -1,4 +1,4 @@
-# idunno/node/admin/adopt.py: `idunno join --adopt`: the directory of another cluster's node
+# `idunno join --adopt`: the directory of another cluster's node
 # becomes that of a new node, which keeps its blocks.
 #
 # Rule 1: nothing of the old identity is used. The node gets another node id, an empty log, and the

@@ -1,4 +1,4 @@
-# idunno/node/admin/background.py: starts the process of one node in the background. Its output
+# Starts the process of one node in the background. Its output
 # goes to a file.
 from __future__ import annotations
 

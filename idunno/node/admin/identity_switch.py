@@ -1,4 +1,4 @@
-# idunno/node/admin/identity_switch.py: turns the directory of one node into that of another one,
+# Turns the directory of one node into that of another one,
 # in small steps. A crash after any of them does no harm.
 #
 # Rule 1: everything new is first completed in `recovered.new/`, and its plan is written last. Until

@@ -1,4 +1,4 @@
-# idunno/node/admin/init_and_join.py: makes a node's directory, and joins a cluster with it.
+# Makes a node's directory, and joins a cluster with it.
 # run.py runs the node.
 #
 # Rule 1: these functions are synchronous and have their own event loop. The command line calls

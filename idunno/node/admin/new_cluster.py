@@ -1,4 +1,4 @@
-# idunno/node/admin/new_cluster.py: turns directories into the first nodes of a new cluster. The
+# Turns directories into the first nodes of a new cluster. The
 # cluster begins with a replicated machine that exists already.
 #
 # Rule 1: the switch is prepared in all directories before it is decided in the first one. It is

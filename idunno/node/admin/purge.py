@@ -1,4 +1,4 @@
-# idunno/node/admin/purge.py: `idunno down --purge`: counts and deletes what `up` made.
+# `idunno down --purge`: counts and deletes what `up` made.
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,4 @@
-# idunno/node/admin/read_only_disk.py: a disk that can only be read. Writes report success, but
+# A disk that can only be read. Writes report success, but
 # change nothing.
 #
 # Rule: opening a log or a store repairs what a crash left (a torn end, a half-made file). To look

@@ -1,4 +1,4 @@
-# idunno/node/admin/readiness.py: waits until the nodes that `idunno up` started are a cluster.
+# Waits until the nodes that `idunno up` started are a cluster.
 #
 # Rule 1: a process that ends while `up` waits is reported with the last line it wrote, not as a
 #         time-out.

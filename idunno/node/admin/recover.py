@@ -1,4 +1,4 @@
-# idunno/node/admin/recover.py: `idunno recover`: a cluster that lost its quorum goes on as a new
+# `idunno recover`: a cluster that lost its quorum goes on as a new
 # cluster, with the data that its surviving nodes have.
 #
 # Rule 1: looking writes nothing. The user sees what would be lost, and has to agree, before

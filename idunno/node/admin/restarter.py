@@ -1,4 +1,4 @@
-# idunno/node/admin/restarter.py: the process of `idunno up --restart`, which starts the nodes of
+# The process of `idunno up --restart`, which starts the nodes of
 # one directory again when they have died.
 #
 # Rule 1: a node that was stopped, that has left, or that said why it cannot go on stays down.

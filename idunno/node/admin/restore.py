@@ -1,4 +1,4 @@
-# idunno/node/admin/restore.py: `idunno restore`: a backup's metadata becomes the first state of a
+# `idunno restore`: a backup's metadata becomes the first state of a
 # cluster that is empty and stopped.
 #
 # Rule 1: the whole file is read and checked before a byte is written anywhere.

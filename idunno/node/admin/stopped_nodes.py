@@ -1,4 +1,4 @@
-# idunno/node/admin/stopped_nodes.py: what `idunno doctor` finds in the directories of nodes on
+# What `idunno doctor` finds in the directories of nodes on
 # this machine that give no answer.
 from __future__ import annotations
 

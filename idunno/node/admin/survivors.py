@@ -1,4 +1,4 @@
-# idunno/node/admin/survivors.py: reads the directories of stopped nodes: how far their logs go,
+# Reads the directories of stopped nodes: how far their logs go,
 # the machine at the end of the log, and the stored contents.
 #
 # Rule 1: looking changes nothing (read_only_disk.py).

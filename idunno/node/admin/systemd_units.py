@@ -1,4 +1,4 @@
-# idunno/node/admin/systemd_units.py: writes and removes the systemd units that start nodes at
+# Writes and removes the systemd units that start nodes at
 # boot, and again when they have died.
 #
 # Rule 1: this code only writes files. The user tells systemd to read them.

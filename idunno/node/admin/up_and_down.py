@@ -1,4 +1,4 @@
-# idunno/node/admin/up_and_down.py: `idunno up` and `idunno down`: a cluster of processes on this
+# `idunno up` and `idunno down`: a cluster of processes on this
 # one machine.
 #
 # Rule 1: `up` is idempotent. It makes the nodes that are missing, starts those that are not

@@ -1,4 +1,4 @@
-# idunno/node/admin/up_directory.py: the directory of an `idunno up`, and the nodes in it.
+# The directory of an `idunno up`, and the nodes in it.
 #
 # Rule: only one `up` at a time works on a directory. A second one would take the cluster that the
 #       first is making for an interrupted one.

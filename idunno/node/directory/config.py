@@ -1,4 +1,4 @@
-# idunno/node/directory/config.py: the settings of one node, in `node.toml` of its data directory.
+# The settings of one node, in `node.toml` of its data directory.
 #
 # Rule 1: there are few settings, each with a safe default, a unit in its name and a reason.
 # Rule 2: if the file contradicts itself or has an unknown field, the start fails, with one line

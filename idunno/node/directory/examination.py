@@ -1,4 +1,4 @@
-# idunno/node/directory/examination.py: measures a node's machine for `idunno doctor`. It blocks, so
+# Measures a node's machine for `idunno doctor`. It blocks, so
 # a node runs it in a thread. The node need not run.
 #
 # Rule: the test of the disk writes about TEST_BYTES to a file without a name, so nothing stays

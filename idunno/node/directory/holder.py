@@ -1,4 +1,4 @@
-# idunno/node/directory/holder.py: finds the process that runs the node of a directory, by asking
+# Finds the process that runs the node of a directory, by asking
 # the kernel.
 #
 # Rule 1: the lock on `node.pid` says that the node runs. The number in that file only says where to

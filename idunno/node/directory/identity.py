@@ -1,4 +1,4 @@
-# idunno/node/directory/identity.py: the node that a data directory belongs to, and its secrets.
+# The node that a data directory belongs to, and its secrets.
 #
 # Rule 1: a node id is minted once per directory and never reused; an empty directory is a new node.
 # Rule 2: `identity.json` is written last: a directory without it is unfinished and may be filled

@@ -1,4 +1,4 @@
-# idunno/node/gateway/addresses.py: where each node answers over HTTP.
+# Where each node answers over HTTP.
 #
 # Rule 1: the nodes are asked, and their answers are kept for a while. A node that does not answer
 #         soon holds up nobody who wants to see the members.

@@ -1,4 +1,4 @@
-# idunno/node/gateway/applications.py: what clients ask about applications over the
+# What clients ask about applications over the
 # cluster's own port: predictions, which this node's gateway makes, and the figures of all gateways.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/node/gateway/invitations.py: introduces the gateways of two nodes to each other
+# Introduces the gateways of two nodes to each other
 # (docs/decisions/0017-gateways-talk-to-each-other.md).
 from __future__ import annotations
 

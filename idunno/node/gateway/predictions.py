@@ -1,4 +1,4 @@
-# idunno/node/gateway/predictions.py: finds a process for the rows that somebody wants answered
+# Finds a process for the rows that somebody wants answered
 # at once, on this node or another one.
 #
 # Rule 1: who has a model is read from this node's own copy of the registry. No question waits for

@@ -1,4 +1,4 @@
-# idunno/node/gateway/probes.py: asks this node's own HTTP addresses for `idunno doctor`.
+# Asks this node's own HTTP addresses for `idunno doctor`.
 #
 # Rule 1: the system accepts connections whether a gateway runs or not, so only a response counts.
 #         Any response does: an address for other machines refuses a request without a key.

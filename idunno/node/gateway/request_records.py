@@ -1,4 +1,4 @@
-# idunno/node/gateway/request_records.py: the id and the times of a prediction that came over the
+# The id and the times of a prediction that came over the
 # cluster's own port, so that `idunno trace`, the dashboard and /metrics know it.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/node/gateway/route_updates.py: has the gateways of all nodes hear of a change of models,
+# Has the gateways of all nodes hear of a change of models,
 # applications or keys, so that whoever made it may ask any node next.
 #
 # Rule 1: nothing depends on it but that moment: each node learns of a change from the log anyway.

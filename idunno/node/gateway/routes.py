@@ -1,4 +1,4 @@
-# idunno/node/gateway/routes.py: the models as this node's gateway knows them.
+# The models as this node's gateway knows them.
 #
 # Rule 1: every node knows what every model takes and gives: from its own process, or else from the
 #         contract in SDFS, which it reads once a version.

@@ -1,4 +1,4 @@
-# idunno/node/gateway/serving.py: all by which people ask the models of this node at once: its
+# All by which people ask the models of this node at once: its
 # gateway, the sockets on which it listens, and the questions between nodes.
 from __future__ import annotations
 

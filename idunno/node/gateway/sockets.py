@@ -1,4 +1,4 @@
-# idunno/node/gateway/sockets.py: the sockets on which the gateway listens. The node opens
+# The sockets on which the gateway listens. The node opens
 # them, so that they outlive a gateway.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/node/gateway/stats.py: asks this node's gateway for its last requests and figures,
+# Asks this node's gateway for its last requests and figures,
 # and for invitations.
 from __future__ import annotations
 

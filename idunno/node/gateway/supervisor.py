@@ -1,4 +1,4 @@
-# idunno/node/gateway/supervisor.py: keeps the gateway's process running, and tells it what there is
+# Keeps the gateway's process running, and tells it what there is
 # to serve.
 #
 # Rule 1: the node listens, and hands its sockets to each gateway. So a gateway that ends costs its

@@ -1,4 +1,4 @@
-# idunno/node/gateway/user_calls.py: what people ask the node over HTTP, through its gateway.
+# What people ask the node over HTTP, through its gateway.
 #
 # Rule 1: only the node's own gateway is believed, over their socket pair. It names the person, whom
 #         the roster must have at that moment, and whose role is the roster's.

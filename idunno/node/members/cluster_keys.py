@@ -1,4 +1,4 @@
-# idunno/node/members/cluster_keys.py: the keys of the cluster that this node holds, and their
+# The keys of the cluster that this node holds, and their
 # changes while it runs.
 #
 # Rule 1: the leader sends the CA's key, over TLS, to a node that is going to vote. The node answers

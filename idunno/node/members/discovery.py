@@ -1,4 +1,4 @@
-# idunno/node/members/discovery.py: finds the current addresses of the members, by asking one at an
+# Finds the current addresses of the members, by asking one at an
 # address that the user gives (`node run --seed`).
 #
 # Rule 1: a node that shows a member's certificate at the seed's address is that member, and this is

@@ -1,4 +1,4 @@
-# idunno/node/members/early_failures.py: finds members that are gone, sooner than the failure
+# Finds members that are gone, sooner than the failure
 # detector can be sure of it from their silence.
 #
 # Rule 1: the detector needs about a second of silence, and until then every reply waits for a copy

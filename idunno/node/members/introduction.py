@@ -1,4 +1,4 @@
-# idunno/node/members/introduction.py: tells the roster that a process of this node is there.
+# Tells the roster that a process of this node is there.
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,4 @@
-# idunno/node/members/known_members.py: the nodes that this node accepts as members. They are those
+# The nodes that this node accepts as members. They are those
 # in the roster and, until the log is replayed, those in the last roster that it saw.
 #
 # Rule 1: the roster decides. The remembered one (`peers.json`) counts only until this node has

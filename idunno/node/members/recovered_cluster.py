@@ -1,4 +1,4 @@
-# idunno/node/members/recovered_cluster.py: the proof that a cluster was recovered as another one,
+# The proof that a cluster was recovered as another one,
 # and how a node of the old cluster hears of it.
 #
 # Rule 1: the proof is signed with the old cluster's CA key. Without a valid proof this node

@@ -1,4 +1,4 @@
-# idunno/node/members/self_fencing.py: takes a node out of service when it may no longer be trusted.
+# Takes a node out of service when it may no longer be trusted.
 # It reports the reason in one line, with the next step.
 #
 # Rule 1: if the others find that a process has an old log, the process ends, and the next one

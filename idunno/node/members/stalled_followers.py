@@ -1,4 +1,4 @@
-# idunno/node/members/stalled_followers.py: finds members that answer but do not sync the log,
+# Finds members that answer but do not sync the log,
 # because their disk fails, is full, or hangs.
 #
 # Rule 1: if four or fewer nodes are present, an answer to a client waits for the copies of all of

@@ -1,4 +1,4 @@
-# idunno/node/services/address_check.py: checks whether the cluster can reach a new node at the
+# Checks whether the cluster can reach a new node at the
 # address that it is going to advertise.
 #
 # Rule 1: during the check the new node listens on that port, over TCP and UDP. It sends back one

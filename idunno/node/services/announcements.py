@@ -1,4 +1,4 @@
-# idunno/node/services/announcements.py: tells a user who runs a node in the foreground where the
+# Tells a user who runs a node in the foreground where the
 # node is, and what it waits for.
 #
 # Rule: a state is told once, and only if it lasts. A state that passes in a second is not news.

@@ -1,4 +1,4 @@
-# idunno/node/services/attention.py: the list of what needs a decision of a person. The dashboard,
+# The list of what needs a decision of a person. The dashboard,
 # `status`, `top` and `doctor` all show this one.
 #
 # Rule 1: what the cluster mends by itself is not listed: an election, a suspicion, copies that are

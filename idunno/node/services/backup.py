@@ -1,4 +1,4 @@
-# idunno/node/services/backup.py: `cluster.snapshot`: a node streams the metadata as of a
+# `cluster.snapshot`: a node streams the metadata as of a
 # linearizable point to an admin.
 #
 # Rule 1: the machine is captured between two entries and sent page by page, while more entries are

@@ -1,4 +1,4 @@
-# idunno/node/services/clock.py: `cluster.clock` and `cluster.set-clock`: shows the nodes' clocks,
+# `cluster.clock` and `cluster.set-clock`: shows the nodes' clocks,
 # and sets the cluster's time back.
 #
 # Rule: only an admin sets the cluster's time back, because clocks that agree may all be wrong.

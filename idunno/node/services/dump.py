@@ -1,4 +1,4 @@
-# idunno/node/services/dump.py: `cluster.dump`: collects state for a bug report from all nodes that
+# `cluster.dump`: collects state for a bug report from all nodes that
 # answer.
 #
 # Rule 1: a dump does not wait for anything that may be broken: no leader, no read of the log, and

@@ -1,4 +1,4 @@
-# idunno/node/services/model_setups.py: `model.setup`: the node asks some of the workers that set a
+# `model.setup`: the node asks some of the workers that set a
 # model up what they are doing, for whoever waits for its deploy.
 from __future__ import annotations
 

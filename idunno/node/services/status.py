@@ -1,4 +1,4 @@
-# idunno/node/services/status.py: `cluster.members` and `cluster.status`: what a node reports about
+# `cluster.members` and `cluster.status`: what a node reports about
 # itself and its cluster.
 from __future__ import annotations
 

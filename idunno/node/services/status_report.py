@@ -1,4 +1,4 @@
-# idunno/node/services/status_report.py: what a node reports about its cluster: the members, whether
+# What a node reports about its cluster: the members, whether
 # the cluster is healthy, and if not, why.
 #
 # Rule 1: a node answers at once from what it knows itself. It asks the leader only for what no

@@ -1,4 +1,4 @@
-# idunno/node/services/stop_call.py: an admin stops this node from afar, as SIGTERM does.
+# An admin stops this node from afar, as SIGTERM does.
 from __future__ import annotations
 
 import logging

@@ -1,4 +1,4 @@
-# idunno/node/services/user_code.py: all by which a node runs the code of users: its sandboxes, the
+# All by which a node runs the code of users: its sandboxes, the
 # packages of models, and trainings.
 from __future__ import annotations
 

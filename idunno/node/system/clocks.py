@@ -1,4 +1,4 @@
-# idunno/node/system/clocks.py: gives the time that this node stamps commands with, and says what is
+# Gives the time that this node stamps commands with, and says what is
 # wrong with clocks.
 #
 # Rule: coordinator/clock.py decides which clocks to believe. This file reads the clocks.

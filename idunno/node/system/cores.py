@@ -1,4 +1,4 @@
-# idunno/node/system/cores.py: counts the cores of the machine that this process may keep busy.
+# Counts the cores of the machine that this process may keep busy.
 #
 # Why: a container or `taskset` may leave the process fewer cores than the machine has. A model with
 #      more threads than cores is slower. With more threads than its quota allows, it also takes

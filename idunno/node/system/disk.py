@@ -1,4 +1,4 @@
-# idunno/node/system/disk.py: the real disk below one data directory. A pool of threads carries out
+# The real disk below one data directory. A pool of threads carries out
 # its calls.
 #
 # Rule 1: only the composition root makes one. The log has a pool of its own, so that its sync never

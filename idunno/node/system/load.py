@@ -1,4 +1,4 @@
-# idunno/node/system/load.py: how busy the cores of this machine are.
+# How busy the cores of this machine are.
 from __future__ import annotations
 
 import os

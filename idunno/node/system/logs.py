@@ -1,4 +1,4 @@
-# idunno/node/system/logs.py: a node's log: one JSON object a line, in a file that is rotated.
+# A node's log: one JSON object a line, in a file that is rotated.
 #
 # Rule 1: a line has {"time", "level", "node", "part", "text"} and the named fields of the record.
 #         The text is a fixed phrase.

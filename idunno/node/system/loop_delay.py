@@ -1,4 +1,4 @@
-# idunno/node/system/loop_delay.py: measures how late the event loop of this process runs, which is
+# Measures how late the event loop of this process runs, which is
 # how long work has to wait for its turn.
 #
 # Rule 1: if a timer should fire at t and fires at t + d, something held up the loop for d: work,

@@ -1,4 +1,4 @@
-# idunno/node/system/memory.py: the memory that this process and its children may use.
+# The memory that this process and its children may use.
 #
 # Why: a container may leave the process less memory than the machine has. The system kills
 #      processes of a container that uses more.

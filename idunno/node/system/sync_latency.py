@@ -1,4 +1,4 @@
-# idunno/node/system/sync_latency.py: decides whether a disk is so fast ("prompt") that the event
+# Decides whether a disk is so fast ("prompt") that the event
 # loop itself can wait for its syncs.
 #
 # Rule 1: to hand a sync to a thread costs five changes of thread, and at its end the thread waits

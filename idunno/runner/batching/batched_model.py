@@ -1,4 +1,4 @@
-# idunno/runner/batching/batched_model.py: what models of all kinds do with their queries.
+# What models of all kinds do with their queries.
 #
 # Rule 1: the model's contract says which axis of each input and output is the queries, and whether
 #         they may run together. While that is open, they run one at a time. As soon as two have
@@ -21,14 +21,13 @@ from typing import Any, Final, TypeAlias, TypeVar
 import numpy as np
 from msgspec.structs import replace
 
+from idunno.base.text import one_line
 from idunno.inputs.common.rows import Array, Bad
 from idunno.inputs.common.values import type_of
 from idunno.inputs.tensors.feeds import Group
-from idunno.ipc.control import one_line
 from idunno.models.model_toml import FILE_BYTES_MAX
 from idunno.models.signature import Contract, Port
-from idunno.runner.batching import invariance as batch_proof
-from idunno.runner.batching import missing_values, rejections
+from idunno.runner.batching import invariance, missing_values, rejections
 from idunno.runner.batching.comparison import Baseline
 from idunno.runner.interface import outputs
 from idunno.runner.interface.model import CHUNK_BYTES, DECIDING, Answered, BatchRejected, Watcher, named_outputs, spread
@@ -161,10 +160,10 @@ class BatchedModel(ABC):
     def check(self, group: Group, *, add_missing: bool = False) -> None:
         if self.contract.batched is not None:
             return
-        rows = batch_proof.take(group.rows, range(min(len(group.places), DECIDING)))
-        add_missing = add_missing and self.contract.why != batch_proof.DIED
+        rows = invariance.take(group.rows, range(min(len(group.places), DECIDING)))
+        add_missing = add_missing and self.contract.why != invariance.DIED
         with suppress(BatchRejected):  # rows that the model rejects alone have no say
-            self.contract = batch_proof.check(
+            self.contract = invariance.check(
                 self.contract,
                 self._run,
                 rows,
@@ -198,7 +197,7 @@ class BatchedModel(ABC):
         count, was_merged = len(group.places), self.contract.merged
         done: list[T] = []
         if self.contract.batched is None:
-            if self._measured and not self.contract.why.startswith(batch_proof.INCONCLUSIVE):
+            if self._measured and not self.contract.why.startswith(invariance.INCONCLUSIVE):
                 self.check(group)  # no output can be read before its axes are known
             done = self._until_checked(group, call, output)
         # A check may just have shown that these rows, perhaps of several requests, must not meet.
@@ -232,7 +231,7 @@ class BatchedModel(ABC):
         if other is not None:
             places = list(dict.fromkeys([good[0], other, *spread(len(group.places))]))
             self._inconclusive += 1  # also if the request's time ends meanwhile
-            self.check(Group(places, batch_proof.take(group.rows, places), group.whole))
+            self.check(Group(places, invariance.take(group.rows, places), group.whole))
             self._inconclusive -= self.contract.batched is not None
 
 

@@ -1,4 +1,4 @@
-# idunno/runner/batching/comparison.py: compares a model's outputs field by field.
+# Compares a model's outputs field by field.
 #
 # Why: a forecast may have a mean and a sampled interval. Compared as a whole it never equals
 #      itself, and so would hide that the mean belongs to another row.

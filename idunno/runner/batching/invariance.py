@@ -1,4 +1,4 @@
-# idunno/runner/batching/invariance.py: the batch-invariance check. It finds out whether the other
+# The batch-invariance check. It finds out whether the other
 # rows of a call change a row's outputs, and which axis of the outputs is the rows.
 #
 # Rule 1: each row is run alone, then with the others, then in reverse order beside much larger

@@ -1,4 +1,4 @@
-# idunno/runner/batching/missing_values.py: finds rows with missing values, and makes some for the
+# Finds rows with missing values, and makes some for the
 # batch-invariance check.
 #
 # Why: code that imputes from its batch, or whose integers become floats beside a null, passes the

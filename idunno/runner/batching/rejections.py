@@ -1,4 +1,4 @@
-# idunno/runner/batching/rejections.py: finds the queries for which a model rejects a whole batch,
+# Finds the queries for which a model rejects a whole batch,
 # so that the others get their answers.
 #
 # Rule 1: a rejected batch is halved until the model takes the parts. What it rejects alone gets an
@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad
-from idunno.ipc.control import one_line
 from idunno.runner.interface.model import Answered, BatchRejected, Rejected
 
 ALONE_MAX: Final = 256

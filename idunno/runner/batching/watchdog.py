@@ -1,4 +1,4 @@
-# idunno/runner/batching/watchdog.py: ends the process if a call with synthetic inputs takes too
+# Ends the process if a call with synthetic inputs takes too
 # long. The agent then loads the model again, without them.
 #
 # Why: an exception raised into a model's code may leave it half initialized, and silently wrong.

@@ -1,4 +1,4 @@
-# idunno/runner/interface/axes.py: which axis of a model's inputs and outputs is the queries.
+# Which axis of a model's inputs and outputs is the queries.
 #
 # Rule 1: the axis that is named so. Without a name the first one is, if its length is open or 1, or
 #         if all lengths are fixed. Then it is so until queries show that they hang together

@@ -1,4 +1,4 @@
-# idunno/worker/runtimes: the runtimes that run each kind of model, in the child process.
+# The runtimes that run each kind of model, in the child process.
 #
 # Rule 1: a runtime is imported only in the child. The agent knows only its name.
 # Rule 2: a row that cannot be used, or that the model rejects, gets an error of its own.
@@ -6,7 +6,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
@@ -14,8 +13,6 @@ import msgspec
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.tensors.feeds import Group
-from idunno.models.kinds import entry_of, kind
-from idunno.models.kinds.interface import Setup
 from idunno.models.signature import Contract
 
 
@@ -121,18 +118,3 @@ def spread(count: int) -> range:
     """The rows for a check, from across so many. Neighbours often share the key that a model sorts
     by."""
     return range(0, count, -(-count // DECIDING))
-
-
-def load_model(
-    runtime: str, folder: str, threads: int, contract: Contract | None = None, *, prove: bool = True
-) -> Model:
-    """`contract`: the stored one; without it the model's is made. `prove`: try made-up queries for
-    it.
-
-    Raises InvalidArgument for an unknown kind and a mistake in model.toml, and ModelFailed when the
-    model cannot be loaded.
-    """
-    from idunno.runner.predictor.model import load
-
-    of = kind(runtime)
-    return load(of, Setup(Path(folder), *entry_of(Path(folder), of), threads, contract, prove))

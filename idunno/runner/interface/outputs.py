@@ -1,4 +1,4 @@
-# idunno/runner/interface/outputs.py: the part of a run's outputs that belongs to each query.
+# The part of a run's outputs that belongs to each query.
 #
 # Rule 1: an output is a tensor, or a sequence or map of such. The contract says which axis of it is
 #         the queries; an output without one belongs to the whole run.

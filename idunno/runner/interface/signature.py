@@ -1,4 +1,4 @@
-# idunno/runner/interface/signature.py: the contract of an ONNX model, from its signature and the
+# The contract of an ONNX model, from its signature and the
 # small files beside it.
 #
 # Rule 1: what model.toml says goes first, then the configuration files of the folder, then the
@@ -18,6 +18,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.images.preprocessing import default_rule, settle
 from idunno.models import model_toml
+from idunno.models.columns import FILLED, GAPS
 from idunno.models.configs import CONFIG, Configs, read_configs
 from idunno.models.parts import Parts, PortParts
 from idunno.models.signature import (
@@ -35,7 +36,6 @@ from idunno.models.signature import (
 )
 from idunno.runner.interface import axes as batch_axes
 from idunno.runner.interface.axes import Length
-from idunno.runtimes.onnx.categories import FILLED, GAPS
 
 TYPES: Final[Mapping[str, str]] = {
     "tensor(float)": "float32",

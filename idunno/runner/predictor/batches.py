@@ -1,4 +1,4 @@
-# idunno/runner/predictor/batches.py: the batch that a Python function gets, and the answer
+# The batch that a Python function gets, and the answer
 # to each query in what it returns.
 #
 # Rule 1: the function gets a copy: it may change its batch, and the same queries may be run again.

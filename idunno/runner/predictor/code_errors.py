@@ -1,4 +1,4 @@
-# idunno/runner/predictor/code_errors.py: tells a mistake in a model's code from its dislike of a
+# Tells a mistake in a model's code from its dislike of a
 # made-up query. A version with a mistake must not replace one that serves, and a good model must
 # not be refused.
 #

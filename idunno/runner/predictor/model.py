@@ -1,4 +1,4 @@
-# idunno/runner/predictor/model.py: loads a model by its kind, and serves one that is a Python
+# Loads a model by its kind, and serves one that is a Python
 # function (models/kinds/interface.py).
 #
 # Rule 1: what the model's code raises is told in one line, with the place in the model's own files.
@@ -25,16 +25,16 @@ from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models import model_toml
-from idunno.models.kinds import named
+from idunno.models.kinds import entry_of, kind, named
 from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.signature import JSON, UNTRIED, Contract, takes_whole
-from idunno.runner.batching import invariance as batch_proof
+from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import BatchedModel, rows_max, small_files
 from idunno.runner.batching.watchdog import Watchdog
 from idunno.runner.interface import outputs
 from idunno.runner.interface.model import Answered, BatchRejected, Model
 from idunno.runner.interface.signature import with_right_labels
-from idunno.runner.predictor import code_errors as mistakes
+from idunno.runner.predictor import code_errors
 from idunno.runner.predictor.batches import (
     Column,
     Columns,
@@ -77,8 +77,8 @@ def load(kind: Kind, setup: Setup) -> Model:
             traceback.print_exception(error)
             raise ModelFailed(f"the model cannot be loaded: {reason(error, setup.folder)}") from error
     model = PredictorModel(kind.name, loaded, setup) if isinstance(loaded, Predictor) else loaded
-    if setup.contract is None and (example := mistakes.example_of(setup.folder)) is not None:
-        mistakes.try_example(model, example)
+    if setup.contract is None and (example := code_errors.example_of(setup.folder)) is not None:
+        code_errors.try_example(model, example)
     return model
 
 
@@ -105,7 +105,7 @@ class PredictorModel(BatchedModel):
             if setup.prove and not takes_whole(contract):
                 contract = self._proved(contract)
             elif contract.batched is None:
-                contract = batch_proof.unproved(contract) if setup.prove else batch_proof.after_a_death(contract)
+                contract = invariance.unproved(contract) if setup.prove else invariance.after_a_death(contract)
             if setup.prove and takes_whole(contract) and kind == "python":
                 self._try_whole(contract)
             contract = with_right_labels(contract)
@@ -189,14 +189,14 @@ class PredictorModel(BatchedModel):
             seen.update(columns)
             return [_by_query(columns)]
 
-        proved = batch_proof.prove(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
+        proved = invariance.prove(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
         if not seen:
             self._refuse_mistakes(failures)
         if proved.why.startswith(UNTRIED) and any(port.loose for port in made.inputs):
             proved = replace(proved, why="no queries can be made up, since model.toml says no shape")
         fixed = all(None not in port.row_shape for port in made.inputs)
         ports = tuple(port_of(name or made.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
-        return batch_proof.as_said(made, replace(proved, outputs=ports or made.outputs))
+        return invariance.as_said(made, replace(proved, outputs=ports or made.outputs))
 
     def _try_whole(self, contract: Contract) -> None:
         """Look for mistakes with an empty object, an empty file or a grey picture."""
@@ -224,11 +224,11 @@ class PredictorModel(BatchedModel):
     def _refuse_mistakes(self, failures: Sequence[BatchRejected]) -> None:
         """`failures`: of all made-up queries. Raises ModelFailed."""
         causes = [error.__cause__ for error in failures if error.__cause__ is not None]
-        if not causes or mistakes.example_of(self._folder) is not None:
+        if not causes or code_errors.example_of(self._folder) is not None:
             return
-        mistake = next((cause for cause in causes if mistakes.is_mistake(cause, self.contract)), None)
+        mistake = next((cause for cause in causes if code_errors.is_mistake(cause, self.contract)), None)
         with self._watchdog():
-            if mistake is None and mistakes.comes_unasked(causes[0], self._predictor.predict):
+            if mistake is None and code_errors.comes_unasked(causes[0], self._predictor.predict):
                 mistake = causes[0]
         if mistake is not None:
             raise ModelFailed(f"its code has a mistake: {reason(mistake, self._folder)}") from mistake
@@ -247,3 +247,16 @@ def _by_query(columns: Columns) -> Column:
     if "" in columns and len(columns) == 1:
         return columns[""]
     return [dict(zip(columns, parts, strict=True)) for parts in zip(*columns.values(), strict=True)]
+
+
+def load_model(
+    runtime: str, folder: str, threads: int, contract: Contract | None = None, *, prove: bool = True
+) -> Model:
+    """`contract`: the stored one; without it the model's is made. `prove`: try made-up queries for
+    it.
+
+    Raises InvalidArgument for an unknown kind and a mistake in model.toml, and ModelFailed when the
+    model cannot be loaded.
+    """
+    of = kind(runtime)
+    return load(of, Setup(Path(folder), *entry_of(Path(folder), of), threads, contract, prove))

@@ -1,4 +1,4 @@
-# idunno/runner/predictor/signature.py: the contract of a model that is a Python function.
+# The contract of a model that is a Python function.
 #
 # Rule 1: what the library knows of the inputs counts as the signature of an ONNX model does. Where
 #         it knows nothing, model.toml says types and shapes. Where nobody does, any rows are taken.

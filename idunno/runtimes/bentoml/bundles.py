@@ -1,4 +1,4 @@
-# idunno/runtimes/bentoml/bundles.py: saved bundles of BentoML 0.x.
+# Saved bundles of BentoML 0.x.
 #
 # Rule 1: that BentoML cannot be imported by Python 3.11, so the bundle's module imports a stand-in.
 #         It has the decorators, and records which adapters and artifacts they name.

@@ -1,4 +1,4 @@
-# idunno/runtimes/bentoml/find.py: recognises saved bundles of BentoML 0.x, and bentos of BentoML 1.
+# Recognises saved bundles of BentoML 0.x, and bentos of BentoML 1.
 #
 # Rule 1: BentoML 0.x cannot be imported by today's Python, so a bundle runs without it.
 # Rule 2: a bento in BentoML's store lacks its models. They are taken from the store beside it.

@@ -1,4 +1,4 @@
-# idunno/runtimes/bentoml/load.py: bentos of BentoML 1, run by BentoML without its server.
+# Bentos of BentoML 1, run by BentoML without its server.
 #
 # Rule 1: a query is what a client sends to the entry point: an object with its arguments. For an
 #         only argument the value will do. Services that it depends on run in the same process.
@@ -23,7 +23,7 @@ from idunno.base.errors import ModelFailed
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import JSON, Port
-from idunno.runtimes.bentoml import bundles as bentoml_bundles
+from idunno.runtimes.bentoml import bundles
 from idunno.runtimes.bentoml.find import BUNDLE
 from idunno.runtimes.python.load import enter, waited
 
@@ -35,7 +35,7 @@ ONE_EACH: Final[dict[str, Form]] = {"JSON": "values", "Text": "texts", "Image": 
 
 def load(setup: Setup) -> Predictor:
     if (setup.entry / BUNDLE).is_file():
-        return bentoml_bundles.load(setup)
+        return bundles.load(setup)
     folder = Path(tempfile.mkdtemp())  # BentoML writes beside the models of a bento
     if setup.entry.is_dir():
         shutil.copytree(setup.entry, folder, copy_function=os.symlink, dirs_exist_ok=True)

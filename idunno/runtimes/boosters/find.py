@@ -1,4 +1,4 @@
-# idunno/runtimes/boosters/find.py: recognises what `save_model` of XGBoost and of LightGBM writes.
+# Recognises what `save_model` of XGBoost and of LightGBM writes.
 #
 # Rule 1: the first bytes decide, because both libraries take any suffix.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# idunno/runtimes/boosters/load.py: models of XGBoost and LightGBM.
+# Models of XGBoost and LightGBM.
 #
 # Rule 1: a model answers as the class that saved it: an XGBClassifier stops at its best iteration
 #         and has labels, an XGBRegressor or XGBRanker only stops there, a Booster does neither.

@@ -1,4 +1,4 @@
-# idunno/runtimes/common/categories.py: the categories that a model of tables was trained with.
+# The categories that a model of tables was trained with.
 #
 # Rule 1: a table does not say whether 10115 is a number or a text, and an encoder takes the wrong
 #         one for a new category without a word. So a cell gets the type that the model's categories
@@ -11,8 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from idunno.inputs.common.cells import number
-from idunno.models.columns import new_categories
-from idunno.runtimes.onnx.categories import GAPS
+from idunno.models.columns import GAPS, new_categories
 
 
 class Categories:

@@ -1,4 +1,4 @@
-# idunno/runtimes/common/row_wise.py: the library classes that are known to work row by row, so that
+# The library classes that are known to work row by row, so that
 # rows of different requests may share a call.
 #
 # Rule 1: a model counts only if every step in it is listed. A subclass is not its base class.

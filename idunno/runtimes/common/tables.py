@@ -1,4 +1,4 @@
-# idunno/runtimes/common/tables.py: what models of tables have in common, whatever their library.
+# What models of tables have in common, whatever their library.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence

@@ -1,4 +1,4 @@
-# idunno/runtimes/mlflow/find.py: recognises the folder of a model of MLflow.
+# Recognises the folder of a model of MLflow.
 #
 # Rule 1: the flavour onnx is left to the kind onnx, which needs no packages.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# idunno/runtimes/mlflow/load.py: models of MLflow, by their flavour python_function.
+# Models of MLflow, by their flavour python_function.
 #
 # Rule 1: the signature says the inputs. MLflow refuses other types, so cells are read in these.
 # Rule 2: a new model must answer the example that was logged with it.

@@ -1,4 +1,4 @@
-# idunno/runtimes/mlserver/find.py: recognises the folder of a model of MLServer.
+# Recognises the folder of a model of MLServer.
 #
 # Rule 1: models of its runtimes for scikit-learn, XGBoost, LightGBM and MLflow are served by our
 #         own kinds, without MLServer. Every other runtime is run by the package mlserver.

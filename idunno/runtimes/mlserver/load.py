@@ -1,4 +1,4 @@
-# idunno/runtimes/mlserver/load.py: models of MLServer.
+# Models of MLServer.
 #
 # Rule 1: its runtimes for tables answer `predict`, with a column for a single value, and
 #         classifiers `predict_proba` too.

@@ -1,4 +1,4 @@
-# idunno/runtimes/onnx/categories.py: finds the categories of text that an .onnx file knows.
+# Finds the categories of text that an .onnx file knows.
 #
 # Encoders of scikit-learn are exported with their categories as text. There a gap of the training
 # data has become a category "nan", and an empty text would be an unknown one.
@@ -14,12 +14,6 @@ from typing import Final
 from idunno.base.disk import Buffer
 from idunno.runtimes.onnx.files import fields, nodes
 
-GAPS: Final = frozenset(
-    ("", "#N/A", "#N/A N/A", "#NA", "-NaN", "-nan", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null")
-)
-"""What pandas reads as a missing text in a text table."""
-FILLED: Final = frozenset(("missing", "Missing", "MISSING", "missing_value"))
-"""What people write into gaps before they train a model, and scikit-learn's SimpleImputer."""
 ENCODERS: Final = frozenset((b"OneHotEncoder", b"LabelEncoder", b"CategoryMapper"))
 PASSING: Final = frozenset(
     (

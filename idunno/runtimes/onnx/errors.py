@@ -1,4 +1,4 @@
-# idunno/runtimes/onnx/errors.py: shortens the errors of onnxruntime, which name places in
+# Shortens the errors of onnxruntime, which name places in
 # its own source.
 #
 # Rule 1: the reason comes first; then the node of the model where it happened, and the kind of
@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from idunno.ipc.control import one_line
+from idunno.base.text import one_line
 
 _KIND: Final = re.compile(r"\[ONNXRuntimeError\] : \d+ : (\w+) : ")
 _LOADED: Final = re.compile(r"Load model from .*? failed:")

@@ -1,4 +1,4 @@
-# idunno/runtimes/onnx/files.py: reads an .onnx file without its values: its operators, and the data
+# Reads an .onnx file without its values: its operators, and the data
 # files that it names. Exporters keep large weights there: torch.onnx.export writes `dog.onnx.data`
 # beside `dog.onnx`.
 #

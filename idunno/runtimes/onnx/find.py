@@ -1,4 +1,4 @@
-# idunno/runtimes/onnx/find.py: recognises ONNX models.
+# Recognises ONNX models.
 #
 # Rule 1: beside a single dog.onnx count only `dog.toml` and the files that these two name. In a
 #         folder that is deployed as one, its configs count too.

@@ -1,4 +1,4 @@
-# idunno/runtimes/onnx/load.py: ONNX models on the CPU, by onnxruntime.
+# ONNX models on the CPU, by onnxruntime.
 #
 # Rule 1: a chunk is one run of the session. If its rows have different shapes (an input with open
 #         axes), each shape is one run.
@@ -25,12 +25,12 @@ from idunno.inputs.legacy import feeds as first_feeds
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Contract, Port
-from idunno.runner.batching import invariance as batch_proof
+from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import BatchedModel, rows_max, small_files
 from idunno.runner.interface import outputs
 from idunno.runner.interface.model import Answered, BatchRejected
 from idunno.runner.interface.signature import TYPES, Argument, contract_of, in_rows, with_right_labels
-from idunno.runtimes.onnx import memory as onnx_memory
+from idunno.runtimes.onnx import memory
 from idunno.runtimes.onnx import warnings as onnx_notes
 from idunno.runtimes.onnx.categories import categories_known
 from idunno.runtimes.onnx.errors import reason
@@ -65,7 +65,7 @@ class OnnxModel(BatchedModel):
         self._folder, self._path, self._watchdog = folder, _model_file(folder), watchdog
         path = self._path
         name = os.path.basename(path)
-        options = onnx_memory.session_options()
+        options = memory.session_options()
         options.intra_op_num_threads = threads
         options.log_severity_level = 3  # errors only: users need no warnings of the optimizer
         # Threads that spin after a run would take the cores from the other models of this machine.
@@ -81,7 +81,7 @@ class OnnxModel(BatchedModel):
             arguments = takes, self._session.get_outputs(), small_files(folder), _categories(path, takes)
             made, self._measured = contract_of(*arguments)
             if contract is None:
-                contract = self._proved(made, self._measured) if prove else batch_proof.after_a_death(made)
+                contract = self._proved(made, self._measured) if prove else invariance.after_a_death(made)
                 if contract.batched is False and made.batched is None:
                     other, measured = contract_of(*arguments, second=True)
                     if other.inputs != made.inputs and (proved := self._proved(other, measured)).batched:
@@ -120,7 +120,7 @@ class OnnxModel(BatchedModel):
             return onnx_notes.Notes(view, self.contract)
 
     def free_memory(self) -> None:
-        onnx_memory.free_unused()
+        memory.free_unused()
 
     # -- running -----------------------------------------------------------------------------------
 
@@ -163,7 +163,7 @@ class OnnxModel(BatchedModel):
         options = ort.RunOptions()
         options.log_severity_level = 4  # that made-up queries fail is no error
         # A session keeps nothing from run to run, so unlike code it can be stopped without harm.
-        timer = threading.Timer(batch_proof.PROOF_S, setattr, (options, "terminate", True))
+        timer = threading.Timer(invariance.PROOF_S, setattr, (options, "terminate", True))
 
         def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
             try:
@@ -171,15 +171,15 @@ class OnnxModel(BatchedModel):
                     return self._run(rows, whole, count, options)
             except ModelFailed:
                 if options.terminate:
-                    raise batch_proof.OutOfTime from None
+                    raise invariance.OutOfTime from None
                 raise
 
         timer.start()
         try:
-            proved = batch_proof.prove(made, run, measured, time.perf_counter)
+            proved = invariance.prove(made, run, measured, time.perf_counter)
         finally:
             timer.cancel()
-        return batch_proof.as_said(made, proved)
+        return invariance.as_said(made, proved)
 
 
 def _scales_together(path: str) -> bool:

@@ -1,4 +1,4 @@
-# idunno/runtimes/onnx/memory.py: the memory that onnxruntime keeps between runs, and how it
+# The memory that onnxruntime keeps between runs, and how it
 # is given back.
 #
 # Rule 1: onnxruntime keeps the memory of its largest run for the next ones. Without that, large

@@ -1,4 +1,4 @@
-# idunno/runtimes/onnx/session.py: opens a model file with onnxruntime.
+# Opens a model file with onnxruntime.
 #
 # Rule 1: a model that changes the case of text wants the locale en_US.UTF-8, as each
 #         TfidfVectorizer of scikit-learn does. Containers and minimal systems lack it. They have

@@ -1,4 +1,4 @@
-# idunno/runtimes/onnx/warnings.py: what queries hold that an ONNX model was not trained on.
+# What queries hold that an ONNX model was not trained on.
 # Such a model answers all the same.
 #
 # Rule 1: the user hears it, and nothing is changed: a new category or a gap may be meant so.
@@ -12,9 +12,9 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array, Chunk
 from idunno.inputs.tensors.feeds import feeds
-from idunno.models.columns import listed, new_categories
+from idunno.models.columns import GAPS, listed, new_categories
 from idunno.models.signature import TEXT, Contract, Port
-from idunno.runtimes.onnx.categories import GAPS, PASSING, categories_known
+from idunno.runtimes.onnx.categories import PASSING, categories_known
 from idunno.runtimes.onnx.files import fields, nodes
 
 UNCHANGED: Final = PASSING - {b"StringNormalizer"}

@@ -1,4 +1,4 @@
-# idunno/runtimes/python/find.py: recognises a module with `load(folder)` and `predict(batch)`, or a
+# Recognises a module with `load(folder)` and `predict(batch)`, or a
 # folder with one. The code is parsed, never run.
 #
 # Rule 1: a single dog.py is sent with the files that carry its name (dog.npy), the files and

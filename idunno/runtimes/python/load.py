@@ -1,4 +1,4 @@
-# idunno/runtimes/python/load.py: a module with `load(folder)` and `predict(batch)`.
+# A module with `load(folder)` and `predict(batch)`.
 #
 # Rule 1: the annotation of `batch` says what the batch is. It is read as a text, so a module need
 #         not import what it names. One that is not understood is refused.

@@ -1,4 +1,4 @@
-# idunno/runtimes/pytorch/find.py: recognises exported programs of PyTorch, and TorchScript.
+# Recognises exported programs of PyTorch, and TorchScript.
 from __future__ import annotations
 
 from dataclasses import replace

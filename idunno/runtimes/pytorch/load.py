@@ -1,4 +1,4 @@
-# idunno/runtimes/pytorch/load.py: exported programs of PyTorch, and TorchScript.
+# Exported programs of PyTorch, and TorchScript.
 #
 # Rule 1: a program says types and shapes of its inputs. A script says only their names, so they
 #         have the type of its weights unless model.toml says another.

@@ -1,4 +1,4 @@
-# idunno/runtimes/sklearn/find.py: recognises scikit-learn's models in files of skops, joblib and
+# Recognises scikit-learn's models in files of skops, joblib and
 # pickle.
 #
 # Rule 1: a pickle is code. Here its bytes are only searched for versions and the names of

@@ -1,4 +1,4 @@
-# idunno/runtimes/sklearn/load.py: estimators and pipelines of scikit-learn, and whatever else in a
+# Estimators and pipelines of scikit-learn, and whatever else in a
 # pickle has `predict`.
 #
 # Rule 1: the steps that get a column first say whether it holds numbers or text. If one of them is

@@ -1,4 +1,4 @@
-# idunno/runtimes/tensorflow/find.py: recognises SavedModels of TensorFlow, and files of Keras.
+# Recognises SavedModels of TensorFlow, and files of Keras.
 from __future__ import annotations
 
 from pathlib import Path

@@ -1,4 +1,4 @@
-# idunno/runtimes/tensorflow/load.py: SavedModels of TensorFlow, and models of Keras.
+# SavedModels of TensorFlow, and models of Keras.
 from __future__ import annotations
 
 from collections.abc import Mapping

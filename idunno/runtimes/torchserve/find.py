@@ -1,4 +1,4 @@
-# idunno/runtimes/torchserve/find.py: recognises model archives of TorchServe, packed or not.
+# Recognises model archives of TorchServe, packed or not.
 from __future__ import annotations
 
 import json

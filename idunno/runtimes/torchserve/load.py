@@ -1,4 +1,4 @@
-# idunno/runtimes/torchserve/load.py: handlers of TorchServe, run by its own Python package without
+# Handlers of TorchServe, run by its own Python package without
 # its server.
 #
 # Rule 1: a query is the body of a request: a JSON value if it is a list or an object, else bytes.

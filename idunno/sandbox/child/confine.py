@@ -1,4 +1,4 @@
-# idunno/sandbox/child/confine.py: a process shuts itself in, on Linux, without any privilege.
+# A process shuts itself in, on Linux, without any privilege.
 #
 # Rule 1: Landlock decides about files, and seccomp about the rest (system_calls.py).
 # Rule 2: all of it holds, or `confine` raises. Nothing is left out in silence.

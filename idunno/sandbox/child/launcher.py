@@ -1,4 +1,4 @@
-# idunno/sandbox/child/launcher.py: how every process for a model, an installer or a training begins:
+# How every process for a model, an installer or a training begins:
 # `python -I -S launcher.py MODULE PLAN ARGUMENT...` confines itself, and calls `main` of the
 # module.
 #

@@ -1,4 +1,4 @@
-# idunno/sandbox/child/packages.py: where a confined process finds its modules.
+# Where a confined process finds its modules.
 #
 # Rule 1: with an environment, the path has the standard library and that environment. So a model
 #         does not depend on what else one worker happens to have.

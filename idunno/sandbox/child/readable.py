@@ -1,4 +1,4 @@
-# idunno/sandbox/child/readable.py: what every confined process may read: the system's libraries,
+# What every confined process may read: the system's libraries,
 # and the node's Python with its packages.
 #
 # Rule 1: a folder on Python's path that is no site-packages, such as that of an editable install,

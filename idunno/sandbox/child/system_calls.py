@@ -1,4 +1,4 @@
-# idunno/sandbox/child/system_calls.py: the seccomp filter of a confined process. It refuses what
+# The seccomp filter of a confined process. It refuses what
 # Landlock has no word for: Unix sockets, other processes, and the modes of files.
 #
 # Rule 1: a call that is newer than LAST_CALL does not exist for the process, until somebody has

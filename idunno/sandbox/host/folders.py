@@ -1,4 +1,4 @@
-# idunno/sandbox/host/folders.py: how files get into the folder of a confined process, and out of
+# How files get into the folder of a confined process, and out of
 # it. These functions wait for the disk: call them in a thread.
 #
 # Rule 1: a file goes in as a hard link, so that it costs no time and no space.

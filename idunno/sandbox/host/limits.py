@@ -1,4 +1,4 @@
-# idunno/sandbox/host/limits.py: the node watches how much memory, disk and threads a confined
+# The node watches how much memory, disk and threads a confined
 # process takes, and how much it prints.
 #
 # Rule 1: memory is what is resident. A limit of the address space would stop runtimes that reserve

@@ -1,4 +1,4 @@
-# idunno/sandbox/host/one_shot.py: runs one step of idunno's own in a sandbox, because the step
+# Runs one step of idunno's own in a sandbox, because the step
 # reads what users have sent: to resolve requirements, to unpack a wheel, or to find the model that
 # a script wrote.
 from __future__ import annotations
@@ -11,9 +11,9 @@ from typing import Final
 from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
 from idunno.ipc.last_lines import LastLines
+from idunno.ipc.spawn import ending
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.hosting.process import ending
 
 STEP_S: Final = 3_600.0
 """Enough to download the 3 GB of PyTorch with CUDA at 1 MB/s."""

@@ -1,4 +1,4 @@
-# idunno/sandbox/host/sandboxes.py: starts the confined processes of a node, and keeps them within their
+# Starts the confined processes of a node, and keeps them within their
 # limits.
 #
 # Rule 1: a process has a folder of its own below sandboxes/, for as long as it lives. It reads what
@@ -22,6 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from idunno.ipc.spawn import INHERITED, VARIABLES
 from idunno.sandbox.child import launcher
 from idunno.sandbox.child.readable import holder_of, node_python
 from idunno.sandbox.host import folders
@@ -33,15 +34,6 @@ FOLDER: Final = "sandboxes"
 PRINT_PAUSE_S: Final = 0.003
 """After each read of what a process prints, so that it cannot keep the node's loop busy. Its pipe
 holds some 250 lines meanwhile."""
-INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
-VARIABLES: Final = {
-    # numpy's own thread pool would cost each process a stack per core: the runtime has its own.
-    "OPENBLAS_NUM_THREADS": "1",
-    "OMP_NUM_THREADS": "1",
-    # Without this, onnxruntime makes an identifier of this machine when it is imported, and reports
-    # to its makers.
-    "ORT_DISABLE_TELEMETRY": "1",
-}
 _THIS_RUN: Final = os.urandom(4).hex()
 _NUMBERS: Final = itertools.count(1)
 

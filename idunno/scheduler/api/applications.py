@@ -1,4 +1,4 @@
-# idunno/scheduler/api/applications.py: the calls of clients about applications, trials, and the
+# The calls of clients about applications, trials, and the
 # settings of models. They are promised: fields may be added, and none goes or changes.
 from __future__ import annotations
 

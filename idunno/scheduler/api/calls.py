@@ -1,4 +1,4 @@
-# idunno/scheduler/api/calls.py: the calls of clients about models and jobs. They are promised:
+# The calls of clients about models and jobs. They are promised:
 # fields may be added, and none goes or changes.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/scheduler/api/setup.py: the call that tells how far workers are with a model's
+# The call that tells how far workers are with a model's
 # packages.
 from __future__ import annotations
 

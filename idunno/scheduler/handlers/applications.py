@@ -1,4 +1,4 @@
-# idunno/scheduler/handlers/applications.py: calls about applications, trials, and the settings of
+# Calls about applications, trials, and the settings of
 # models. Any node answers them: nothing here is a choice of the leader.
 from __future__ import annotations
 

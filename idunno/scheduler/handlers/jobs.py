@@ -1,4 +1,4 @@
-# idunno/scheduler/handlers/jobs.py: calls about jobs.
+# Calls about jobs.
 #
 # Rule 1: A job belongs to its client. Other users do not see it; admins and readers may look at all
 #         jobs.

@@ -1,4 +1,4 @@
-# idunno/scheduler/handlers/models.py: calls about models. The leader chooses the workers of a deploy.
+# Calls about models. The leader chooses the workers of a deploy.
 # It also lists the models, because only it knows which workers fail. Any node answers the other
 # calls from its machine.
 from __future__ import annotations
@@ -48,7 +48,7 @@ from idunno.scheduler.api.calls import (
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.paging import page
 from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX
-from idunno.scheduler.core.placement import holders as model_placement
+from idunno.scheduler.core.placement import holders
 from idunno.scheduler.leader.leader import Leading
 from idunno.scheduler.leader.long_polls import Waiters
 from idunno.scheduler.state.kinds import check_kind
@@ -137,13 +137,13 @@ class ModelCalls:
         machine = self._cluster.machine
         leading = self._leading()
         paused = leading.dispatch.paused if leading is not None else frozenset()
-        able = model_placement.eligible(machine.roster.nodes(), self._me, self._config.scheduler_works)
+        able = holders.eligible(machine.roster.nodes(), self._me, self._config.scheduler_works)
         if leading is not None:
             able = leading.holders.unconfined.able(able, machine.roster, owner, kind)
         able = [node for node in able if node not in paused]
-        wanted = model_placement.workers_wanted(workers, workers_min, workers_max, len(able))
-        load = model_placement.model_load(record for record in machine.registry.all_versions() if record.model != model)
-        return model_placement.first_workers(wanted, able, load)
+        wanted = holders.workers_wanted(workers, workers_min, workers_max, len(able))
+        load = holders.model_load(record for record in machine.registry.all_versions() if record.model != model)
+        return holders.first_workers(wanted, able, load)
 
     async def rollback(self, call: Call[RollbackModel]) -> ModelInfo:
         request, actor = call.request, call.actor

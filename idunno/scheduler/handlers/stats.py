@@ -1,4 +1,4 @@
-# idunno/scheduler/handlers/stats.py: the operator's questions: rates, times, assignments, and why.
+# The operator's questions: rates, times, assignments, and why.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-# idunno/scheduler/handlers/workers.py: the calls of workers: polls and reports. Only the leader answers
+# The calls of workers: polls and reports. Only the leader answers
 # them; otherwise the worker's agent asks another node.
 #
 # Rule 1: A node speaks only for itself: the node named in a request must be the one that sent it.

@@ -1,4 +1,4 @@
-# idunno/scheduler/leader/autoscaler.py: gathers what core/placement.py goes by, and carries out what it
+# Gathers what core/placement.py goes by, and carries out what it
 # decides.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/scheduler/leader/job_cuts.py: cuts the rest of a running job anew when its tasks take far more or
+# Cuts the rest of a running job anew when its tasks take far more or
 # less time than they should (docs/decisions/0019-a-running-job-is-cut-anew.md).
 #
 # Rule 1: The median of the last tasks decides, so one slow worker or one odd task changes nothing.
@@ -13,9 +13,10 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.latency import Timing
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.commands import CutJob
-from idunno.coordinator.state_machine.schema.records import JobRecord, Timing
+from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.task_size import Cost, best_queries, is_far_off, least_queries, task_queries
 from idunno.scheduler.leader.proposals import Proposals

@@ -1,4 +1,4 @@
-# idunno/scheduler/leader/leader.py: the scheduler's work while this node leads, for one term. It is the
+# The scheduler's work while this node leads, for one term. It is the
 # shell around the pure cores.
 #
 # Rule 1: This file decides nothing; the cores do. It answers polls, proposes commands, and tells

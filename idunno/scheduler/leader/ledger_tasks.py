@@ -1,4 +1,4 @@
-# idunno/scheduler/leader/ledger_tasks.py: tells the queues which tasks the ledger calls ready.
+# Tells the queues which tasks the ledger calls ready.
 from __future__ import annotations
 
 from idunno.base.errors import NotFound

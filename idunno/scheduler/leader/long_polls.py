@@ -1,4 +1,4 @@
-# idunno/scheduler/leader/long_polls.py: long polls that wait for a model or a job to change.
+# Long polls that wait for a model or a job to change.
 #
 # Rule 1: A caller looks, waits, and looks again. A wake-up only says that something changed, never
 #         what.

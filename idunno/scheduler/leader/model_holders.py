@@ -1,4 +1,4 @@
-# idunno/scheduler/leader/model_holders.py: keeps the log's word on which workers hold which version true.
+# Keeps the log's word on which workers hold which version true.
 # It is the shell around core/model_placement.py.
 #
 # Rule 1: A model is looked at when it or the roster has changed, or when a proposal about it has
@@ -18,7 +18,7 @@ from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.placement import holders as model_placement
+from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
 from idunno.scheduler.core.placement.failed_setups import FailedSetups
 from idunno.scheduler.core.placement.placement import Move
@@ -84,7 +84,7 @@ class ModelHolders:
         self._propose(Assign(*move.key, move.node, move.why))
 
     def eligible(self) -> list[NodeId]:
-        return model_placement.eligible(self._cluster.machine.roster.nodes(), self._me, self._config.scheduler_works)
+        return holders.eligible(self._cluster.machine.roster.nodes(), self._me, self._config.scheduler_works)
 
     def able(self, record: ModelRecord, eligible: list[NodeId]) -> list[NodeId]:
         """Those of the eligible nodes that may hold this version."""
@@ -127,11 +127,11 @@ class ModelHolders:
             if not machine.ledger.needs(model, version):
                 serving = machine.registry.get(model).version
                 why = f"{record.unloaded_by} has unloaded it" if record.unloaded_by else f"version {serving} serves"
-                return model_placement.unload(record, f"{why}, and no job needs version {version}")
+                return holders.unload(record, f"{why}, and no job needs version {version}")
             if record.state == "failed":
-                return model_placement.retry(record, [node for node in able if node not in paused], retried)
+                return holders.retry(record, [node for node in able if node not in paused], retried)
         source = self._moves_from.get((model, version))
-        return model_placement.changes(record, able, present, load, machine.roster.name, retried, paused, source)
+        return holders.changes(record, able, present, load, machine.roster.name, retried, paused, source)
 
     def _propose(self, command: Assign | Unassign) -> None:
         subject = "deploy", command.model, command.version, command.node

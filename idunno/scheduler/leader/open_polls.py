@@ -1,4 +1,4 @@
-# idunno/scheduler/leader/open_polls.py: the polls of workers that wait at the scheduler, and their
+# The polls of workers that wait at the scheduler, and their
 # answers.
 #
 # Rule 1: A node has one open poll. An older one came over a broken connection or from an older

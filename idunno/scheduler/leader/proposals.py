@@ -1,4 +1,4 @@
-# idunno/scheduler/leader/proposals.py: the scheduler's own commands on their way into the log.
+# The scheduler's own commands on their way into the log.
 #
 # Rule 1: Only one proposal about the same thing is under way at a time.
 # Rule 2: One that fails is logged and not repeated here: the next tick decides anew.

@@ -1,4 +1,4 @@
-# idunno/scheduler/leader/request_counts.py: adds the queries of requests to each model's count and times.
+# Adds the queries of requests to each model's count and times.
 #
 # Rule 1: They go into the log once a window, in one command, because a cluster may answer requests
 #         all day. Until then they are added to what the log says.
@@ -10,10 +10,9 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from idunno.base.latency import TimingTotal, merge
+from idunno.base.latency import Timing, TimingTotal, merge
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.commands import SINCE, CountQueries
-from idunno.coordinator.state_machine.schema.records import Timing
 from idunno.scheduler.core.common.messages import Demand
 from idunno.scheduler.core.common.rates import WINDOW_MS
 from idunno.scheduler.leader.proposals import Proposals

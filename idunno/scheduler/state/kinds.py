@@ -1,4 +1,4 @@
-# idunno/scheduler/state/kinds.py: whether this node serves a kind of model.
+# Whether this node serves a kind of model.
 #
 # Rule 1: The leader checks the kind before it deploys a model, and each worker checks it before it
 #         sets the model up, because their releases and plug-ins may differ. The replicated machine

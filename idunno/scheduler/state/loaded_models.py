@@ -1,4 +1,4 @@
-# idunno/scheduler/state/loaded_models.py: which workers have a model loaded, as people are told.
+# Which workers have a model loaded, as people are told.
 #
 # Rule 1: nothing is said as long as all workers have room for all models with work. What is loaded
 #         is the workers' own business then.

@@ -1,4 +1,4 @@
-# idunno/scheduler/state/printed_lines.py: who sees the last lines of a model's process in an error.
+# Who sees the last lines of a model's process in an error.
 #
 # Rule 1: only the model's owner and admins do. A process serves many users, so what it has printed
 #         may hold the data of others.

@@ -1,4 +1,4 @@
-# idunno/scheduler/state/unconfined.py: workers that cannot confine a process, and the code that they may
+# Workers that cannot confine a process, and the code that they may
 # run.
 #
 # Rule 1: such a worker runs only the code of admins, who could run anything on it anyway. It judges

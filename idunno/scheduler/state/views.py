@@ -1,4 +1,4 @@
-# idunno/scheduler/state/views.py: models and jobs as people see them, and what they wait for.
+# Models and jobs as people see them, and what they wait for.
 #
 # Rule 1: The functions are pure. They use the machine and, where this node leads, the dispatcher.
 #         On other nodes, what only the leader knows is missing.

@@ -1,4 +1,4 @@
-# idunno/sdfs/client/download.py: fetches blocks from the cluster.
+# Fetches blocks from the cluster.
 #
 # Rule 1: nothing is handed on before it is verified: the content must hash to the block's name,
 #         whichever node sent it.

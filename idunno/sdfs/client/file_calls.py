@@ -1,4 +1,4 @@
-# idunno/sdfs/client/file_calls.py: questions and orders about files that move no content. Programs
+# Questions and orders about files that move no content. Programs
 # call them on a connected cluster (client/files/files.py), other code on a FileClient.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/sdfs/client/retry.py: one operation's requests to a cluster in which nodes die. They are
+# One operation's requests to a cluster in which nodes die. They are
 # repeated through other nodes until the operation's time is over (wire/attempts.py).
 #
 # Rule 1: every request here either only reads or carries the put's id, so it may be sent twice.

@@ -1,4 +1,4 @@
-# idunno/sdfs/client/upload.py: sends the blocks of a put into the cluster.
+# Sends the blocks of a put into the cluster.
 #
 # Rule 1: BLOCKS_UNDER_WAY blocks are sent while the next is read: four in memory, 32 MiB, whatever
 #         the file's size.

@@ -1,4 +1,4 @@
-# idunno/sdfs/core/api.py: the calls of clients about files. They are promised: fields may be added,
+# The calls of clients about files. They are promised: fields may be added,
 # and none goes or changes.
 #
 # Clients send `file.*` to any node. `block.*` moves content.

@@ -1,4 +1,4 @@
-# idunno/sdfs/core/block_id.py: a block's name is the BLAKE3 of its content, in 64 hex digits.
+# A block's name is the BLAKE3 of its content, in 64 hex digits.
 from __future__ import annotations
 
 import re

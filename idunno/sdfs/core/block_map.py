@@ -1,4 +1,4 @@
-# idunno/sdfs/core/block_map.py: which node holds which block, as far as the leader knows.
+# Which node holds which block, as far as the leader knows.
 #
 # Rule 1: the map lasts for one term. A new leader begins with nothing, and the nodes report to it.
 #         Until every present node has reported in full it is `recovering`, and a block without

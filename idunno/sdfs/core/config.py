@@ -1,4 +1,4 @@
-# idunno/sdfs/core/config.py: the file store's numbers, each with its unit and reason.
+# The file store's numbers, each with its unit and reason.
 from __future__ import annotations
 
 from dataclasses import dataclass

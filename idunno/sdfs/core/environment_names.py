@@ -1,4 +1,4 @@
-# idunno/sdfs/core/environment_names.py: where the packages of models lie in the store.
+# Where the packages of models lie in the store.
 #
 # Rule 1: the folder of an environment follows from the blocks of requirements.txt and wheels/. So
 #         the leader knows which ones are needed without reading a file, and nobody's wheels can get

@@ -1,4 +1,4 @@
-# idunno/sdfs/core/messages.py: the file store's calls between nodes, and between a node and the
+# The file store's calls between nodes, and between a node and the
 # leader. api.py has those of clients.
 from __future__ import annotations
 

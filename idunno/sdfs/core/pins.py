@@ -1,4 +1,4 @@
-# idunno/sdfs/core/pins.py: remembers which of this node's blocks open puts may still commit.
+# Remembers which of this node's blocks open puts may still commit.
 #
 # Rule 1: a block is pinned for its put before its first byte is taken, or before the node says that
 #         it has the block.

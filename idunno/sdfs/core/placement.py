@@ -1,4 +1,4 @@
-# idunno/sdfs/core/placement.py: chooses the nodes that take the blocks of a put.
+# Chooses the nodes that take the blocks of a put.
 #
 # Rule 1: weighted rendezvous hashing: each node draws a score from (key, node) and its free space;
 #         the highest scores take it. A node that comes, goes or fills up moves only what it wins or

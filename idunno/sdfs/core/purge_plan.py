@@ -1,4 +1,4 @@
-# idunno/sdfs/core/purge_plan.py: decides which trash is purged early, so that new files find room.
+# Decides which trash is purged early, so that new files find room.
 #
 # Rule 1: trash is purged only when that helps: when it gives room to as many nodes as a full set of
 #         copies needs. Until the deleted files add up to that, all of them stay, unless a disk is

@@ -1,4 +1,4 @@
-# idunno/sdfs/core/repair_plan.py: decides which copies to make next, and which to remove. Its state
+# Decides which copies to make next, and which to remove. Its state
 # lasts for one leader's term.
 #
 # Rule 1: a copy counts when its node is present, has reported in full since it was last away, and

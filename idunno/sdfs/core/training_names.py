@@ -1,4 +1,4 @@
-# idunno/sdfs/core/training_names.py: where the files of trainings lie in the store. What a training
+# Where the files of trainings lie in the store. What a training
 # is given, and the model that it makes, lie among the files of its model.
 from __future__ import annotations
 

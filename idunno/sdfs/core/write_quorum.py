@@ -1,4 +1,4 @@
-# idunno/sdfs/core/write_quorum.py: decides how many copies a write needs, and writes the answer for
+# Decides how many copies a write needs, and writes the answer for
 # one that has fewer than it should.
 #
 # Rule 1: these numbers follow the roster, never gossip, so that all nodes count alike.

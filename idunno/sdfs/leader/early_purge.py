@@ -1,4 +1,4 @@
-# idunno/sdfs/leader/early_purge.py: carries out, while this node leads, what purge_plan.py decides:
+# Carries out, while this node leads, what purge_plan.py decides:
 # trash is purged early when disks are full.
 #
 # Rule 1: the object is made at the beginning of a term and closed at its end. Nothing is purged

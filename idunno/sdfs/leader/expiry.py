@@ -1,4 +1,4 @@
-# idunno/sdfs/leader/expiry.py: the leader proposes which versions expire, and which entries leave
+# The leader proposes which versions expire, and which entries leave
 # the trash.
 #
 # Rule 1: commands name explicit versions and entries, so a leader that is deposed in the middle has

@@ -1,4 +1,4 @@
-# idunno/sdfs/leader/leader.py: the part of the file store that only the coordinator's leader runs.
+# The part of the file store that only the coordinator's leader runs.
 # It knows where blocks are, and where they may go.
 #
 # Rule 1: a node answers these calls only while it leads (NotLeader otherwise). All that it knows

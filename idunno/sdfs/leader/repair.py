@@ -1,4 +1,4 @@
-# idunno/sdfs/leader/repair.py: carries out, while this node leads, what repair_plan.py decides.
+# Carries out, while this node leads, what repair_plan.py decides.
 #
 # Rule 1: the object is made at the beginning of a term and closed at its end, and its knowledge and
 #         orders end with it. The nodes themselves report the results of orders to the next leader.

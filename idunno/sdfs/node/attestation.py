@@ -1,4 +1,4 @@
-# idunno/sdfs/node/attestation.py: asks nodes whether they have really stored the blocks of a put. A
+# Asks nodes whether they have really stored the blocks of a put. A
 # commit does not rely on the client's word.
 #
 # Rule 1: while a node passes a client's block on (block_transfer.py) it hears which nodes of the

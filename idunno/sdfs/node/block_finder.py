@@ -1,4 +1,4 @@
-# idunno/sdfs/node/block_finder.py: finds out, on any node, which nodes to ask for a block.
+# Finds out, on any node, which nodes to ask for a block.
 #
 # Rule 1: the leader knows (leader.py). While it is away or recovering, every present node may have
 #         the block and is asked. Each asking node has an order of its own, so that the load

@@ -1,4 +1,4 @@
-# idunno/sdfs/node/block_transfer.py: receives blocks, passes them on, and sends them to readers.
+# Receives blocks, passes them on, and sends them to readers.
 #
 # Rule 1: a block streams through. A node holds the stream's credit and a write buffer of it, never
 #         the whole block.

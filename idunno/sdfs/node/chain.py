@@ -1,4 +1,4 @@
-# idunno/sdfs/node/chain.py: the two places a block goes to while a node receives it: its own disk,
+# The two places a block goes to while a node receives it: its own disk,
 # and the rest of the chain.
 #
 # Rule 1: either may fail at any moment without holding up the other: the error is kept, and later

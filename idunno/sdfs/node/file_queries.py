@@ -1,4 +1,4 @@
-# idunno/sdfs/node/file_queries.py: the calls that look at files: stat, ls, versions, where, store.
+# The calls that look at files: stat, ls, versions, where, store.
 #
 # Rule 1: answers about names and versions are linearizable: they include everything that was
 #         acknowledged before. Answers about the place of blocks are what the leader knows at the

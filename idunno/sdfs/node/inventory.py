@@ -1,4 +1,4 @@
-# idunno/sdfs/node/inventory.py: tells each new leader which blocks this node holds, then what
+# Tells each new leader which blocks this node holds, then what
 # changes.
 #
 # Rule 1: a report belongs to one term. A new leader gets everything, in pages; after that only

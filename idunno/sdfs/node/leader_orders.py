@@ -1,4 +1,4 @@
-# idunno/sdfs/node/leader_orders.py: carries out the leader's orders on a node: take a copy, verify
+# Carries out the leader's orders on a node: take a copy, verify
 # one, remove one.
 #
 # Rule 1: an order of an older term than this node has seen is refused. Before a copy is made or

@@ -1,4 +1,4 @@
-# idunno/sdfs/node/trash_and_retention.py: the calls about retention rules, the trash and scrubs.
+# The calls about retention rules, the trash and scrubs.
 #
 # Rule 1: any node serves any client. The machine decides what a user may do (permissions.py); the
 #         code here only decides what to propose.

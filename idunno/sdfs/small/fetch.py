@@ -1,4 +1,4 @@
-# idunno/sdfs/small/fetch.py: fetches contents of small files that this node lacks from other nodes.
+# Fetches contents of small files that this node lacks from other nodes.
 #
 # Rule 1: the asking node checks each content against its name, and keeps it like one that came with
 #         the log.

@@ -1,4 +1,4 @@
-# idunno/sdfs/small/index.py: the index of where the small store's contents lie.
+# The index of where the small store's contents lie.
 #
 # Rule 1: a content has one place that counts. After it was written anew, its old place is known
 #         until that segment is removed: if the newer copy is found bad, the old place counts again.

@@ -1,4 +1,4 @@
-# idunno/sdfs/small/open_segments.py: keeps segments of small contents open that are read often,
+# Keeps segments of small contents open that are read often,
 # until they are removed.
 from __future__ import annotations
 

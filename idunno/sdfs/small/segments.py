@@ -1,4 +1,4 @@
-# idunno/sdfs/small/segments.py: the format of segments of small contents, and the search for good
+# The format of segments of small contents, and the search for good
 # records in a damaged one.
 #
 # Rule 1: a record counts when its checksum is right, whatever comes before it. After damage the

@@ -1,4 +1,4 @@
-# idunno/sdfs/small/store.py: contents of small files (up to SMALL_BYTES_MAX), kept on every node.
+# Contents of small files (up to SMALL_BYTES_MAX), kept on every node.
 #
 # Rule 1: the bytes come with the log (KeepSmall), so this store is only a copy. `keep` queues a
 #         content, a task writes it later, and only a full segment and `close` are synced. What a

@@ -1,4 +1,4 @@
-# idunno/sdfs/small/sweep_marks.py: marks the records of the small store's segments that something
+# Marks the records of the small store's segments that something
 # refers to, for mark and sweep.
 #
 # Rule: each record has one bit. So marks are exact and bounded: 270 KB for each segment, however

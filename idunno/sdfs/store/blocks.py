@@ -1,4 +1,4 @@
-# idunno/sdfs/store/blocks.py: the blocks on this node's disk.
+# The blocks on this node's disk.
 #
 # Rule 1: a block is written to tmp/, verified against its name, synced, renamed to
 #         blocks/ab/<name>, and the directory synced; only then does this store say that it has it.

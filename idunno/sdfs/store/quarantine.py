@@ -1,4 +1,4 @@
-# idunno/sdfs/store/quarantine.py: keeps block files whose content is not what their names say, in
+# Keeps block files whose content is not what their names say, in
 # quarantine/ of the data directory.
 #
 # Rule 1: one wrong read says little, because a cable or a memory module may be at fault. A block

@@ -1,4 +1,4 @@
-# idunno/sdfs/store/scrub.py: reads this node's blocks again, slowly, so that rot is found before
+# Reads this node's blocks again, slowly, so that rot is found before
 # the last good copy is needed.
 #
 # Rule 1: blocks are read at a set rate, and each at most once in a period, whatever the store's

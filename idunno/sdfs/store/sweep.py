@@ -1,4 +1,4 @@
-# idunno/sdfs/store/sweep.py: removes the blocks on this node that nothing refers to.
+# Removes the blocks on this node that nothing refers to.
 #
 # Rule 1: a linearizable read comes first. Then one step without an await decides by this node's own
 #         machine: nothing refers to the block, no open put counts on it, and nobody writes it. In

@@ -1,4 +1,4 @@
-# idunno/worker/core/cores.py: how a model uses the cores of its worker: by threads or by processes.
+# How a model uses the cores of its worker: by threads or by processes.
 #
 # Rule 1: The first process may use all cores, and it is measured how many it keeps busy. Until that
 #         is known it stays the only one.

@@ -1,4 +1,4 @@
-# idunno/worker/core/model_memory.py: which models of a worker are loaded, and which are unloaded
+# Which models of a worker are loaded, and which are unloaded
 # when another one needs their memory.
 #
 # Rule 1: A model needs the memory of its processes. Until that was measured it is guessed from the

@@ -1,4 +1,4 @@
-# idunno/worker/core/task_groups.py: short tasks that a process answers in one request.
+# Short tasks that a process answers in one request.
 #
 # Rule 1: a request wakes the process up, and its answer the agent. For a task of a millisecond that
 #         costs as much as its work. So a short task takes others along that wait for a slot,

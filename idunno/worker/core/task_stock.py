@@ -1,4 +1,4 @@
-# idunno/worker/core/task_stock.py: how many tasks a worker asks for.
+# How many tasks a worker asks for.
 #
 # Rule 1: a worker has one task for each slot, and one more whose input is fetched meanwhile. Others
 #         wait at the scheduler, where every worker may take them.

@@ -1,4 +1,4 @@
-# idunno/worker/core/task_times.py: when the last tasks of a worker were in which stage, for traces
+# When the last tasks of a worker were in which stage, for traces
 # and the dashboard. Times are those of the worker's event loop.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/worker/environments/environments.py: gives each model the packages of its requirements.txt.
+# Gives each model the packages of its requirements.txt.
 #
 # Rule 1: one worker resolves, and stores the wheels (resolver.py, wheel_lists.py). All install
 #         exactly these, from the store (installed.py). A failure is not stored.

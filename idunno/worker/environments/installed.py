@@ -1,4 +1,4 @@
-# idunno/worker/environments/installed.py: the packages and environments on this worker's disk.
+# The packages and environments on this worker's disk.
 #
 # Rule 1: a wheel is unpacked once, into packages/. An environment is a folder of hard links to its
 #         packages, so two models with the same PyTorch have it once, on the disk and in memory.

@@ -1,4 +1,4 @@
-# idunno/worker/environments/pip_process.py: the confined process in which pip resolves
+# The confined process in which pip resolves
 # requirements, and downloads their wheels. Its arguments are those of pip, and then the wheels that
 # the model brings.
 #

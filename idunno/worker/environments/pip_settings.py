@@ -1,4 +1,4 @@
-# idunno/worker/environments/pip_settings.py: what this machine's configuration of pip says about
+# What this machine's configuration of pip says about
 # where packages come from.
 #
 # Why: the resolver is confined, so the node must know which files it needs. It gets the settings as

@@ -1,4 +1,4 @@
-# idunno/worker/environments/resolver.py: has pip find the wheels that requirements need.
+# Has pip find the wheels that requirements need.
 #
 # Rule 1: only wheels are taken, because to build a package is to run its code with a network.
 # Rule 2: if a model brings wheels, they are tried alone first, without any network.

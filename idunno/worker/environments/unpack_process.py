@@ -1,4 +1,4 @@
-# idunno/worker/environments/unpack_process.py: the confined process that unpacks one wheel into
+# The confined process that unpacks one wheel into
 # `package/`, and compiles it, because the processes of models cannot store bytecode.
 #
 # Rule 1: only what Python imports is installed. Scripts, headers and other data of a wheel are left

@@ -1,4 +1,4 @@
-# idunno/worker/environments/wheel_lists.py: the wheels to which requirements were resolved, in the
+# The wheels to which requirements were resolved, in the
 # store.
 #
 # Rule 1: the first worker that stores a list decides for all that can install its wheels. Whoever

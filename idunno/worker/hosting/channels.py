@@ -1,4 +1,4 @@
-# idunno/worker/hosting/channels.py: the doors of the models' processes on this node. Through a door the
+# The doors of the models' processes on this node. Through a door the
 # gateway asks a process directly, past the agent.
 #
 # Rule 1: the agent makes a door when it starts a process, and keeps the gateway's end, so that it
@@ -9,7 +9,6 @@ from __future__ import annotations
 import itertools
 import os
 import select
-import socket
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final, Protocol
@@ -112,9 +111,3 @@ class Doors:
         self.last_look(door)
         if self._open.pop(door.number, None) is not None and self.listener is not None:
             self.listener.door_closed(door)
-
-
-def inherited_socket(descriptor: int) -> socket.socket:
-    """The process's end, in the process. What the model forks does not get it."""
-    os.set_inheritable(descriptor, False)
-    return socket.socket(fileno=descriptor)

@@ -1,4 +1,4 @@
-# idunno/worker/hosting/cpu_use.py: how many cores a model's process keeps busy while it computes.
+# How many cores a model's process keeps busy while it computes.
 from __future__ import annotations
 
 import os

@@ -1,4 +1,4 @@
-# idunno/worker/hosting/host.py: holds one model on this worker: loads it when it is needed, and keeps
+# Holds one model on this worker: loads it when it is needed, and keeps
 # its processes running.
 #
 # Rule 1: the first worker that loads a version stores its contract. After that the model is ready

@@ -1,4 +1,4 @@
-# idunno/worker/hosting/keeper.py: gives each model of a worker as many processes as the scheduler wants
+# Gives each model of a worker as many processes as the scheduler wants
 # kept, and ends those that nobody needs.
 #
 # Rule 1: A kept model is loaded only into memory that is free or unused (core/model_memory.py). It

@@ -1,4 +1,4 @@
-# idunno/worker/hosting/loads.py: lets the models of a worker be loaded one after another, as far as
+# Lets the models of a worker be loaded one after another, as far as
 # their memory allows. It is the shell around core/model_memory.py.
 #
 # Rule 1: Models wait in the order in which they asked, for ROOM_S at most. Then the task that needs

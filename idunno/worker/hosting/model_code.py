@@ -1,4 +1,4 @@
-# idunno/worker/hosting/model_code.py: what the agent must know to run a model that brings code and
+# What the agent must know to run a model that brings code and
 # packages. environments/ provides it on a real node.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/worker/hosting/process.py: the agent's side of a model's child process.
+# The agent's side of a model's child process.
 #
 # Rule 1: one request at a time, each with a deadline. When the caller stops waiting (deadline or
 #         cancellation) a task is stopped between two of its chunks. If that takes longer than
@@ -15,34 +15,21 @@ import asyncio
 import logging
 import os
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NoReturn, Protocol, TypeVar
 
-import idunno
 from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, from_code
 from idunno.base.os_errors import reason
-from idunno.ipc import control as protocol
-from idunno.ipc.control import (
-    Answer,
-    Count,
-    Counted,
-    Load,
-    Loaded,
-    Ran,
-    Ready,
-    Refused,
-    Request,
-    Run,
-    Settle,
-    Stop,
-    one_line,
-)
+from idunno.base.text import one_line
+from idunno.ipc import control
+from idunno.ipc.control import Answer, Count, Counted, Load, Loaded, Ran, Ready, Refused, Request, Run, Settle, Stop
 from idunno.ipc.last_lines import LastLines
+from idunno.ipc.spawn import ending
 from idunno.models import model_toml
 from idunno.models.signature import Contract, call_timeout_s
 from idunno.models.timeouts import CALL_S, TIMED_OUT, how_to_raise
-from idunno.sandbox.host.sandboxes import INHERITED, VARIABLES, Sandbox, Sandboxes
+from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.hosting.channels import Door, Doors
 from idunno.worker.hosting.cpu_use import CoreUse
@@ -212,14 +199,6 @@ class ChildFactory:
         return runner
 
 
-def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """The environment of a process that runs only idunno's code: a few variables of `environment`,
-    and our own."""
-    kept = {name: environment[name] for name in (*INHERITED, "TMPDIR") if name in environment}
-    paths = [str(Path(idunno.__file__).resolve().parent.parent), environment.get("PYTHONPATH", "")]
-    return {**kept, **VARIABLES, "PYTHONPATH": os.pathsep.join(filter(None, paths)), "PYTHONUNBUFFERED": "1"}
-
-
 class ChildRunner:
     """Implements Runner over a child process (child.py)."""
 
@@ -359,7 +338,7 @@ class ChildRunner:
             raise self._died()
         self._step("asked")
         try:
-            self._stdin.write(protocol.encode(request))
+            self._stdin.write(control.encode(request))
         except (BrokenPipeError, ConnectionResetError):
             await self._bury()
             raise self._died() from None
@@ -420,15 +399,15 @@ class ChildRunner:
     async def _next(self) -> Answer:
         """Read an answer. After a cancellation the next call goes on with the same one."""
         if not self._head:
-            self._head = await self._stdout.readexactly(protocol.LENGTH.size)
-        payload = await self._stdout.readexactly(protocol.frame_length(self._head))
+            self._head = await self._stdout.readexactly(control.LENGTH.size)
+        payload = await self._stdout.readexactly(control.frame_length(self._head))
         self._head = b""
-        return protocol.decode_answer(payload)
+        return control.decode_answer(payload)
 
     async def _stops(self) -> bool:
         """Whether the process ended its task when it was told to, and is idle now."""
         try:
-            self._stdin.write(protocol.encode(Stop()))
+            self._stdin.write(control.encode(Stop()))
             async with asyncio.timeout(STOP_S):
                 await self._next()
         except (TimeoutError, DecodeError, asyncio.IncompleteReadError, ConnectionError) as error:
@@ -542,12 +521,3 @@ async def _load_timeout_s(folder: str) -> float | None:
         return (await asyncio.to_thread(model_toml.of_folder, Path(folder))).load_timeout_s
     except (InvalidArgument, OSError):  # the process reads the file too, and reports that
         return None
-
-
-def ending(returncode: int | None) -> str:
-    """How a process ended, as a text for users."""
-    if returncode is None:
-        return "its process did not end"
-    if returncode < 0:
-        return f"signal {-returncode} ({(signal.strsignal(-returncode) or 'unknown').lower()})"
-    return f"exit status {returncode}"

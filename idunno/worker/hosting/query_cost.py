@@ -1,4 +1,4 @@
-# idunno/worker/hosting/query_cost.py: what the tasks of a model cost on this worker: a time for each call,
+# What the tasks of a model cost on this worker: a time for each call,
 # and one for each query.
 #
 # Rule 1: before a job is cut into tasks, its first queries are answered in tries of growing size. A
@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from idunno.base.errors import ModelFailed
-from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.base.latency import Timing
 from idunno.scheduler.core.dispatch.task_size import CALL_QUERIES, TASK_US, Cost
 
 TIME_US: Final = 10_000

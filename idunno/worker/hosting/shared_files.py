@@ -1,4 +1,4 @@
-# idunno/worker/hosting/shared_files.py: the files that pass between the agent and a model's process, which
+# The files that pass between the agent and a model's process, which
 # can open nothing outside its own folder.
 from __future__ import annotations
 

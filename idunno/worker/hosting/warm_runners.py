@@ -1,4 +1,4 @@
-# idunno/worker/hosting/warm_runners.py: starts the processes for models, one of them ahead of need.
+# Starts the processes for models, one of them ahead of need.
 from __future__ import annotations
 
 import asyncio

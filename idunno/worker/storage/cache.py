@@ -1,4 +1,4 @@
-# idunno/worker/storage/cache.py: local copies of files in SDFS that this worker needs: models' files and
+# Local copies of files in SDFS that this worker needs: models' files and
 # jobs' inputs.
 #
 # Rule 1: an entry is identified by its content. Equal files are one entry, which is fetched once,

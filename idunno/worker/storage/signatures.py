@@ -1,4 +1,4 @@
-# idunno/worker/storage/signatures.py: the contracts of models, which lie in SDFS, one file a version.
+# The contracts of models, which lie in SDFS, one file a version.
 #
 # Rule 1: a contract is written once, by the first worker that loads the version. Whoever loses that
 #         race goes on with the winner's. It is written again only when real queries have settled

@@ -1,4 +1,4 @@
-# idunno/worker/storage/stored_files.py: moves whole files between the store and this machine's disk, past
+# Moves whole files between the store and this machine's disk, past
 # the cache: wheels and the data of trainings may be larger than that, and are needed only once.
 #
 # Rule 1: a file streams, so its size costs no memory.

@@ -1,4 +1,4 @@
-# idunno/worker/tasks/poison_rows.py: finds the queries of a task that kill the model's process, so
+# Finds the queries of a task that kill the model's process, so
 # that the others get their answers.
 #
 # Rule 1: a process answers the parts of a task one after another. So its death tells which part

@@ -1,4 +1,4 @@
-# idunno/worker/tasks/slots.py: where the tasks of a worker wait until they may compute.
+# Where the tasks of a worker wait until they may compute.
 #
 # Rule 1: planning goes first, because a new job has no tasks before. One job is planned beside the
 #         tasks that compute.

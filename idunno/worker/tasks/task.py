@@ -1,4 +1,4 @@
-# idunno/worker/tasks/task.py: one task from its lease to its report.
+# One task from its lease to its report.
 #
 # Rule 1: a task is fetched, waits for a slot, is computed, stored and reported (see TASK). It holds
 #         a slot and a process only while it is computed.
@@ -23,9 +23,11 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import DiskFailed, Exhausted, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotReady
 from idunno.base.ids import NodeId
+from idunno.base.latency import Timing
+from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
 from idunno.coordinator.state_machine.schema.names import output_name
-from idunno.coordinator.state_machine.schema.records import NOTE_CHARACTERS_MAX, SMALL_BYTES_MAX, Timing
-from idunno.ipc.control import Counted, Ran, one_line
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
+from idunno.ipc.control import Counted, Ran
 from idunno.models.signature import batching_note
 from idunno.scheduler.core.common.messages import (
     ATTEMPT_FAILED,

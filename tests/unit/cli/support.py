@@ -1,4 +1,4 @@
-# tests/unit/cli/support.py: the command line against fake nodes.
+# The command line against fake nodes.
 from __future__ import annotations
 
 import io

@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, Unavailable
-from idunno.cli.commands import local_join as neighbour
-from idunno.cli.commands import node_shell
+from idunno.cli.commands import local_join, node_shell
 from idunno.cli.common import running
 from idunno.cli.root import cli
 from idunno.node.admin import background, init_and_join, readiness
@@ -124,7 +123,7 @@ def test_a_neighbour_lets_a_node_in_without_a_token(
     first = a_node(tmp_path / "introducer")
     monkeypatch.setattr(init_and_join, "join", join)
     monkeypatch.setattr(holder, "running_nodes", lambda: [first])
-    monkeypatch.setattr(neighbour, "free_address", lambda member: f"beside {member}")
+    monkeypatch.setattr(local_join, "free_address", lambda member: f"beside {member}")
     idunno.ok("join", str(first), "--dir", str(tmp_path / "p"))
     idunno.ok("join", "--dir", str(tmp_path / "p"))
     assert [where for where, _ in idunno.asked] == [str(first)] * 4
@@ -140,19 +139,19 @@ def test_which_cluster_runs_here_is_no_guess(tmp_path: Path, monkeypatch: pytest
     nodes: list[Path] = []
     monkeypatch.setattr(holder, "running_nodes", lambda: nodes)
     with pytest.raises(Unavailable, match="no node is running"):
-        neighbour._running()
+        local_join._running()
     nodes += [a_node(tmp_path / "a"), a_node(tmp_path / "b")]
-    assert neighbour._running() == tmp_path / "a"
+    assert local_join._running() == tmp_path / "a"
     nodes.append(a_node(tmp_path / "c", "cd" * 16))
     with pytest.raises(Conflict, match=f"2 clusters .*: {tmp_path}/a, {tmp_path}/c$"):
-        neighbour._running()
+        local_join._running()
 
 
 def test_a_free_port_is_on_the_way_to_the_member() -> None:
-    host, port = parse_address(neighbour.free_address("127.0.0.1:7400"))
+    host, port = parse_address(local_join.free_address("127.0.0.1:7400"))
     assert (host, port > 1023) == ("127.0.0.1", True)
     with pytest.raises(InvalidArgument):
-        neighbour.free_address("nowhere")
+        local_join.free_address("nowhere")
 
 
 def test_the_shell_of_a_node_is_not_begun_in_a_shell(

@@ -1,4 +1,4 @@
-# tests/unit/client/fake.py: a cluster of fake nodes: real calls and streams in one process,
+# A cluster of fake nodes: real calls and streams in one process,
 # handlers with a dict behind them.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# tests/unit/client/program.py: processes beside that of the tests: for what shows only when a
+# Processes beside that of the tests: for what shows only when a
 # program ends, or after a fork.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# tests/unit/consensus/registers.py: users of many cores: they write and read registers at once, try
+# Users of many cores: they write and read registers at once, try
 # again when they must, and what they heard must be linearizable.
 #
 # Rule 1: as the driver answers: a write when it is committed, applied and synced on `copies` nodes,

@@ -1,4 +1,4 @@
-# tests/unit/consensus/reigns.py: worlds in which whoever leads is cut off a few appends later, and
+# Worlds in which whoever leads is cut off a few appends later, and
 # comes back when the next is.
 #
 # Rule 1: an append holds one entry, as when entries are large, so a reign may end between any two

@@ -1,4 +1,4 @@
-# tests/unit/consensus/world.py: many Raft cores on one virtual clock, with a network and disks that
+# Many Raft cores on one virtual clock, with a network and disks that
 # fail, and the checkers.
 #
 # Rule 1: two worlds with the same arguments are the same run. Whatever fails is found again by its

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady, PermissionDenied
+from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.machine import Machine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import (
@@ -22,7 +23,6 @@ from idunno.coordinator.state_machine.schema.effects import (
     VersionMade,
 )
 from idunno.coordinator.state_machine.schema.names import output_name
-from idunno.coordinator.state_machine.schema.records import Timing
 from idunno.coordinator.state_machine.schema.results import JobResult
 from idunno.coordinator.state_machine.state import ledger as led
 from idunno.coordinator.state_machine.state.block_checks import small_block

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from idunno.base import latency as t
 from idunno.base.errors import InvalidArgument
-from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.base.latency import Timing
 
 
 def test_bucket_bounds_rise_by_five_percent_in_whole_numbers() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 from blake3 import blake3
 
 from idunno.base.ids import BlockId, Index, NodeId
-from idunno.base.latency import timing_of
+from idunno.base.latency import Timing, timing_of
 from idunno.coordinator.state_machine.machine import Applied, Machine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import (
@@ -18,7 +18,6 @@ from idunno.coordinator.state_machine.schema.records import (
     Block,
     ModelFile,
     NodeRecord,
-    Timing,
     TokenRecord,
     UserRecord,
 )

@@ -6,7 +6,7 @@ import pytest
 
 from idunno.base.errors import NotFound
 from idunno.coordinator.state_machine.machine import Machine
-from idunno.features.doctor.api import TRACE, GetTrace
+from idunno.features.tracing.api import TRACE, GetTrace
 from idunno.features.tracing.cli import drawn
 from idunno.features.tracing.core.spans import parse_traceparent
 from idunno.features.tracing.service.traces import Traces

@@ -11,7 +11,7 @@ import numpy
 import pytest
 
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
-from idunno.gateway.applications.core import runs as application_runs
+from idunno.gateway.applications.core import runs
 from idunno.gateway.applications.core.runs import Applications
 from idunno.gateway.applications.core.stage_rows import difference, differences, likely_rows, typed
 from idunno.gateway.inference.core.cache import Cache
@@ -179,7 +179,7 @@ def test_a_variant_that_is_not_ready_is_passed_by_and_that_is_counted() -> None:
 
 
 def test_a_shadow_is_asked_after_the_answer_and_only_while_few_are_under_way(monkeypatch) -> None:
-    monkeypatch.setattr(application_runs, "SHADOWS_MAX", 1)
+    monkeypatch.setattr(runs, "SHADOWS_MAX", 1)
     gateway = Gateway(Stage([Variant("total"), Variant("total", 2, shadow=True)]))
     clients = [gateway.begin([[1], [0]]), gateway.begin([[1]])]
     gateway.work()

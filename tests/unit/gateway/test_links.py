@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from idunno.gateway.channels import outbound as neighbours
+from idunno.gateway.channels import outbound
 from idunno.gateway.channels.links import End
 from idunno.gateway.control.messages import Meet, Predict, encode, from_gateway
 from idunno.gateway.inference.core.request import Body, Outputs, Route
@@ -99,7 +99,7 @@ async def test_what_another_node_asks_waits_for_the_busy_process_here() -> None:
 async def test_what_the_other_node_had_is_asked_again(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async with linked() as (here, there, process):
         if fault == "silence":
-            monkeypatch.setattr(neighbours, "SILENT_S", 0.01)
+            monkeypatch.setattr(outbound, "SILENT_S", 0.01)
             monkeypatch.setattr(End, "send", lambda *_: None)
         here.submit(content=b"aaaa")
         if fault != "silence":
@@ -140,14 +140,14 @@ async def test_other_gateways_hear_that_a_process_hangs_and_that_it_works_again(
 
 
 async def test_a_slow_model_is_no_silence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(neighbours, "SILENT_S", 0.02)
+    monkeypatch.setattr(outbound, "SILENT_S", 0.02)
     async with linked() as (here, _, process):
         pings, send = [], End.send
         monkeypatch.setattr(
             End, "send", lambda end, message, data=(): (pings.append(message), send(end, message, data))
         )
         request = here.submit()
-        await until(lambda: len(pings) > 4 * neighbours.PINGS)
+        await until(lambda: len(pings) > 4 * outbound.PINGS)
         await process.answer()
         await request.ended()
         assert request.trip.worker == "n2"

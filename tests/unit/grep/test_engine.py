@@ -1,4 +1,4 @@
-# tests/unit/grep/test_engine.py: what is found in bytes, against the plainest way to find it.
+# What is found in bytes, against the plainest way to find it.
 from __future__ import annotations
 
 import json

@@ -1,4 +1,4 @@
-# tests/unit/grep/test_service.py: one query over a ring of nodes with logs of their own, with real
+# One query over a ring of nodes with logs of their own, with real
 # children and fake ones.
 from __future__ import annotations
 

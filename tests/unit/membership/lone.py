@@ -1,4 +1,4 @@
-# tests/unit/membership/lone.py: one core by itself, and others that say what a test has them say.
+# One core by itself, and others that say what a test has them say.
 from __future__ import annotations
 
 import random

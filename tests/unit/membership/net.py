@@ -1,4 +1,4 @@
-# tests/unit/membership/net.py: many cores on one virtual clock. Two runs with the same arguments
+# Many cores on one virtual clock. Two runs with the same arguments
 # are the same run.
 #
 # Rule 1: datagrams take 1 to 20 ms and get lost with probability `loss`. A segment of TCP that gets

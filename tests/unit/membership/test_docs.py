@@ -1,4 +1,4 @@
-# tests/unit/membership/test_docs.py: the page's state diagram is the code's table.
+# The page's state diagram is the code's table.
 from __future__ import annotations
 
 from pathlib import Path

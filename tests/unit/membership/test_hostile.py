@@ -1,4 +1,4 @@
-# tests/unit/membership/test_hostile.py: whatever a packet holds, it decodes or is refused, and the
+# Whatever a packet holds, it decodes or is refused, and the
 # core stays within its bounds.
 from __future__ import annotations
 

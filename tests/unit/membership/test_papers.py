@@ -1,4 +1,4 @@
-# tests/unit/membership/test_papers.py: what the papers promise, one test a rule, named by its
+# What the papers promise, one test a rule, named by its
 # section.
 #
 # SWIM: Das, Gupta, Motivala, DSN 2002. Lifeguard: Dadgar, Phillips, Currey, arXiv 1707.00788.

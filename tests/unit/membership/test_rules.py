@@ -1,4 +1,4 @@
-# tests/unit/membership/test_rules.py: the detector's rules, one by one, on one core.
+# The detector's rules, one by one, on one core.
 from __future__ import annotations
 
 import random

@@ -1,4 +1,4 @@
-# tests/unit/membership/test_stories.py: what a whole ring does, on a simulated network.
+# What a whole ring does, on a simulated network.
 from __future__ import annotations
 
 import pytest

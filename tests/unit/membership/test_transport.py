@@ -1,4 +1,4 @@
-# tests/unit/membership/test_transport.py: the detector on real sockets of the loopback, with short
+# The detector on real sockets of the loopback, with short
 # times.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# tests/unit/node/remains.py: directories of nodes that do not run, with logs and contents as a test
+# Directories of nodes that do not run, with logs and contents as a test
 # wants them.
 from __future__ import annotations
 

@@ -37,8 +37,7 @@ from idunno.gateway.control.messages import (
 from idunno.ipc.inference import Answered, AskBody, decode_answer
 from idunno.ipc.inference import encode as encode_question
 from idunno.ipc.packets import Packet, Packets, close_all
-from idunno.node.gateway import sockets as http_sockets
-from idunno.node.gateway import supervisor as gateway
+from idunno.node.gateway import sockets, supervisor
 from idunno.node.gateway.predictions import ModelQuestions
 from idunno.node.gateway.supervisor import GatewayProcess
 from idunno.node.gateway.user_calls import PeopleCalls
@@ -142,7 +141,7 @@ class World:
 
 @asynccontextmanager
 async def world(monkeypatch: pytest.MonkeyPatch, people: PeopleCalls | None = None) -> AsyncIterator[World]:
-    monkeypatch.setattr(gateway, "AGAIN_S", 0.001)
+    monkeypatch.setattr(supervisor, "AGAIN_S", 0.001)
     made = World(people)
     made.process.start([])
     made.process.caught_up()
@@ -287,12 +286,12 @@ def test_a_port_that_somebody_chose_must_be_free_and_the_default_is_the_next_one
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(Conflict, match=f"port {port} of 127.0.0.1 is taken"):
-            http_sockets.listen(f"127.0.0.1:{port}")
-        (listener,) = http_sockets.listen(f"127.0.0.1:{port}+")
+            sockets.listen(f"127.0.0.1:{port}")
+        (listener,) = sockets.listen(f"127.0.0.1:{port}+")
         assert listener.getsockname()[1] != port
-        assert http_sockets.addresses([listener]) == [f"127.0.0.1:{listener.getsockname()[1]}"]
+        assert sockets.addresses([listener]) == [f"127.0.0.1:{listener.getsockname()[1]}"]
         listener.close()
-    assert http_sockets.listen("off") == []
+    assert sockets.listen("off") == []
 
 
 class Nodes:

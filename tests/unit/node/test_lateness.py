@@ -1,4 +1,4 @@
-# tests/unit/node/test_lateness.py: how late a loop runs is counted, and can be told for a stretch
+# How late a loop runs is counted, and can be told for a stretch
 # of time.
 from __future__ import annotations
 

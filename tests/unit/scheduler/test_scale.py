@@ -14,7 +14,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelRecord, WorkerRecord
 from idunno.scheduler.core.dispatch.fairness import CREDIT_GRAINS, FairClock
 from idunno.scheduler.core.dispatch.queues import Queues
-from idunno.scheduler.core.placement import holders as model_placement
+from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
 from idunno.scheduler.leader.leader import JOBS_A_TURN, Leading
 from idunno.scheduler.leader.model_holders import MODELS_A_TURN, ModelHolders
@@ -179,7 +179,7 @@ async def test_a_model_that_changes_is_looked_at_alone_and_a_tick_without_change
 ) -> None:
     looked: list[str] = []
     turns: list[int] = []
-    changes, arrange = model_placement.changes, ModelHolders.arrange
+    changes, arrange = holders.changes, ModelHolders.arrange
 
     def counted(record: ModelRecord, *args: Any) -> Any:
         looked.append(record.model)
@@ -198,7 +198,7 @@ async def test_a_model_that_changes_is_looked_at_alone_and_a_tick_without_change
         leading = world.nodes[node_id(1)].service.leading()
         assert leading is not None
         await until(lambda: not leading.holders.due)
-        monkeypatch.setattr(model_placement, "changes", counted)
+        monkeypatch.setattr(holders, "changes", counted)
         monkeypatch.setattr(ModelHolders, "arrange", arranged)
         leading._tick()
         await asyncio.sleep(0)

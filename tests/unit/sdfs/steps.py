@@ -1,4 +1,4 @@
-# tests/unit/sdfs/steps.py: one story again and again, struck at another step each time.
+# One story again and again, struck at another step each time.
 from __future__ import annotations
 
 from collections import defaultdict

@@ -12,6 +12,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
+from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.machine import Machine
 from idunno.coordinator.state_machine.schema.commands import (
     CompleteTask,
@@ -24,7 +25,7 @@ from idunno.coordinator.state_machine.schema.commands import (
     SetRetention,
     SubmitJob,
 )
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, ModelFile, Timing, VersionRecord
+from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, ModelFile, VersionRecord
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.trash import RetentionRule, TrashEntry

@@ -1,4 +1,4 @@
-# tests/unit/sdfs/world.py: a cluster of real file stores in one process: real RPC sessions, disks
+# A cluster of real file stores in one process: real RPC sessions, disks
 # in memory, virtual time.
 #
 # Rule 1: only the coordinator is a stand-in: one real machine that all nodes share, so an entry is

@@ -1,4 +1,4 @@
-# tests/unit/wire/support.py: both loops, a server with a few methods, and certificates made once.
+# Both loops, a server with a few methods, and certificates made once.
 from __future__ import annotations
 
 import asyncio

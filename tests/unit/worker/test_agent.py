@@ -15,7 +15,8 @@ import pytest
 from idunno.base.disk import Buffer
 from idunno.base.errors import DiskFailed, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotLeader
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.schema.records import Block, Timing
+from idunno.base.latency import Timing
+from idunno.coordinator.state_machine.schema.records import Block
 from idunno.ipc.control import Counted, Loaded, Ran
 from idunno.models.signature import Contract
 from idunno.node.system.disk import RealDisk, ThreadOffload
@@ -37,7 +38,7 @@ from idunno.scheduler.core.common.messages import (
 from idunno.wire.calls import Empty, Method
 from idunno.worker import agent
 from idunno.worker.agent import Agent, WorkerConfig
-from idunno.worker.hosting import host as model_host
+from idunno.worker.hosting import host
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.hosting.process import ChildFactory, ModelDied, Runner, RunnerFactory
 from tests.unit.worker.helpers import EXAMPLES, MemoryFiles, labels, rng, until
@@ -381,7 +382,7 @@ async def test_a_worker_whose_disk_refuses_leaves_the_tasks_to_others_for_a_whil
 async def test_a_dead_process_is_replaced_with_back_off_and_tasks_wait_at_the_scheduler(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(model_host, "BACKOFF_FIRST_S", 0.05)
+    monkeypatch.setattr(host, "BACKOFF_FIRST_S", 0.05)
 
     processes = Processes()
     async with world(tmp_path, processes) as w:

@@ -12,8 +12,9 @@ import pytest
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Bad, Chunk
 from idunno.models.signature import Contract, Port
-from idunno.runner.batching import invariance as batch_proof
-from idunno.runner.interface.model import CHUNK_BYTES, Model, load_model
+from idunno.runner.batching import invariance
+from idunno.runner.interface.model import CHUNK_BYTES, Model
+from idunno.runner.predictor.model import load_model
 from tests.unit.worker.helpers import endless
 
 RULES = "2:"
@@ -197,7 +198,7 @@ def test_made_up_queries_are_never_large() -> None:
         sizes.append(rows["film"].nbytes)
         raise ModelFailed("the model takes other films")
 
-    contract = batch_proof.prove(Contract("onnx", (port,), (port,)), refuse, (), lambda: 0.0)
+    contract = invariance.prove(Contract("onnx", (port,), (port,)), refuse, (), lambda: 0.0)
     assert contract.batched is None
     assert "takes other films" in contract.why
     assert sizes == [4 * 4**4, 4 * 32**4, 4]

@@ -19,15 +19,16 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import DecodeError, InvalidArgument, ModelFailed
 from idunno.inputs.tables import delimited
-from idunno.ipc import control as protocol
+from idunno.ipc import control
 from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import Count, Counted, Load, Loaded, Ran, Refused, Run, Stop
+from idunno.ipc.spawn import child_environment, ending
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.main import Child, Work
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
 from idunno.worker.hosting import process as model_process
-from idunno.worker.hosting.process import RUNNER, ChildFactory, ChildRunner, child_environment, ending
+from idunno.worker.hosting.process import RUNNER, ChildFactory, ChildRunner
 from tests.unit.worker.helpers import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 
 LIMIT_S = 20.0
@@ -271,7 +272,7 @@ def test_a_task_that_is_not_wanted_any_more_ends_and_the_child_lives_on(tmp_path
 
 def test_a_stop_that_crossed_the_answer_means_nothing(tmp_path: Path) -> None:
     reading, writing = os.pipe()
-    os.write(writing, protocol.encode(Stop()) + protocol.encode(Count("/x", "npy")))
+    os.write(writing, control.encode(Stop()) + control.encode(Count("/x", "npy")))
     os.close(writing)
     assert list(Work(AgentPipe(reading), lambda: None).requests()) == [Count("/x", "npy")]
     os.close(reading)
@@ -352,7 +353,7 @@ async def test_a_child_does_not_choose_what_its_refusal_means(tmp_path: Path) ->
     """A task that is "not ready" is given back and not counted: a hostile model could have it lent
     for ever."""
 
-    ready, refused = protocol.encode(protocol.Ready()), protocol.encode(protocol.Refused("not-ready", "no" * 5000))
+    ready, refused = control.encode(control.Ready()), control.encode(control.Refused("not-ready", "no" * 5000))
     runner = await scripted(
         f"os.write(1, {ready!r}); os.read(0, 100); os.write(1, {refused!r}); time.sleep(60)", tmp_path
     )
@@ -401,11 +402,11 @@ async def test_a_process_that_does_not_keep_the_protocol_ends_in_one_bounded_lin
 
 @given(st.binary(max_size=100))
 def test_any_bytes_are_a_message_or_a_decode_error(content: bytes) -> None:
-    for decode in (protocol.decode_answer, protocol.decode_request):
+    for decode in (control.decode_answer, control.decode_request):
         with contextlib.suppress(DecodeError):
             decode(content)
     with contextlib.suppress(DecodeError):
-        assert 1 <= protocol.frame_length(content[:4].ljust(4, b"\0")) <= protocol.FRAME_BYTES_MAX
+        assert 1 <= control.frame_length(content[:4].ljust(4, b"\0")) <= control.FRAME_BYTES_MAX
 
 
 def test_the_environment_is_a_short_list() -> None:
@@ -436,7 +437,7 @@ def test_every_state_of_a_runner_can_die() -> None:
 def test_memory_is_not_freed_while_tasks_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.runner.main.FREE_S", 0.0)  # each task takes longer than that
     reading, writing = os.pipe()
-    os.write(writing, protocol.encode(Count("/x", "npy")) * 3)
+    os.write(writing, control.encode(Count("/x", "npy")) * 3)
     os.close(writing)
     freed: list[int] = []
     assert len(list(Work(AgentPipe(reading), lambda: freed.append(1)).requests())) == 3
@@ -447,7 +448,7 @@ def test_memory_is_not_freed_while_tasks_wait(monkeypatch: pytest.MonkeyPatch) -
 def test_memory_is_freed_once_when_no_request_comes_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.runner.main.FREE_S", 0.01)
     reading, writing = os.pipe()
-    asked, freed = protocol.encode(Count("/x", "npy")), []
+    asked, freed = control.encode(Count("/x", "npy")), []
 
     def free_memory() -> None:
         freed.append(1)

@@ -19,7 +19,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import Bad, Budget, Picture
 from idunno.inputs.formats import KINDS, open_source
 from idunno.inputs.images import archives
-from idunno.inputs.legacy import readers as first_rules
+from idunno.inputs.legacy import readers
 from tests.unit.worker.helpers import npy, png, zipped
 
 
@@ -103,7 +103,7 @@ def test_csv_with_and_without_a_header(tmp_path: Path) -> None:
 @settings(max_examples=60, deadline=None)
 def test_any_part_of_a_text_file_is_that_part_of_the_whole(lines: list[bytes], first: int, every: int) -> None:
     path = Path(os.environ.get("TMPDIR", "/tmp")) / f"idunno-data-{os.getpid()}.jsonl"
-    old, first_rules.INDEX_EVERY = first_rules.INDEX_EVERY, every  # type: ignore[misc]
+    old, readers.INDEX_EVERY = readers.INDEX_EVERY, every  # type: ignore[misc]
     try:
         _, whole = read(path, "jsonl", b"".join(lines))
         first = min(first, len(whole))
@@ -113,7 +113,7 @@ def test_any_part_of_a_text_file_is_that_part_of_the_whole(lines: list[bytes], f
         assert list(source.read(0, first, Budget()).rows) == whole[:first]
         source.close()
     finally:
-        first_rules.INDEX_EVERY = old  # type: ignore[misc]
+        readers.INDEX_EVERY = old  # type: ignore[misc]
         path.unlink()
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.base.latency import Timing
 from idunno.ipc.control import Ran
 from idunno.worker.hosting.process import ModelDied
 from idunno.worker.tasks.poison_rows import DeadlyQueries, Processes, answer

@@ -21,7 +21,7 @@ from idunno.ipc.inference import Answered, Ask, AskBody, decode_answer, encode
 from idunno.ipc.packets import INLINE_BYTES, Ended, Packets
 from idunno.models.signature import rules_of
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.hosting import process as model_process
+from idunno.worker.hosting import process
 from idunno.worker.hosting.channels import Door, Doors
 from idunno.worker.hosting.process import ChildFactory, ChildRunner
 from tests.unit.worker.helpers import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until
@@ -234,7 +234,7 @@ async def test_only_tasks_settle_whether_queries_run_together(tmp_path: Path) ->
 
 
 async def test_a_process_in_which_a_request_hangs_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(model_process, "LOOK_S", 0.05)
+    monkeypatch.setattr(process, "LOOK_S", 0.05)
     monkeypatch.setattr("idunno.models.signature.CALL_S", 0.1)
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
         with pytest.raises(Ended, match=r"it did not answer a request within 0\.1 s"):
@@ -257,7 +257,7 @@ def test_a_question_that_an_idle_process_leaves_unread_hangs_too() -> None:
 async def test_the_time_of_requests_does_not_count_against_a_task(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(model_process, "STOP_S", 0.1)
+    monkeypatch.setattr(process, "STOP_S", 0.1)
     (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
         await runner.count(str(tmp_path / "in.jsonl"), "jsonl", timeout_s=LIMIT_S)  # now it has the input

@@ -5,7 +5,7 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.inputs.common.rows import Chunk
-from idunno.runner.interface.model import load_model
+from idunno.runner.predictor.model import load_model
 
 
 @pytest.mark.parametrize(

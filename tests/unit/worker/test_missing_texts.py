@@ -14,7 +14,8 @@ from idunno.base.errors import InvalidArgument
 from idunno.client.serving.signatures import to_know
 from idunno.inputs.common.rows import Budget, Chunk, Table
 from idunno.inputs.formats import open_source
-from idunno.runner.interface.model import Answered, Model, load_model
+from idunno.runner.interface.model import Answered, Model
+from idunno.runner.predictor.model import load_model
 from idunno.runtimes.onnx.categories import categories_known
 
 RULES = "2:"

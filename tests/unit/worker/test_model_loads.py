@@ -14,8 +14,7 @@ import pytest
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.models.signature import Contract
 from idunno.scheduler.core.common.messages import Lease, LoadedModel
-from idunno.worker.hosting import host as model_host
-from idunno.worker.hosting import loads as model_loads
+from idunno.worker.hosting import host, loads
 from tests.unit.worker.helpers import until
 from tests.unit.worker.test_agent import FakeRunner, Processes, World, world
 
@@ -118,8 +117,8 @@ async def test_a_busy_model_is_unloaded_between_two_tasks_when_another_has_waite
 async def test_a_model_that_finds_no_memory_gives_its_task_back_and_is_not_offered_for_a_while(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(model_loads, "ROOM_S", 0.1)
-    monkeypatch.setattr(model_host, "BACKOFF_FIRST_S", 0.2)
+    monkeypatch.setattr(loads, "ROOM_S", 0.1)
+    monkeypatch.setattr(host, "BACKOFF_FIRST_S", 0.2)
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=1) as w:
         processes.automatic = False
@@ -136,7 +135,7 @@ async def test_a_model_that_finds_no_memory_gives_its_task_back_and_is_not_offer
 async def test_a_model_that_cannot_be_loaded_again_is_tried_and_then_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(model_host, "BACKOFF_FIRST_S", 0.01)
+    monkeypatch.setattr(host, "BACKOFF_FIRST_S", 0.01)
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=1) as w:
         w.scheduler.lend(w.lease(0, model="a"))
@@ -201,7 +200,7 @@ async def test_a_sleeping_model_is_woken_for_a_request(tmp_path: Path) -> None:
 async def test_a_model_that_grows_while_it_works_makes_the_worker_unload_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(model_host, "MEASURE_MS", 0)
+    monkeypatch.setattr(host, "MEASURE_MS", 0)
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=2) as w:
         for task, name in enumerate("ab"):
@@ -283,7 +282,7 @@ async def test_a_version_that_comes_back_is_ready_only_when_one_worker_has_loade
 async def test_a_sleeping_model_that_needs_more_than_the_user_allows_is_reported_when_it_is_needed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(model_host, "BACKOFF_FIRST_S", 0.01)
+    monkeypatch.setattr(host, "BACKOFF_FIRST_S", 0.01)
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=1, memory_is_strict=True) as w:
         processes.memory_bytes = 3 * NEED  # unlike on the worker that made its contract

@@ -15,7 +15,8 @@ from idunno.inputs.common.rows import Bad, Chunk, Picture
 from idunno.inputs.common.values import RowError
 from idunno.inputs.legacy.tensors import Input, layout, row
 from idunno.runner.batching.rejections import ALONE_MAX
-from idunno.runner.interface.model import Answered, Model, load_model
+from idunno.runner.interface.model import Answered, Model
+from idunno.runner.predictor.model import load_model
 from idunno.runtimes.onnx.load import OnnxModel
 from tests.unit.worker.helpers import EXAMPLES, add_one, png, save_model
 

@@ -11,9 +11,9 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed
+from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad, Chunk
-from idunno.ipc.control import one_line
-from idunno.runner.interface.model import load_model
+from idunno.runner.predictor.model import load_model
 from idunno.runtimes.onnx.errors import reason
 from tests.unit.worker.helpers import save_model
 

@@ -12,7 +12,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
-from idunno.runner.batching import invariance as batch_proof
+from idunno.runner.batching import invariance
 from tests.unit.worker.helpers import npy, png, zipped
 from tests.unit.worker.python_models import serve, write  # noqa: F401
 
@@ -175,7 +175,7 @@ def test_what_is_no_model_is_refused_before_it_is_sent(tmp_path):
 
 
 def test_a_slow_first_call_is_not_interrupted_and_no_other_begins_after_the_time(serve, monkeypatch):
-    monkeypatch.setattr(batch_proof, "PROOF_S", 0.02)
+    monkeypatch.setattr(invariance, "PROOF_S", 0.02)
     code = """
         import time
         PRICES, CALLS = {}, []

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.coordinator.state_machine.schema.records import Timing
+from idunno.base.latency import Timing
 from idunno.scheduler.core.dispatch.task_size import Cost, best_queries
 from idunno.worker.hosting.query_cost import QueryCost
 

@@ -17,8 +17,7 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument, Unavailable
-from idunno.inputs.common import decompression as streams
-from idunno.inputs.common import record_file
+from idunno.inputs.common import decompression, record_file
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.tables import json_files
 from idunno.inputs.tables.json_files import JsonLines
@@ -165,7 +164,7 @@ def test_large_lines_are_lines_of_their_own() -> None:
 
 
 def test_what_must_be_in_memory_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(streams, "DOCUMENT_BYTES_MAX", 2**20)
+    monkeypatch.setattr(decompression, "DOCUMENT_BYTES_MAX", 2**20)
     document = json.dumps([[0.123456789] * 4] * 30_000).encode()
     packed = gzip.compress(document)
     for content in (document, packed):

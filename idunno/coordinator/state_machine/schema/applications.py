@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/schema/applications.py: the applications: names under which models answer in
+# The applications: names under which models answer in
 # stages, side by side, or within a bound of time (docs/applications.md).
 #
 # Rule 1: A variant names a model, never an application. So there are no circles.

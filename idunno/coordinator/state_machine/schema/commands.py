@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/schema/commands.py: everything that may be written into the replicated log.
+# Everything that may be written into the replicated log.
 #
 # Rule 1: A log entry is one Entry in MessagePack, or empty (a leader's no-op). Its format carries a
 #         version.
@@ -15,13 +15,13 @@ import msgspec
 
 from idunno.base.errors import DecodeError
 from idunno.base.ids import BlockId, NodeId
+from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import (
     Block,
     ModelFile,
     NodeRecord,
     Record,
-    Timing,
     TokenRecord,
     UserRecord,
 )

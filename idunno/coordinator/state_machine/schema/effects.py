@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/schema/effects.py: what an applied command means for the soft parts of a node.
+# What an applied command means for the soft parts of a node.
 #
 # Rule 1: The machine reports its effects; nobody asks for them. The small-block store, the
 #         scheduler, the locator and the node's own settings follow the machine by them, and need

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/schema/names.py: which names the machine itself accepts.
+# Which names the machine itself accepts.
 #
 # Rule 1: Apply must give the same answer on every node, whatever Python version it has. So only
 #         fixed ranges of characters count.

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/schema/records.py: the records that the replicated machine holds, in the form
+# The records that the replicated machine holds, in the form
 # that they have in commands and snapshots.
 #
 # Rule 1: These types are the format of the log and of snapshots. So a field is never renamed, and
@@ -30,7 +30,6 @@ COPIES_WANTED: Final = 4
 
 
 RULES_CHARACTERS_MAX: Final = 64
-NOTE_CHARACTERS_MAX: Final = 300
 
 
 def check_not_too_old(machine_version: int, what: str) -> None:
@@ -268,13 +267,3 @@ class JobRecord(Record, frozen=True):
     # These two are written from machine version 5 on.
     call_us: int = 0  # what a call of the model costs without any query, as measured at planning
     cuts: tuple[Cut, ...] = ()  # those after the plan
-
-
-class Timing(Record, frozen=True):
-    """Processing times of queries, in whole microseconds, as counts in buckets that grow by 5 %
-    (base/latency.py)."""
-
-    count: int = 0
-    sum_us: int = 0
-    sum_squares_us2: int = 0
-    buckets: tuple[tuple[int, int], ...] = ()  # (bucket number, count), rising

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/schema/results.py: what each command returns after it was applied.
+# What each command returns after it was applied.
 #
 # Rule 1: A result names what the request made, so that a retry gets the same answer as the first
 #         try.

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/block_checks.py: which blocks a version may have.
+# Which blocks a version may have.
 #
 # Rule 1: Wrong blocks are refused before anything is changed, and the error has the numbers.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/block_references.py: how many things refer to each block. The sweep and
+# How many things refer to each block. The sweep and
 # the repair start from this.
 #
 # Rule 1: Each mention counts once: by a version (in a file or in the trash), by a model's files, by

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/job_tasks.py: one job of the ledger with its tasks.
+# One job of the ledger with its tasks.
 #
 # Rule 1: A job may have a million tasks. A task costs one byte until something happens to it, and
 #         no method here walks over all tasks.

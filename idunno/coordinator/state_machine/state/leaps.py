@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/leaps.py: leaps of machine time, during which the cluster did not run,
+# Leaps of machine time, during which the cluster did not run,
 # and ages that leave them out.
 #
 # Rule 1: A leader stamps the log at least every hour (machine_digests.py). If two stamps are

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/ledger.py: the jobs and their tasks.
+# The jobs and their tasks.
 #
 # Rule 1: The states of a task are ready -> success | failed | void. Those of a job are planning ->
 #         running -> success | failed | cancelled. A "waiting" task is a ready task with a lease.
@@ -21,6 +21,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound
 from idunno.base.ids import NodeId, check_label
+from idunno.base.text import NOTE_CHARACTERS_MAX
 from idunno.coordinator.state_machine.schema.commands import (
     CompleteTask,
     CutJob,
@@ -31,7 +32,6 @@ from idunno.coordinator.state_machine.schema.commands import (
 )
 from idunno.coordinator.state_machine.schema.names import check_request, input_name
 from idunno.coordinator.state_machine.schema.records import (
-    NOTE_CHARACTERS_MAX,
     RULES_CHARACTERS_MAX,
     Attempt,
     Cut,

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/namespace.py: the files: names, versions, open puts. It holds no
+# The files: names, versions, open puts. It holds no
 # contents, and not where blocks are.
 #
 # Rule 1: The version numbers of a name only rise, also after a delete. So "version 3" means one

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/namespace_state.py: what the namespace holds of each file, and how a
+# What the namespace holds of each file, and how a
 # snapshot stores it.
 #
 # Rule 1: Records never change; only `File` objects do. If a capture holds a `File`, it is copied

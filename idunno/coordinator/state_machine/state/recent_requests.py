@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/recent_requests.py: remembers the requests that removed or set
+# Remembers the requests that removed or set
 # something.
 #
 # Rule 1: If a request made something, its id is stored with the thing made. If it removed or set

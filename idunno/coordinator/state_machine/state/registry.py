@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/registry.py: the models: versions, settings, the workers assigned to
+# The models: versions, settings, the workers assigned to
 # them, and whether they serve.
 #
 # Rule 1: Whether a model serves follows from its record alone (`judge`). It is computed after every
@@ -24,7 +24,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady
 from idunno.base.ids import NodeId, check_label
-from idunno.base.latency import TimingTotal
+from idunno.base.latency import Timing, TimingTotal
 from idunno.coordinator.state_machine.schema.commands import (
     Configure,
     Deploy,
@@ -33,14 +33,7 @@ from idunno.coordinator.state_machine.schema.commands import (
     Rollback,
     SetLoaded,
 )
-from idunno.coordinator.state_machine.schema.records import (
-    NEVER_SERVED,
-    ModelRecord,
-    Record,
-    Timing,
-    WorkerRecord,
-    not_after,
-)
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, Record, WorkerRecord, not_after
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.coordinator.state_machine.state.namespace import Namespace

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/roster.py: the members of the cluster, and what is certain about them.
+# The members of the cluster, and what is certain about them.
 #
 # Rule 1: The number of copies follows this roster, never gossip. Only then do all nodes count
 #         alike.

@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/trash.py: versions that were deleted or have expired, kept until they
+# Versions that were deleted or have expired, kept until they
 # are purged; and the retention rules by which versions expire.
 #
 # Rule 1: An entry holds what one command took out of a file. Only a restore, or a purge that names

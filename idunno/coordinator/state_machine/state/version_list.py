@@ -1,4 +1,4 @@
-# idunno/coordinator/state_machine/state/version_list.py: the versions of one file, rising by number. A list
+# The versions of one file, rising by number. A list
 # never changes; a change makes a new one.
 #
 # Rule 1: A few versions are a tuple, because there are millions of such files. Many versions are

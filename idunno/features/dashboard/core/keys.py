@@ -1,4 +1,4 @@
-# idunno/features/dashboard/core/keys.py: the key of a link to the dashboard, and the cookie that it becomes.
+# The key of a link to the dashboard, and the cookie that it becomes.
 #
 # Rule 1: both name a person and an end, and are signed. Nothing is stored, so every node can check
 #         them, also without a quorum.

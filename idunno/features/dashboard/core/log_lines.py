@@ -1,4 +1,4 @@
-# idunno/features/dashboard/core/log_lines.py: lines of the nodes' logs as a page shows them.
+# Lines of the nodes' logs as a page shows them.
 from __future__ import annotations
 
 import heapq

@@ -1,4 +1,4 @@
-# idunno/features/dashboard/core/snapshot.py: all that a page shows, who may see which part of it, and what
+# All that a page shows, who may see which part of it, and what
 # has changed from one second to the next.
 #
 # Rule 1: times are seconds since 1970, lengths are seconds, sizes are bytes.

@@ -1,4 +1,4 @@
-# idunno/features/dashboard/core/task_bars.py: a bar for each task that a worker has computed lately.
+# A bar for each task that a worker has computed lately.
 #
 # Rule 1: short tasks of a job that end in the same SLOT_S share a bar. So a thousand tasks a second
 #         make four bars, and these are the same whenever they are made.

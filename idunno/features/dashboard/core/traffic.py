@@ -1,4 +1,4 @@
-# idunno/features/dashboard/core/traffic.py: what was answered in some time, and a day of that in steps.
+# What was answered in some time, and a day of that in steps.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence

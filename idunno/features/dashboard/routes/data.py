@@ -1,4 +1,4 @@
-# idunno/features/dashboard/routes/data.py: the routes of the dashboard (docs/dashboard.md).
+# The routes of the dashboard (docs/dashboard.md).
 #
 # Rule 1: these routes check themselves who asks (viewers.py), and do all with that person's rights.
 # Rule 2: the node writes snapshots and events. They only pass here, so that a page costs the

@@ -1,4 +1,4 @@
-# idunno/features/dashboard/routes/pages.py: the files of the dashboard.
+# The files of the dashboard.
 #
 # Rule 1: they are the same for everybody and hold no data, so they need no key.
 # Rule 2: a page may load only these files, may ask only this server, and may not be framed.

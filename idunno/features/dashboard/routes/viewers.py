@@ -1,4 +1,4 @@
-# idunno/features/dashboard/routes/viewers.py: who is looking at the dashboard.
+# Who is looking at the dashboard.
 #
 # Rule 1: the node says whom a cookie and its proof sign in (features/dashboard/core/keys.py). Its word is
 #         kept for a moment.

@@ -1,4 +1,4 @@
-# idunno/features/dashboard/service/drift.py: which models had a day that differs, for the list of models.
+# Which models had a day that differs, for the list of models.
 #
 # Rule 1: each answer needs all nodes, so the models are looked at one after another, only while a
 #         page is open, and for a small share of the time.

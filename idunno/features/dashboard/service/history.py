@@ -1,4 +1,4 @@
-# idunno/features/dashboard/service/history.py: counts what this node answers, and keeps a day of the whole
+# Counts what this node answers, and keeps a day of the whole
 # cluster's traffic.
 #
 # Rule 1: this is all that the dashboard costs while no page is open: a look at the gateway's counts

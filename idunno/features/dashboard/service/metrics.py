@@ -1,4 +1,4 @@
-# idunno/features/dashboard/service/metrics.py: the node's part of /metrics (docs/metrics.md).
+# The node's part of /metrics (docs/metrics.md).
 #
 # Rule 1: the node asks nobody. What only the scheduler knows is told only by the scheduler, so that
 #         no node shows a 0 that it does not know.

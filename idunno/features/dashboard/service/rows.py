@@ -1,4 +1,4 @@
-# idunno/features/dashboard/service/rows.py: the dashboard's rows of members, models, applications and jobs,
+# The dashboard's rows of members, models, applications and jobs,
 # from this node's machine and from what the nodes have told.
 #
 # Rule 1: nothing here needs a scheduler or a quorum.

@@ -1,4 +1,4 @@
-# idunno/features/dashboard/service/service.py: all by which people watch a node and its cluster: the
+# All by which people watch a node and its cluster: the
 # dashboard's data, its sign-in, /metrics, and the profiles of models.
 from __future__ import annotations
 

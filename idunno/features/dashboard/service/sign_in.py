@@ -1,4 +1,4 @@
-# idunno/features/dashboard/service/sign_in.py: makes links to the dashboard, and says whom a browser has signed
+# Makes links to the dashboard, and says whom a browser has signed
 # in (features/dashboard/core/keys.py).
 #
 # Rule 1: the secret follows from the cluster's key and from the version of the file SIGN_OUTS. So a

@@ -1,4 +1,4 @@
-# idunno/features/dashboard/service/snapshots.py: gathers what the dashboard shows, and streams it to pages.
+# Gathers what the dashboard shows, and streams it to pages.
 #
 # Rule 1: nothing is gathered unless a page asks, and all pages of this node share one gathering.
 # Rule 2: a node that does not answer soon is left out. The page must work when little else does.

@@ -1,4 +1,4 @@
-# idunno/features/dashboard/service/vitals.py: what only a node itself knows, for the dashboard of any node.
+# What only a node itself knows, for the dashboard of any node.
 from __future__ import annotations
 
 import asyncio

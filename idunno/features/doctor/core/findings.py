@@ -1,4 +1,4 @@
-# idunno/features/doctor/core/findings.py: judges what was measured on machines and between them.
+# Judges what was measured on machines and between them.
 #
 # Rule 1: every finding that is not "ok" says what to do.
 # Rule 2: a check that finds nothing gives one line for all machines, with the worst value.

@@ -1,4 +1,4 @@
-# idunno/features/drift/core/days.py: which profiles of a model a node keeps, and how they become a report.
+# Which profiles of a model a node keeps, and how they become a report.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence

@@ -1,4 +1,4 @@
-# idunno/features/drift/core/differences.py: in which columns a day differs from the days before it.
+# In which columns a day differs from the days before it.
 #
 # Rule 1: a difference must be both certain and large. Chance alone passes each test about once in a
 #         million, so a model with 200 columns has a false alarm once in some years.

@@ -1,4 +1,4 @@
-# idunno/features/drift/core/profile.py: a few figures for each column of what a model was asked and
+# A few figures for each column of what a model was asked and
 # answered. Profiles of several processes, nodes and days can be merged.
 #
 # Rule 1: a profile holds no rows. It names a text only if several different rows have it, and no

@@ -1,4 +1,4 @@
-# idunno/features/tracing/core/otlp.py: spans as the JSON of the OpenTelemetry protocol (OTLP).
+# Spans as the JSON of the OpenTelemetry protocol (OTLP).
 #
 # Rule: it is protobuf's JSON form, except that ids are hexadecimal and enums are numbers.
 from __future__ import annotations
@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.features.doctor.api import Span, Trace
+from idunno.features.tracing.api import Span, Trace
 
 INTERNAL: Final = 1
 SERVER: Final = 2

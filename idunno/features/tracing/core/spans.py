@@ -1,4 +1,4 @@
-# idunno/features/tracing/core/spans.py: makes the spans of jobs, tasks and requests.
+# Makes the spans of jobs, tasks and requests.
 #
 # Rule 1: an id is a hash of what the span is about. So each node makes its part of a trace alone,
 #         and the parts fit together.
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from blake3 import blake3
 
-from idunno.features.doctor.api import Span
+from idunno.features.tracing.api import Span
 
 _TRACEPARENT: Final = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-[0-9a-f]{2}")
 _TRACE_ID: Final = re.compile(r"[0-9a-f]{32}")

@@ -1,4 +1,4 @@
-# idunno/features/tracing/service/export.py: sends traces to the collector that $IDUNNO_OTLP names.
+# Sends traces to the collector that $IDUNNO_OTLP names.
 #
 # Rule 1: the caller decides what is sent, by the flag "sampled" of its `traceparent`. The node that
 #         was asked sends a request, and a job when it has ended.
@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.doctor.api import Trace
+from idunno.features.tracing.api import Trace
 from idunno.features.tracing.core.otlp import encode_traces
 
 log = logging.getLogger("idunno.node")

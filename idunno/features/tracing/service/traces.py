@@ -1,4 +1,4 @@
-# idunno/features/tracing/service/traces.py: `trace.get`: gathers from all nodes where the time of a job, of a
+# `trace.get`: gathers from all nodes where the time of a job, of a
 # request or of a caller's trace went.
 #
 # Rule 1: nothing is recorded for a trace but what workers and gateways keep anyway, in memory.
@@ -21,7 +21,7 @@ from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, Permissio
 from idunno.base.ids import BEGINNING_MIN
 from idunno.coordinator.state_machine.machine import Machine
 from idunno.coordinator.state_machine.schema.records import JobRecord
-from idunno.features.doctor.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
+from idunno.features.tracing.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
 from idunno.features.tracing.core.spans import context_of, is_sampled, parse_traceparent, span_id, with_stages
 from idunno.gateway.inference.core.history import KEPT, PastRequest
 from idunno.grep.query import is_alive

@@ -1,4 +1,4 @@
-# idunno/features/training/runner/find_model.py: the confined process that finds the model which a script
+# The confined process that finds the model which a script
 # has written, and copies its files into `model/`.
 #
 # Why: the script may have left links, and files made to break whoever reads them. Here they lead

@@ -1,4 +1,4 @@
-# idunno/features/training/runner/script.py: the confined process that runs the script of a training,
+# The confined process that runs the script of a training,
 # as `python SCRIPT` would in a folder with all its files.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/features/training/service/attempt.py: one attempt at a training: its packages, its files, its script,
+# One attempt at a training: its packages, its files, its script,
 # and the model that the script has written.
 #
 # Rule 1: the script runs beside the worker's slots, at the lowest priority, with all cores.
@@ -18,6 +18,7 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.training.service import starvation
 from idunno.features.training.service.output import Printout
 from idunno.features.training.service.records import Training
+from idunno.ipc.spawn import ending
 from idunno.models import requirements
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
@@ -26,7 +27,6 @@ from idunno.scheduler.state.unconfined import runs_code
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.sdfs.core.training_names import made_folder
 from idunno.worker.environments.environments import Environments, Progress
-from idunno.worker.hosting.process import ending
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.stored_files import Files, on_disk
 

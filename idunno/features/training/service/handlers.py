@@ -1,4 +1,4 @@
-# idunno/features/training/service/handlers.py: the calls about trainings. Any node answers them from the
+# The calls about trainings. Any node answers them from the
 # store, and asks the worker of a running one for what it has printed.
 #
 # Rule 1: as with jobs, a user sees only the own ones, and only the owner or an admin cancels one.

@@ -1,4 +1,4 @@
-# idunno/features/training/service/output.py: what a running training has printed, for those who follow it.
+# What a running training has printed, for those who follow it.
 from __future__ import annotations
 
 import asyncio
@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.text import one_line
 from idunno.features.training.api import Printed
-from idunno.ipc.control import one_line
 from idunno.ipc.last_lines import SHOWN
 
 KEPT_BYTES: Final = 500_000

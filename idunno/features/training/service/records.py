@@ -1,4 +1,4 @@
-# idunno/features/training/service/records.py: the state of each training, which is a file in the store.
+# The state of each training, which is a file in the store.
 #
 # Rule 1: every change names the version that it replaces. So of two workers that take a training,
 #         or of its end and a cancel, exactly one counts.

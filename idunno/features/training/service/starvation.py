@@ -1,4 +1,4 @@
-# idunno/features/training/service/starvation.py: tells when a script hardly runs, because everything else on
+# Tells when a script hardly runs, because everything else on
 # its machine goes first.
 from __future__ import annotations
 

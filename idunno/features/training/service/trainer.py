@@ -1,4 +1,4 @@
-# idunno/features/training/service/trainer.py: takes trainings for this worker, one at a time, and sees each
+# Takes trainings for this worker, one at a time, and sees each
 # to its end.
 #
 # Rule 1: a worker takes a training by changing its record (records.py). Workers try in the order of
@@ -20,13 +20,13 @@ import msgspec
 from idunno.base import tasks
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
+from idunno.base.text import one_line
 from idunno.coordinator.ports import Cluster, Coordination
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.features.training.service import turns
 from idunno.features.training.service.attempt import Attempts
 from idunno.features.training.service.output import Printout
 from idunno.features.training.service.records import Records, Training
-from idunno.ipc.control import one_line
 from idunno.scheduler.api.calls import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
 from idunno.wire.calls import Caller
 

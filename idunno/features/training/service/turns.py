@@ -1,4 +1,4 @@
-# idunno/features/training/service/turns.py: which worker may take which training. All nodes work it out
+# Which worker may take which training. All nodes work it out
 # alike, from the roster and the records.
 #
 # Rule 1: a machine runs one training at a time. Nodes with the same host in their address are one

@@ -1,4 +1,4 @@
-# idunno/gateway/access/core/keys.py: who a request is from, by its key; and how often it may come.
+# Who a request is from, by its key; and how often it may come.
 #
 # Rule 1: no text that somebody showed is kept or logged, only its SHA-256.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# idunno/gateway/access/core/tcp_table.py: whose a connection of this machine is, by the kernel's table
+# Whose a connection of this machine is, by the kernel's table
 # (/proc/net/tcp and tcp6).
 #
 # Rule 1: only an open end has a user. The kernel lists one that was closed as root's.

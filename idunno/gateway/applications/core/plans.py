@@ -1,4 +1,4 @@
-# idunno/gateway/applications/core/plans.py: an application as a gateway holds it: whose turn it is
+# An application as a gateway holds it: whose turn it is
 # in each stage, and what its requests came to.
 #
 # Rule 1: weights are kept by counting, not by chance. After any number of requests no variant is

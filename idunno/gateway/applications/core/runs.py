@@ -1,4 +1,4 @@
-# idunno/gateway/applications/core/runs.py: takes a request through the stages of an application.
+# Takes a request through the stages of an application.
 #
 # Rule 1: a stage asks its models as any client does. So batches, other nodes, and second tries are
 #         those of the models.

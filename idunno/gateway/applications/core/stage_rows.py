@@ -1,4 +1,4 @@
-# idunno/gateway/applications/core/stage_rows.py: what an application does with the rows between its stages. An
+# What an application does with the rows between its stages. An
 # answer to a row is its JSON, which is taken apart no further than it must be.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/breaker.py: refuses requests for a model that fails them all, so that nobody
+# Refuses requests for a model that fails them all, so that nobody
 # waits for it, and tries it again now and then.
 #
 # Rule 1: only failures of the model count, in a row and whoever asked. Wrong input does not, nor

@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/cache.py: answers that are kept for those who ask for old ones.
+# Answers that are kept for those who ask for old ones.
 #
 # Rule 1: a request says how old its answer may be. Only such requests are answered from here, and
 #         only their answers are kept.

@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/demand.py: counts what each model computed here and how long its requests
+# Counts what each model computed here and how long its requests
 # waited, for the scheduler, which places models by it.
 from __future__ import annotations
 

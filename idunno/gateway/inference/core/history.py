@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/history.py: the last requests for models at this gateway, and where their time
+# The last requests for models at this gateway, and where their time
 # went.
 #
 # Rule 1: a request costs one tuple. Texts and stages are made when somebody looks.

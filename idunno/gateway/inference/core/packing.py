@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/packing.py: JSON numbers as rows for a model, without its process.
+# JSON numbers as rows for a model, without its process.
 #
 # Rule 1: only what is plainly one row or a list of rows is packed, and it becomes exactly what the
 #         readers of jobs make of it (worker/inputs, worker/tensors). They read everything else,

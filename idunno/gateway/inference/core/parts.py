@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/parts.py: answers a request of many rows in parts, so that others are answered
+# Answers a request of many rows in parts, so that others are answered
 # in between.
 from __future__ import annotations
 

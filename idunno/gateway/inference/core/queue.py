@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/queue.py: what waits for the processes of one version of a model.
+# What waits for the processes of one version of a model.
 #
 # Rule 1: nothing waits for a batch to fill. As soon as a process is idle, it gets what has come by
 #         then, as far as that takes about BATCH_S.

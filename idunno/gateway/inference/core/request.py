@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/request.py: the interface in the middle of the gateway. Routes (http/,
+# The interface in the middle of the gateway. Routes (http/,
 # api/) make a Prediction of each request, and Predictions (predictions.py) has it answered.
 #
 # Rule 1: exactly one of `done` and `failed` is called, once and on the loop, maybe already within

@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/routing.py: which replica of a model answers soonest.
+# Which replica of a model answers soonest.
 #
 # Rule 1: only what this gateway has measured counts. The work of others at a replica shows as a
 #         longer way.

@@ -1,4 +1,4 @@
-# idunno/gateway/inference/core/stats.py: what requests for a model came to, since the gateway began.
+# What requests for a model came to, since the gateway began.
 from __future__ import annotations
 
 from bisect import bisect_left

@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/boat/routes.py: answers as Boat does (docs/from-boat.md).
+# Answers as Boat does (docs/from-boat.md).
 #
 # Rule 1: every prediction is a durable request.
 from __future__ import annotations

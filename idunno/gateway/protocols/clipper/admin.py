@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/clipper/admin.py: answers as Clipper's management frontend does, and has three
+# Answers as Clipper's management frontend does, and has three
 # more routes for the ContainerManager in examples/clipper.
 #
 # Rule 1: all that Clipper keeps is an application. One of Clipper's has the label DEFAULT. A

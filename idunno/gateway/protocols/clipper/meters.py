@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/clipper/meters.py: how often and how quickly queries were answered, in the terms of
+# How often and how quickly queries were answered, in the terms of
 # Clipper's metrics (docs/from-clipper.md).
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/common/bodies.py: the content of a request, for the model's process to read.
+# The content of a request, for the model's process to read.
 #
 # Rule 1: its first bytes say what it is. Names and types are hints for the rest: curl calls all a
 #         form (application/x-www-form-urlencoded) that it is not told otherwise.

@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/common/interface.py: what a module has that answers as another system.
+# What a module has that answers as another system.
 #
 # Rule 1: such a module keeps no state: it turns requests into predictions and calls of the client
 #         (people.py), and answers back.

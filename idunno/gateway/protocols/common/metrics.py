@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/common/metrics.py: the figures of a gateway as Prometheus reads them, in its text
+# The figures of a gateway as Prometheus reads them, in its text
 # format 0.0.4.
 #
 # Rule 1: a label has one of a few values: a model that is deployed, a code of an error. Whoever

@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/common/models.py: what all routes do with models, whatever their form.
+# What all routes do with models, whatever their form.
 from __future__ import annotations
 
 import asyncio

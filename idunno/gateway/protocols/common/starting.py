@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/common/starting.py: what an address answers before its node has caught up
+# What an address answers before its node has caught up
 # (docs/decisions/0021-a-started-node-waits-for-the-cluster.md).
 #
 # Rule 1: only routes that are marked `early` answer: liveness, and what an operator needs to see

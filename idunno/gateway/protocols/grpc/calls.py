@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/grpc/calls.py: each call of the Open Inference Protocol over gRPC as the request
+# Each call of the Open Inference Protocol over gRPC as the request
 # over HTTP that means the same, and its answer back. So both have the same checks, rights and
 # figures.
 from __future__ import annotations

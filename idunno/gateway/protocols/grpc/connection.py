@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/grpc/connection.py: gRPC on one connection of HTTP/2, for calls with one message
+# GRPC on one connection of HTTP/2, for calls with one message
 # each way. To the routes it looks like a connection of HTTP/1.1 (http/connection.py).
 #
 # Rule 1: the limits are those of http/config.py, and all that is kept for a client is counted.

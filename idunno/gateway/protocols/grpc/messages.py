@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/grpc/messages.py: the messages of the Open Inference Protocol over gRPC, as far as
+# The messages of the Open Inference Protocol over gRPC, as far as
 # idunno reads or writes their fields.
 #
 # Why no generated code: it fits one release of protobuf, and takes names in a pool of the whole

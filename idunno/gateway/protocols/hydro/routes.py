@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/hydro/routes.py: answers as Hydro-serving does: manager and gateway of 2017 (/api/v1),
+# Answers as Hydro-serving does: manager and gateway of 2017 (/api/v1),
 # and the gateway of 3.0 (docs/from-hydro-serving.md).
 #
 # Rule 1: pipelines, weighted services, services and endpoints are applications with the label KIND.

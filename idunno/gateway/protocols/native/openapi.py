@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/native/openapi.py: /openapi.json, which says what all routes take and give.
+# /openapi.json, which says what all routes take and give.
 #
 # Rule 1: each route has a summary here (a test compares). Bodies are described as far as they are
 #         the same for all models: GET /models/NAME says what a model takes.

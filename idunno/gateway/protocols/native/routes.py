@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/native/routes.py: idunno's own routes.
+# Idunno's own routes.
 from __future__ import annotations
 
 import re

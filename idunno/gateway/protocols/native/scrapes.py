@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/native/scrapes.py: /metrics, with the node's figures beside the gateway's own.
+# /metrics, with the node's figures beside the gateway's own.
 #
 # Rule 1: a node that does not answer costs the scrape only its part, and `idunno_node_answers`
 #         says so.

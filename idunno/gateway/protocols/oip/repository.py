@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/oip/repository.py: the part of the Open Inference Protocol that loads and unloads
+# The part of the Open Inference Protocol that loads and unloads
 # models.
 from __future__ import annotations
 

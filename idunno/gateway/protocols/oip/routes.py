@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/oip/routes.py: the Open Inference Protocol, version 2, over HTTP.
+# The Open Inference Protocol, version 2, over HTTP.
 #
 # Rule 1: what clients send decides, not what they say of it: some call all bodies octet-stream, and
 #         others name no type. Only Inference-Header-Content-Length tells JSON from tensors.

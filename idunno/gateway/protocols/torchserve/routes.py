@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/torchserve/routes.py: answers as the inference interface of TorchServe does, and lists
+# Answers as the inference interface of TorchServe does, and lists
 # the models as its management interface does (docs/other-servers.md).
 #
 # Rule 1: a version in a path is the one that the model's archive states, however often it was

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/common/application_records.py: an application as clients see it, and as the
+# An application as clients see it, and as the
 # replicated machine keeps it.
 from __future__ import annotations
 

@@ -1,11 +1,14 @@
-# idunno/scheduler/core/common/config.py: the settings for operators, and the limits for what waits in the
+# The settings for operators, and the limits for what waits in the
 # scheduler.
 from __future__ import annotations
+
+from typing import Final
 
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.scheduler.core.placement.holders import SCHEDULER_WORKS
+
+SCHEDULER_WORKS: Final = ("auto", "always", "never")
 
 
 class SchedulerConfig(msgspec.Struct, frozen=True, kw_only=True):

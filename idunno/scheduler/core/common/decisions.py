@@ -1,4 +1,4 @@
-# idunno/scheduler/core/common/decisions.py: the last decisions about every model, job and node, with their
+# The last decisions about every model, job and node, with their
 # reasons.
 #
 # Rule 1: The code that decides also records the reason, in a sentence with the numbers that

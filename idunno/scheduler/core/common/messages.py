@@ -1,4 +1,4 @@
-# idunno/scheduler/core/common/messages.py: calls between workers and the scheduler. api.py has those of
+# Calls between workers and the scheduler. api.py has those of
 # clients.
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import Final
 import msgspec
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.schema.records import Block, ModelFile, Timing
+from idunno.base.latency import Timing
+from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.wire.calls import Empty, Method, Role
 
 

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/common/paging.py: cuts lists that may not fit one answer. The rows have a known
+# Cuts lists that may not fit one answer. The rows have a known
 # order.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/common/presence.py: decides which of membership's verdicts become commands, so that
+# Decides which of membership's verdicts become commands, so that
 # the roster shows the present nodes.
 #
 # Rule 1: The reply rule, the write quorum and the workers follow the presence in the roster. Only

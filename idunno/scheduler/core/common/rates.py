@@ -1,4 +1,4 @@
-# idunno/scheduler/core/common/rates.py: queries per second of each model over the last 10 s, and how far
+# Queries per second of each model over the last 10 s, and how far
 # apart the models are.
 #
 # Rule 1: The rates count what the replicated machine completed, in machine time. So every node can

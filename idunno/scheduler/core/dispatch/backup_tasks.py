@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/backup_tasks.py: slow tasks that a second worker works on, too.
+# Slow tasks that a second worker works on, too.
 #
 # Rule 1: A task gets a second copy if a worker has nothing to do, has the model loaded, and would
 #         have done the task in a third of the time that the first worker has been computing it, as

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/dispatch.py: which worker works on which task: leases, polls, and tasks that
+# Which worker works on which task: leases, polls, and tasks that
 # are given back.
 #
 # Rule 1: Leases are soft state of one leader in one term. Only the ledger says what is done and how

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/fairness.py: whose turn it is, so that each gets queries per second in
+# Whose turn it is, so that each gets queries per second in
 # proportion to its weight.
 #
 # Rule 1: Each key (a model or a client) has a virtual time. Served queries advance it by queries /

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/health.py: which workers fail tasks that others can do, and when they may
+# Which workers fail tasks that others can do, and when they may
 # try again (core).
 #
 # Rule 1: Workers are judged by comparison. A task that failed on one worker only is a strike

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/late_models.py: models that go first although they are ahead of their share.
+# Models that go first although they are ahead of their share.
 #
 # Rule 1: Shares are counted in queries, and a task of a model with cheap queries may be hours ahead
 #         of a model with expensive ones. So no query counts as cheaper than a fiftieth of any

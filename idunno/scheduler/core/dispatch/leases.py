@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/leases.py: what the dispatcher knows of workers and their tasks, what it
+# What the dispatcher knows of workers and their tasks, what it
 # hears, and what it wants to be done.
 from __future__ import annotations
 

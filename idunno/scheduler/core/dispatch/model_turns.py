@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/model_turns.py: of which models a worker is handed tasks, when it has not
+# Of which models a worker is handed tasks, when it has not
 # loaded all that have work.
 #
 # Rule 1: A worker works on what it has loaded, and on what fits beside that. Among these the order

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/poison_rows.py: the queries that failed alone on a worker, until their
+# The queries that failed alone on a worker, until their
 # tasks have a result (worker/tasks/poison_rows.py has the search).
 #
 # Rule 1: this is soft state of one leader. After a change of leader, one more attempt searches for

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/queues.py: the tasks that are ready, in the order in which they are handed
+# The tasks that are ready, in the order in which they are handed
 # out.
 #
 # Rule 1: The order is: models by virtual time, clients of a model by virtual time, jobs of a client

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/recall.py: what a new scheduler learns from the ledger about failing
+# What a new scheduler learns from the ledger about failing
 # workers.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/task_size.py: how many queries make a task.
+# How many queries make a task.
 from __future__ import annotations
 
 from typing import Final, NamedTuple

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/dispatch/verdicts.py: what the end of an attempt says about its workers (health.py),
+# What the end of an attempt says about its workers (health.py),
 # and how people are told of it.
 from __future__ import annotations
 

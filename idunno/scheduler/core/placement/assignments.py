@@ -1,4 +1,4 @@
-# idunno/scheduler/core/placement/assignments.py: which versions of which models each node should hold. A
+# Which versions of which models each node should hold. A
 # change of one model costs a look at its workers, not at all models.
 #
 # Rule 1: A worker is told all its models in one answer, so it never takes a part for the whole.

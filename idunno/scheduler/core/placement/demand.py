@@ -1,4 +1,4 @@
-# idunno/scheduler/core/placement/demand.py: what the gateways have lately told of requests, as placement and
+# What the gateways have lately told of requests, as placement and
 # `rates` need it.
 #
 # Rule 1: A gateway tells once a second, and nothing when nothing was asked.

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/placement/failed_setups.py: workers that could not set a model up, and when each may
+# Workers that could not set a model up, and when each may
 # try again (core).
 #
 # Rule 1: A worker may have lacked memory, disk or processes only for a while. So it may try again

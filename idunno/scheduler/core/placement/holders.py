@@ -1,4 +1,4 @@
-# idunno/scheduler/core/placement/holders.py: decides which workers may load which model. What they
+# Decides which workers may load which model. What they
 # keep loaded is decided in placement.py.
 #
 # Rule 1: All present nodes except the scheduler are eligible. With fewer than FEW_NODES present,
@@ -30,7 +30,6 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord, NodeRec
 FEW_NODES: Final = 5
 """With at least this many nodes the scheduler does no work for models, because four other nodes are
 left for that."""
-SCHEDULER_WORKS: Final = ("auto", "always", "never")
 
 
 def eligible(nodes: Iterable[NodeRecord], scheduler: NodeId, setting: str) -> list[NodeId]:

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/placement/kept_models.py: which worker keeps which version loaded, with how many
+# Which worker keeps which version loaded, with how many
 # processes, as placement.py has decided.
 #
 # Rule 1: This is not in the log. A worker repeats it in each poll, and a scheduler that does not

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/placement/load_costs.py: what it costs to load a model, for the scheduler and for the
+# What it costs to load a model, for the scheduler and for the
 # workers: memory, and the time for which it stays.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# idunno/scheduler/core/placement/placement.py: decides which worker keeps which model loaded, with how many
+# Decides which worker keeps which model loaded, with how many
 # processes, and which model moves to another worker. `place` is a function of state and time alone.
 #
 # Rule 1: A version is kept on as many workers as its minimum says, and on one while it is asked.

@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/oip/core/load_files.py: the files that a client of Triton sends with `load`.
+# The files that a client of Triton sends with `load`.
 from __future__ import annotations
 
 import binascii

@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/oip/core/requests.py: requests of the Open Inference Protocol, version 2, as a model gets
+# Requests of the Open Inference Protocol, version 2, as a model gets
 # them.
 #
 # Rule 1: a body is JSON, and after it the tensors that are sent as they lie in memory. How long the

@@ -1,4 +1,4 @@
-# idunno/gateway/protocols/oip/core/responses.py: a model's outputs as the Open Inference Protocol, version 2,
+# A model's outputs as the Open Inference Protocol, version 2,
 # writes them.
 #
 # Rule 1: a tensor is a list in JSON, or follows the JSON as it lies in memory. The client chooses

@@ -1,0 +1,22 @@
+# Bounds for text that comes from elsewhere, such as the error message of a model.
+from __future__ import annotations
+
+from typing import Final
+
+NOTE_CHARACTERS_MAX: Final = 300
+"""Of a warning about how an input was read. A job stores it in the replicated log."""
+
+
+def one_line(text: str, *, characters_max: int = 500) -> str:
+    """`text` as one printable line of bounded length, for errors that quote a text from elsewhere.
+
+    A long text is cut in the middle: an error says what failed at its beginning, and why at its
+    end.
+    """
+    if len(text) > 8 * characters_max:
+        text = f"{text[: 4 * characters_max]} {text[-4 * characters_max :]}"
+    line = " ".join("".join(c if c.isprintable() else " " for c in text).split())
+    if len(line) <= characters_max:
+        return line
+    tail = characters_max // 2
+    return f"{line[: characters_max - tail - 5].rstrip()} ... {line[-tail:].lstrip()}"
