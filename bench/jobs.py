@@ -35,7 +35,7 @@ from idunno.node.admin.up_and_down import up
 from idunno.node.directory.identity import running_pid
 
 DIGITS = str(Path(__file__).parent.parent / "examples" / "digits" / "digits.onnx")
-TASKS, FIRST_ROWS, LARGE_ROWS, CALL_ROWS, PICTURES = 6_000, 20_000, 1_000_000, 200_000, 2_000
+TASKS, FIRST_ROWS, LARGE_ROWS, CALL_ROWS, IMAGES = 6_000, 20_000, 1_000_000, 200_000, 2_000
 NORMAL = 0.8
 """Of the rate before a death."""
 QUIET_S = 2.5
@@ -172,7 +172,7 @@ def _answer(path: Path, begin: int) -> np.ndarray:
 
 
 def _save_arrays(folder: Path) -> Path:
-    np.save(folder / "pictures.npy", np.random.default_rng(3).integers(0, 256, (PICTURES, *SHAPE), np.uint8))
+    np.save(folder / "pictures.npy", np.random.default_rng(3).integers(0, 256, (IMAGES, *SHAPE), np.uint8))
     return folder / "pictures.npy"
 
 
@@ -181,7 +181,7 @@ def _save_photos(folder: Path) -> Path:
     for file in files:
         Image.fromarray(rng.integers(0, 256, (75, 100, 3), np.uint8)).resize((500, 375)).save(file, "JPEG")
     with zipfile.ZipFile(folder / "photos.zip", "w") as archive:
-        for at in range(PICTURES):
+        for at in range(IMAGES):
             archive.writestr(f"{at}.jpg", files[at % len(files)].getvalue())
     return folder / "photos.zip"
 
@@ -195,16 +195,14 @@ def _beside_a_pool(port: int, save: Callable[[Path], Path]) -> None:
         with multiprocessing.get_context("spawn").Pool(2, _open_session, (model,)) as pool:
             pool.starmap(_answer, [(path, 0)] * 4, chunksize=1)
             began = time.monotonic()
-            pool.starmap(_answer, [(path, at) for at in range(0, PICTURES, 16)], chunksize=1)
+            pool.starmap(_answer, [(path, at) for at in range(0, IMAGES, 16)], chunksize=1)
             pool_s = time.monotonic() - began
         for which, size in (("the workers fetch it", 0), ("they have it", 0), ("tasks of 100", 100)):
             began = time.monotonic()
             info = cluster.infer("net", f"sdfs:{path.name}", batch_size=size).wait()
             job_s = time.monotonic() - began
-            assert (info.done, info.errors) == (PICTURES, 0)
-            print(
-                f"{path.name}, {which}: {PICTURES / job_s:.0f}/s, a pool {PICTURES / pool_s:.0f}/s: {pool_s / job_s:.2f}"
-            )
+            assert (info.done, info.errors) == (IMAGES, 0)
+            print(f"{path.name}, {which}: {IMAGES / job_s:.0f}/s, a pool {IMAGES / pool_s:.0f}/s: {pool_s / job_s:.2f}")
 
 
 def arrays(port: int) -> None:

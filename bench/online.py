@@ -151,7 +151,7 @@ def _raw_per_s(model: Path, rows: int, seconds: int) -> float:
     return done / (time.perf_counter() - began)
 
 
-def pictures(options: argparse.Namespace) -> None:
+def images(options: argparse.Namespace) -> None:
     tensor = np.random.default_rng(0).standard_normal(SHAPE, np.float32).tobytes()
     described = {"name": "x", "shape": [1, *SHAPE], "datatype": "FP32", "parameters": {"binary_data_size": len(tensor)}}
     head = json.dumps({"inputs": [described], "parameters": {"binary_data_output": True}}).encode()
@@ -169,7 +169,7 @@ def pictures(options: argparse.Namespace) -> None:
         print(f"{ours:.0f} pictures/s, onnxruntime alone {raw:.0f}: {statistics.median(a / b for a, b in rounds):.2f}")
 
 
-ROWS = {row.__name__: row for row in (digits, elsewhere, job, large, heartbeats, pictures)}
+ROWS = {row.__name__: row for row in (digits, elsewhere, job, large, heartbeats, images)}
 
 
 def main() -> None:

@@ -26,11 +26,11 @@ PARTS = 10
 CONNECTIONS = 32
 SLOW = 100
 """Senders in each part that stop in the middle, and are waited for."""
-WATCHED = {"gateway": "gateway.process", "reader": "gateway.reader_process", "model": "idunno.worker"}
+WATCHED = {"gateway": "gateway.process", "reader": "gateway.reader_process", "model": "idunno.runner"}
 BOMB = gzip.compress(bytes(65 << 20))
 with io.BytesIO() as file:
     Image.frombytes("L", (8, 8), random.Random(0).randbytes(64)).save(file, "PNG")
-    PICTURE = file.getvalue()
+    IMAGE = file.getvalue()
 
 
 def post(path: str, body: bytes, *headers: str, size: int | None = None) -> bytes:
@@ -54,7 +54,7 @@ SORTS: dict[str, Callable[[random.Random], bytes]] = {
     "another model": lambda rng: post(f"/models/m{rng.getrandbits(40)}", BODY),
     "nested lists": lambda rng: post(rng.choice((PATH, PLAIN)), b"[" * rng.randrange(100, 5000)),
     "cut JSON": lambda rng: post(PATH, cut(BODY, rng)),
-    "cut picture": lambda rng: post(PLAIN, cut(PICTURE, rng)),
+    "cut picture": lambda rng: post(PLAIN, cut(IMAGE, rng)),
     "cut gzip": lambda rng: post(PATH, cut(gzip.compress(BODY), rng), "content-encoding: gzip"),
     "cut tensor": lambda rng: post(PATH, BODY, f"inference-header-content-length: {rng.randrange(1000, 10**9)}"),
     "wrong chunk": lambda rng: chunked(b"zz\r\n" + rng.randbytes(20)),

@@ -95,9 +95,9 @@ def main() -> None:
         deploy()
         print("| what happens | requests | failed | p99, ms | longest, ms | answers |", flush=True)
         failed = measure(cluster, "a version rolls", deploy)
-        children = cluster.processes(worker(), "idunno.worker")
+        children = cluster.processes(worker(), "idunno.runner")
         failed += measure(cluster, "the model's process is killed", lambda: send(children, signal.SIGKILL))
-        children = cluster.processes(worker(), "idunno.worker")
+        children = cluster.processes(worker(), "idunno.runner")
         try:
             failed += measure(cluster, "the model's process hangs", lambda: send(children, signal.SIGSTOP), after_s=4)
         finally:

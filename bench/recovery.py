@@ -17,8 +17,8 @@ import msgspec
 
 from idunno.base.ids import BlockId
 from idunno.coordinator import backup_file as b
-from idunno.coordinator.state_machine.machine import Machine
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, Block, VersionRecord
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, Block, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.namespace_state import FileState, NamespaceState
 from idunno.coordinator.state_machine.state.roster import Roster, RosterState
@@ -26,15 +26,15 @@ from idunno.node.admin.restore import read_backup, restore
 from idunno.node.directory.config import NodeConfig
 
 
-def machine_of(files: int) -> Machine:
+def machine_of(files: int) -> ClusterStateMachine:
     def state(n: int) -> FileState:
         block = Block(BlockId(f"{n:064x}"), 8_000_000)
         return FileState(
             f"data/{n // 1000:05}/{n:09}", 1, (VersionRecord(1, 8_000_000, (block,), 1, "alice", f"{n:032x}"),)
         )
 
-    machine = Machine()
-    machine.roster = Roster(RosterState("c" * 32, bytes(32), MACHINE_VERSION))
+    machine = ClusterStateMachine()
+    machine.roster = Roster(RosterState("c" * 32, bytes(32), STATE_MACHINE_VERSION))
     machine.namespace = Namespace(NamespaceState(files=tuple(state(n) for n in range(files))))
     machine.references = machine.recount()
     return machine

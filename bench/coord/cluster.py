@@ -21,7 +21,7 @@ from types import TracebackType
 from typing import Any, Final
 
 from idunno.client.connection.dial import dialer
-from idunno.client.connection.locate import Place, TcpDoor, login_directory
+from idunno.client.connection.locate import Place, TcpEndpoint, login_directory
 from idunno.client.connection.session import Session
 from idunno.node.directory.identity import running_pid
 
@@ -126,15 +126,15 @@ class Nodes:
 
     def session(self, *names: str) -> Session:
         """A client's session over TLS with the first of these nodes that lives."""
-        doors = tuple(TcpDoor("127.0.0.1", self.port + int(name[1:]) - 1, name) for name in names)
-        place = Place(str(self.directory), doors, "the benchmark's cluster", self._login())
+        endpoints = tuple(TcpEndpoint("127.0.0.1", self.port + int(name[1:]) - 1, name) for name in names)
+        place = Place(str(self.directory), endpoints, "the benchmark's cluster", self._login())
         return Session(place, dialer(place), _First())
 
     def local_session(self, name: str) -> Session:
         """The same without TLS, by the node's Unix socket: what TLS costs is the difference."""
-        from idunno.client.connection.locate import SocketDoor
+        from idunno.client.connection.locate import SocketEndpoint
 
-        place = Place(str(self.directory), (SocketDoor(self.directory / name / "node.sock", name),), "")
+        place = Place(str(self.directory), (SocketEndpoint(self.directory / name / "node.sock", name),), "")
         return Session(place, dialer(place), _First())
 
     def _login(self) -> Path:

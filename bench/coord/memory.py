@@ -16,8 +16,8 @@ from typing import Final
 
 from bench.coord.cluster import memory_mb
 from idunno.base.ids import BlockId
-from idunno.coordinator.state_machine.machine import Machine
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, Block
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, Block
 from idunno.coordinator.state_machine.snapshot import Reader
 from idunno.coordinator.state_machine.state.roster import Roster, RosterState
 
@@ -48,8 +48,8 @@ def _child(*words: str) -> dict[str, float]:
 
 
 def _make(path: str, files: int) -> dict[str, float]:
-    machine = Machine()
-    machine.roster = Roster(RosterState(machine_version=MACHINE_VERSION))
+    machine = ClusterStateMachine()
+    machine.roster = Roster(RosterState(machine_version=STATE_MACHINE_VERSION))
     for number in range(files):
         blocks = (Block(BlockId(os.urandom(32).hex()), 4_194_304),)
         machine.namespace.add(
@@ -83,7 +83,7 @@ def _restore(path: str) -> dict[str, float]:
     with open(path, "rb") as file:
         while piece := file.read(PIECE_BYTES):
             reader.feed(piece)
-    machine = Machine.restored(reader)
+    machine = ClusterStateMachine.restored(reader)
     seconds, used_s = time.perf_counter() - begun, time.process_time()
     del reader
     assert machine.namespace.files > 0

@@ -47,7 +47,7 @@ class Cluster(Jobs, Trainings, Declarations, Predictions, Operations, Backups, D
         if self._closed:
             return "<Cluster closed>"
         members = sum(self._nodes.values()) - self._nodes.get("left", 0)
-        nodes = members or len(self.session.place.doors)
+        nodes = members or len(self.session.place.endpoints)
         text = f"<Cluster {nodes} node{'s' if nodes != 1 else ''}"
         if members > (active := self._nodes.get("active", 0)):
             text += f", {active} active"

@@ -39,22 +39,22 @@ from idunno.client.serving.failures import Failure, FinishedJob
 from idunno.client.serving.jobs import HasId
 from idunno.client.serving.jobs import Job as AsyncJob
 from idunno.client.serving.predictions import Prediction
-from idunno.client.serving.signatures import ModelContract
+from idunno.client.serving.signatures import ModelSignature
 from idunno.client.sync import Cluster, Job, connect
 from idunno.coordinator.api import (
     Attention,
-    ClockAnswer,
+    ClockResponse,
     GoneNode,
     Member,
     MemberEvent,
-    NewHttpKeyAnswer,
-    NewTokenAnswer,
+    NewHttpKeyResponse,
+    NewTokenResponse,
     NodeClock,
     NodePause,
-    StatusAnswer,
+    StatusResponse,
     TokenRow,
-    UpgradeAnswer,
     UpgradeNode,
+    UpgradeResponse,
     UserRow,
 )
 from idunno.features.dashboard.api import DashboardLink
@@ -63,7 +63,7 @@ from idunno.features.drift.api import ColumnDifference, ColumnProfile, Quality, 
 from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
 from idunno.grep.messages import CopyUsed, Line
-from idunno.models.signature import PictureRule, Port
+from idunno.models.signature import ImagePreprocessing, TensorSpec
 from idunno.scheduler.api.applications import (
     Application,
     ApplicationFigures,
@@ -87,23 +87,41 @@ from idunno.scheduler.api.calls import (
 )
 from idunno.sdfs.core.api import (
     BlockCopies,
-    DeleteAnswer,
-    EmptyTrashAnswer,
+    DeleteResponse,
+    EmptyTrashResponse,
     FileInfo,
     ListRow,
-    PutAnswer,
-    RepairAnswer,
-    RestoreAnswer,
+    PutResponse,
+    RepairResponse,
+    RestoreResponse,
     RetainRow,
-    ScrubAnswer,
-    StoreAnswer,
+    ScrubResponse,
     StoreNode,
+    StoreResponse,
     StoreRow,
     TrashRow,
     VersionRow,
-    WhereAnswer,
     WhereBlock,
+    WhereResponse,
 )
+
+# Names of earlier releases.
+ClockAnswer = ClockResponse
+DeleteAnswer = DeleteResponse
+EmptyTrashAnswer = EmptyTrashResponse
+ModelContract = ModelSignature
+NewHttpKeyAnswer = NewHttpKeyResponse
+NewTokenAnswer = NewTokenResponse
+PictureRule = ImagePreprocessing
+Port = TensorSpec
+PutAnswer = PutResponse
+RepairAnswer = RepairResponse
+RestoreAnswer = RestoreResponse
+ScrubAnswer = ScrubResponse
+StatusAnswer = StatusResponse
+StoreAnswer = StoreResponse
+UpgradeAnswer = UpgradeResponse
+WhereAnswer = WhereResponse
 
 __all__ = [
     "Application",
@@ -115,6 +133,7 @@ __all__ = [
     "Cancelled",
     "Change",
     "ClockAnswer",
+    "ClockResponse",
     "Cluster",
     "ColumnDifference",
     "ColumnProfile",
@@ -127,9 +146,11 @@ __all__ = [
     "Decision",
     "DecodeError",
     "DeleteAnswer",
+    "DeleteResponse",
     "DiskFailed",
     "DumpMade",
     "EmptyTrashAnswer",
+    "EmptyTrashResponse",
     "Exhausted",
     "Explanation",
     "Failure",
@@ -143,6 +164,7 @@ __all__ = [
     "GoneNode",
     "HasId",
     "IdunnoError",
+    "ImagePreprocessing",
     "Incompatible",
     "InternalError",
     "InvalidArgument",
@@ -158,9 +180,12 @@ __all__ = [
     "ModelInfo",
     "ModelRate",
     "ModelSettings",
+    "ModelSignature",
     "ModelWorker",
     "NewHttpKeyAnswer",
+    "NewHttpKeyResponse",
     "NewTokenAnswer",
+    "NewTokenResponse",
     "NoQuorum",
     "NodeClock",
     "NodePause",
@@ -172,21 +197,28 @@ __all__ = [
     "Port",
     "Prediction",
     "PutAnswer",
+    "PutResponse",
     "Quality",
     "QualityDay",
     "Rates",
     "RepairAnswer",
+    "RepairResponse",
     "RestoreAnswer",
+    "RestoreResponse",
     "RetainRow",
     "ScrubAnswer",
+    "ScrubResponse",
     "Snapshot",
     "Span",
     "Stage",
     "StatusAnswer",
+    "StatusResponse",
     "StoreAnswer",
     "StoreNode",
+    "StoreResponse",
     "StoreRow",
     "TaskCounts",
+    "TensorSpec",
     "Times",
     "TokenRow",
     "TooLarge",
@@ -198,12 +230,14 @@ __all__ = [
     "Unconfirmed",
     "UpgradeAnswer",
     "UpgradeNode",
+    "UpgradeResponse",
     "UserRow",
     "Variant",
     "VariantFigures",
     "VersionRow",
     "WhereAnswer",
     "WhereBlock",
+    "WhereResponse",
     "WorkerRow",
     "connect",
     "connect_async",

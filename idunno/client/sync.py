@@ -164,7 +164,7 @@ class Cluster(_Mirror[api.Cluster]):
     undeploy = _waits(api.Cluster.undeploy)
     models = _waits(api.Cluster.models)
     model = _waits(api.Cluster.model)
-    contract = _waits(api.Cluster.contract)
+    signature = contract = _waits(api.Cluster.signature)
     quality = _waits(api.Cluster.quality)
     predict = _waits(api.Cluster.predict)
     batch_size = _waits(api.Cluster.batch_size)

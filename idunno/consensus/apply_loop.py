@@ -21,7 +21,7 @@ from idunno.base.ids import Index
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.participation import Health
 from idunno.consensus.storage.log import Log
-from idunno.consensus.wakeup import Bell
+from idunno.consensus.wakeup import Wakeup
 
 APPLY_BYTES_MAX: Final = 1024 * 1024
 APPLY_ENTRIES_MAX: Final = 1024
@@ -55,7 +55,7 @@ class Applying:
         self._core, self._log, self._health = core, log, health
         self._slice_s, self._wait_s = slice_s, wait_s
         self._done, self._settled, self._room = done, settled, room
-        self._due = Bell()
+        self._due = Wakeup()
         self._later: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._now_s = self._loop.time

@@ -21,7 +21,7 @@ from idunno.consensus.core.messages import RaftMessage
 from idunno.consensus.core.terms import Terms
 from idunno.consensus.participation import Health
 from idunno.consensus.storage.log import Log
-from idunno.consensus.wakeup import Bell
+from idunno.consensus.wakeup import Wakeup
 
 log = logging.getLogger("idunno.consensus")
 
@@ -49,7 +49,7 @@ class Durability:
         self._log, self._terms, self._health = log, terms, health
         self._send, self._step = send, step
         self._persists: list[Persist] = []
-        self._due = Bell()
+        self._due = Wakeup()
         self._forget_up_to = Index(0)
         self._ending = False
         # Since when the disk has been asked for something, in loop time:

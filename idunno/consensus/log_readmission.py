@@ -29,7 +29,7 @@ from idunno.base.disk import Disk
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, NotFound, NotLeader
 from idunno.base.ids import NodeId, Term
 from idunno.consensus.core.log_claims import Run, Witness, sealed, unsealed
-from idunno.consensus.core.messages import READMIT, Readmit, ReadmitAnswer
+from idunno.consensus.core.messages import READMIT, Readmit, ReadmitResponse
 from idunno.consensus.driver import RaftDriver
 from idunno.wire.calls import Call, Lane, Peers, Switchboard
 
@@ -146,10 +146,10 @@ class Readmission:
             f"{max(driver.commit, driver.durable[1])} entries that it knows of"
         )
 
-    async def _ask(self, voters: Collection[NodeId]) -> ReadmitAnswer:
+    async def _ask(self, voters: Collection[NodeId]) -> ReadmitResponse:
         others = [self._driver.leader] if self._driver.leader is not None else sorted(set(voters) - {self._me})
         if not others:
-            return ReadmitAnswer(why="no other node votes, so nobody can confirm what its log lacks")
+            return ReadmitResponse(why="no other node votes, so nobody can confirm what its log lacks")
         self._turn += 1
         node = others[self._turn % len(others)]
         assert node is not None
@@ -157,14 +157,14 @@ class Readmission:
             return await self._peers.to(node, Lane.CONSENSUS).call(READMIT, Readmit(self._run), timeout_s=ANSWER_S)
         except IdunnoError as error:
             if self._driver.leader is None:
-                return ReadmitAnswer(
+                return ReadmitResponse(
                     why="it waits for a leader, elected by a majority of the voters without it; "
                     "if there can be none (see `idunno status` on the others), stop all nodes "
                     "and run `idunno recover` with all their directories"
                 )
-            return ReadmitAnswer(why=f"the leader, {self._name(node)}, does not help yet ({error})")
+            return ReadmitResponse(why=f"the leader, {self._name(node)}, does not help yet ({error})")
 
-    async def _copied(self, answer: ReadmitAnswer) -> bool:
+    async def _copied(self, answer: ReadmitResponse) -> bool:
         """Wait until the log has that entry. Return False to ask again: the leader has changed, so
         the entry may be cut away here, or no entries arrive."""
         loop, leader = asyncio.get_running_loop(), self._driver.leader
@@ -196,7 +196,7 @@ class Readmission:
 
     # -- the leader --------------------------------------------------------------------------------
 
-    async def _readmit(self, call: Call[Readmit]) -> ReadmitAnswer:
+    async def _readmit(self, call: Call[Readmit]) -> ReadmitResponse:
         sender, run = call.peer.node, Run.of(call.request.run)
         if sender is None:
             raise Conflict("only nodes may ask for this")
@@ -210,10 +210,10 @@ class Readmission:
                     f"boot {newest} of it answered the leader, {self._name(self._me)}, within "
                     f"{seen.silent_ms / 1000:.1f} s: another process of this node may be running"
                 )
-                return ReadmitAnswer(why=why, alive=True)
+                return ReadmitResponse(why=why, alive=True)
             if run.boot <= newest:
-                return ReadmitAnswer(why=f"others have seen boot {newest} of it", boot=newest)
+                return ReadmitResponse(why=f"others have seen boot {newest} of it", boot=newest)
             self._witness.believe(sender, run)
             log.warning("a node has returned with an outdated log", extra={"node_id": sender, "boot": run.boot})
         term, index = await self._driver.mark_end(ANSWER_S)
-        return ReadmitAnswer(term, index)
+        return ReadmitResponse(term, index)

@@ -31,7 +31,7 @@ from idunno.consensus.core.messages import (
     RAFT,
     WHO,
     Hello,
-    HelloAnswer,
+    HelloResponse,
     Marks,
     RaftEnvelope,
     RaftMessage,
@@ -289,7 +289,7 @@ class Vouching:
             self._peers.to(sender, Lane.CONSENSUS).notify(WHO, Empty())
         return False
 
-    async def _hello(self, call: Call[Hello]) -> HelloAnswer:
+    async def _hello(self, call: Call[Hello]) -> HelloResponse:
         sender, hello = call.peer.node, call.request
         if sender is None:
             raise Conflict("only nodes may say hello")
@@ -304,10 +304,10 @@ class Vouching:
             # The old log may also be that of a copy of the node. Then the node's own next message
             # counts again.
             self._driver.doubt(sender)
-            return HelloAnswer(why, term=self.witness.mark(sender).term)
+            return HelloResponse(why, term=self.witness.mark(sender).term)
         if self.readmission.why:
             raise Unavailable("this node's own log is outdated, so it cannot confirm another one")
-        return HelloAnswer(why, sorted(self._driver.voters), self._driver.voters_index)
+        return HelloResponse(why, sorted(self._driver.voters), self._driver.voters_index)
 
     async def _marks(self, call: Call[Marks]) -> Empty:
         sender, told = call.peer.node, call.request

@@ -31,7 +31,7 @@ from idunno.base.errors import Corrupt, DiskFailed, IdunnoError, NotFound, Unava
 from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.core.config import RaftConfig
 from idunno.consensus.core.events import Installed, TakeInstall
-from idunno.consensus.core.messages import INSTALL_BYTES_MAX, Install, InstallAnswer, RaftMessage
+from idunno.consensus.core.messages import INSTALL_BYTES_MAX, Install, InstallResponse, RaftMessage
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.storage import snapshot_file as files
 from idunno.consensus.storage.disk_reserve import Reserve
@@ -188,7 +188,7 @@ class Snapshots:
         tail_bytes = config.keep_bytes + 2 * config.segment_bytes
         self._log_bytes = min(log.size_bytes, tail_bytes) if self.index else 0
         self._sending: dict[NodeId, asyncio.Event] = {}  # set when the follower answered
-        self._answers: dict[NodeId, InstallAnswer] = {}
+        self._answers: dict[NodeId, InstallResponse] = {}
         self._silent: set[NodeId] = set()  # receivers that did not answer AWAY_RESENDS resends
         self._inbox: deque[TakeInstall] = deque(maxlen=INBOX_MAX)
         self._receiving = False
@@ -346,7 +346,7 @@ class Snapshots:
             self._sending[to] = asyncio.Event()
             self._spawn(self._send_to(to, term), f"raft snapshot for {to}")
 
-    def answered(self, sender: NodeId, answer: InstallAnswer) -> None:
+    def answered(self, sender: NodeId, answer: InstallResponse) -> None:
         if sender in self._sending:
             self._answers[sender] = answer
             self._silent.discard(sender)
@@ -479,7 +479,7 @@ class Snapshots:
         await file.allocate(order.message.size)
 
     def _answer(self, order: TakeInstall, offset: int) -> None:
-        self._send(order.sender, InstallAnswer(order.message.term, order.message.index, offset))
+        self._send(order.sender, InstallResponse(order.message.term, order.message.index, offset))
 
     async def _drop_part(self) -> None:
         part, self._part = self._part, None

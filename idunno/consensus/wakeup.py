@@ -4,7 +4,7 @@ from __future__ import annotations
 import asyncio
 
 
-class Bell:
+class Wakeup:
     """For one task, which waits until it is rung. asyncio.Event serves any number of tasks, and
     makes twice as many calls for it. An append rings twice on each node."""
 

@@ -23,7 +23,7 @@ class Hello(msgspec.Struct, frozen=True):
     certificate: bytes = b""
 
 
-class HelloAnswer(msgspec.Struct, frozen=True):
+class HelloResponse(msgspec.Struct, frozen=True):
     cluster: str
     ca_pem: bytes
     version: str
@@ -61,7 +61,7 @@ class Enroll(msgspec.Struct, frozen=True):
     software: str = ""
 
 
-class EnrollAnswer(msgspec.Struct, frozen=True):
+class EnrollResponse(msgspec.Struct, frozen=True):
     cluster: str
     certificate_pem: bytes
     role: str
@@ -78,8 +78,8 @@ class MemberAddress(msgspec.Struct, frozen=True):
     voter: bool = False
 
 
-HELLO: Final = Method("join.hello", Hello, HelloAnswer, Role.ANYONE)
-ENROLL: Final = Method("join.enroll", Enroll, EnrollAnswer, Role.ANYONE)
+HELLO: Final = Method("join.hello", Hello, HelloResponse, Role.ANYONE)
+ENROLL: Final = Method("join.enroll", Enroll, EnrollResponse, Role.ANYONE)
 
 # -- voting and leaving ----------------------------------------------------------------------------
 
@@ -159,7 +159,7 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     http: str = ""  # HOST:PORT where it answers over HTTP; "": nowhere
 
 
-class MembersAnswer(msgspec.Struct, frozen=True):
+class MembersResponse(msgspec.Struct, frozen=True):
     members: list[Member]
 
 
@@ -199,7 +199,7 @@ class Attention(msgspec.Struct, AsDataclass, frozen=True):
     since: float = 0.0  # seconds since 1970; 0: not known
 
 
-class StatusAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     healthy: bool
     why: str  # what is wrong, "" when healthy
     cluster: str
@@ -256,7 +256,7 @@ class Upgrade(msgspec.Struct, frozen=True):
     request: str = ""
 
 
-class UpgradeAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class UpgradeResponse(msgspec.Struct, AsDataclass, frozen=True):
     version: int  # the cluster's machine version, as it is now
     next: int  # the newest version that any node knows
     ready: bool  # all nodes know the newest version
@@ -271,7 +271,7 @@ class NodeClock(msgspec.Struct, AsDataclass, frozen=True):
     problem: str
 
 
-class ClockAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class ClockResponse(msgspec.Struct, AsDataclass, frozen=True):
     time: str  # the time that is stamped now
     clocks: str  # the time on which the nodes' clocks agree; "" when they do not agree
     ahead_s: float  # how far the cluster's time is ahead of the clocks
@@ -286,13 +286,13 @@ class SetClock(msgspec.Struct, frozen=True):
     request: str = ""
 
 
-CLOCK: Final = Method("cluster.clock", Empty, ClockAnswer, Role.READER)
-SET_CLOCK: Final = Method("cluster.set-clock", SetClock, ClockAnswer, Role.ADMIN, known_by="request")
-UPGRADE_CHECK: Final = Method("cluster.upgrade-check", Upgrade, UpgradeAnswer, Role.READER)
-UPGRADE: Final = Method("cluster.upgrade", Upgrade, UpgradeAnswer, Role.ADMIN, known_by="request")
-MEMBERS: Final = Method("cluster.members", Members, MembersAnswer, Role.READER)
+CLOCK: Final = Method("cluster.clock", Empty, ClockResponse, Role.READER)
+SET_CLOCK: Final = Method("cluster.set-clock", SetClock, ClockResponse, Role.ADMIN, known_by="request")
+UPGRADE_CHECK: Final = Method("cluster.upgrade-check", Upgrade, UpgradeResponse, Role.READER)
+UPGRADE: Final = Method("cluster.upgrade", Upgrade, UpgradeResponse, Role.ADMIN, known_by="request")
+MEMBERS: Final = Method("cluster.members", Members, MembersResponse, Role.READER)
 MEMBER_EVENTS: Final = Method("cluster.member-events", Empty, MemberEvents, Role.READER)
-STATUS: Final = Method("cluster.status", Status, StatusAnswer, Role.READER)
+STATUS: Final = Method("cluster.status", Status, StatusResponse, Role.READER)
 
 # -- backups ---------------------------------------------------------------------------------------
 
@@ -360,14 +360,14 @@ class NewHttpKey(msgspec.Struct, frozen=True):
     requests_per_s: int = REQUESTS_PER_S  # that each node answers; 0: no limit
 
 
-class NewTokenAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class NewTokenResponse(msgspec.Struct, AsDataclass, frozen=True):
     id: str
     token: str  # shown once; only its hash is stored
     role: str
     expires: str
 
 
-class NewHttpKeyAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class NewHttpKeyResponse(msgspec.Struct, AsDataclass, frozen=True):
     id: str
     token: str  # the key's text, shown once; only its hash is stored
     user: str
@@ -403,8 +403,8 @@ class UserRows(msgspec.Struct, frozen=True):
     users: list[UserRow]
 
 
-TOKEN_NEW: Final = Method("token.new", NewToken, NewTokenAnswer, Role.ADMIN, known_by="request")
-HTTP_KEY_NEW: Final = Method("token.new-http", NewHttpKey, NewHttpKeyAnswer, Role.ADMIN, known_by="request")
+TOKEN_NEW: Final = Method("token.new", NewToken, NewTokenResponse, Role.ADMIN, known_by="request")
+HTTP_KEY_NEW: Final = Method("token.new-http", NewHttpKey, NewHttpKeyResponse, Role.ADMIN, known_by="request")
 TOKEN_LIST: Final = Method("token.ls", Empty, TokenRows, Role.ADMIN)
 TOKEN_REVOKE: Final = Method("token.revoke", ById, Empty, Role.ADMIN, known_by="request")
 USERS: Final = Method("users.ls", Empty, UserRows, Role.ADMIN)

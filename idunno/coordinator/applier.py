@@ -13,7 +13,7 @@ from typing import TypeAlias, get_args
 
 from idunno.base.errors import Incompatible
 from idunno.base.ids import Index
-from idunno.coordinator.state_machine.machine import Applied, Machine
+from idunno.coordinator.state_machine.machine import Applied, ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import (
     ApplicationChanged,
     Effect,
@@ -30,7 +30,7 @@ Follower: TypeAlias = Callable[[Index, Effect], None]
 class Applier:
     """The `apply` function of the driver: Applier(machine)(index, payload)."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: ClusterStateMachine) -> None:
         self.machine = machine
         self._followers: dict[type[Effect], list[Follower]] = {kind: [] for kind in get_args(Effect)}
         self.refused = ""
@@ -52,7 +52,7 @@ class Applier:
         self._tell(index, applied.effects)
         return applied
 
-    def replace(self, machine: Machine) -> Machine:
+    def replace(self, machine: ClusterStateMachine) -> ClusterStateMachine:
         """The machine of a snapshot takes the place of this one. Followers look again at everything
         that they follow. Returns the old machine."""
         models = {model.model: None for model in [*self.machine.registry.models(), *machine.registry.models()]}

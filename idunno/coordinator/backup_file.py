@@ -28,7 +28,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from idunno.base.errors import Corrupt, Incompatible, InvalidArgument, Unauthenticated
 from idunno.base.ids import BlockId
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, TokenRecord, UserRecord
 from idunno.coordinator.state_machine.state.roster import Roster, RosterState
 
@@ -84,14 +84,14 @@ class _Sealed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 _SMALLS: Final = msgspec.msgpack.Decoder(list[Small])
 
 
-def without_secrets(machine: Machine) -> Machine:
+def without_secrets(machine: ClusterStateMachine) -> ClusterStateMachine:
     """The same machine without the cluster's key, users and tokens. It shares all other parts with
     the original, so use it only for a capture."""
     state = machine.roster.state()
     return _with_roster(machine, RosterState(state.cluster, b"", state.machine_version, state.nodes))
 
 
-def for_a_report(machine: Machine) -> Machine:
+def for_a_report(machine: ClusterStateMachine) -> ClusterStateMachine:
     """The same machine without usable secrets: zeros replace the cluster's key and the hashes of
     the tokens."""
     state = machine.roster.state()
@@ -99,8 +99,8 @@ def for_a_report(machine: Machine) -> Machine:
     return _with_roster(machine, msgspec.structs.replace(state, cluster_key=bytes(32), tokens=tokens))
 
 
-def _with_roster(machine: Machine, state: RosterState) -> Machine:
-    other = Machine()
+def _with_roster(machine: ClusterStateMachine, state: RosterState) -> ClusterStateMachine:
+    other = ClusterStateMachine()
     vars(other).update(vars(machine))
     other.roster = Roster(state)
     return other

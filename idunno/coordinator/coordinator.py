@@ -33,13 +33,13 @@ from idunno.base.errors import (
     Unconfirmed,
 )
 from idunno.base.ids import Index, NodeId, Term
-from idunno.coordinator.messages import PROPOSE, READ_INDEX, Propose, Proposed, ReadIndex, ReadIndexAnswer
+from idunno.coordinator.messages import PROPOSE, READ_INDEX, Propose, Proposed, ReadIndex, ReadIndexResponse
 from idunno.coordinator.ports import passed_on
 from idunno.coordinator.read_rounds import PASSES, ROUND_S, ReadRounds
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.alias_owners import check_aliases
 from idunno.coordinator.state_machine.length_limits import check_lengths
-from idunno.coordinator.state_machine.machine import Applied, Machine
+from idunno.coordinator.state_machine.machine import Applied, ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.results import convert
 from idunno.wire.attempts import Attempts
@@ -96,7 +96,7 @@ class Coordinator:
     def __init__(
         self,
         driver: Driver,
-        machine: Machine,
+        machine: ClusterStateMachine,
         peers: Peers,
         me: NodeId,
         now_ms: Callable[[], int],
@@ -178,7 +178,7 @@ class Coordinator:
 
     # -- reading -----------------------------------------------------------------------------------
 
-    async def read(self, timeout_s: float) -> Machine:
+    async def read(self, timeout_s: float) -> ClusterStateMachine:
         """This node's machine, in a state that holds everything acknowledged anywhere before this
         call.
 
@@ -205,10 +205,10 @@ class Coordinator:
         finally:
             self._reads_alone = False
 
-    async def read_index_here(self, timeout_s: float) -> ReadIndexAnswer:
+    async def read_index_here(self, timeout_s: float) -> ReadIndexResponse:
         """The leader's part of a read: one round of heartbeats. Raises NotLeader, NoQuorum,
         DeadlineExceeded."""
-        return ReadIndexAnswer(await self.driver.read_index(timeout_s), self.driver.term)
+        return ReadIndexResponse(await self.driver.read_index(timeout_s), self.driver.term)
 
     async def _read_index(self, timeout_s: float) -> Index:
         answer = await self.ask_leader(READ_INDEX, ReadIndex(), self.read_index_here, timeout_s=timeout_s, again=True)

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from idunno.base.errors import Conflict, InvalidArgument, NotReady, Unauthenticated
 from idunno.base.ids import NodeId, check_label
-from idunno.coordinator.api import Enroll, EnrollAnswer
+from idunno.coordinator.api import Enroll, EnrollResponse
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.commands import AddNode, AddUser
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
@@ -34,7 +34,7 @@ class Enrolment:
         self._coordinator, self._ca_pem, self._ca_key_pem = coordinator, ca_pem, ca_key_pem
         self._ca_fingerprint = certificates.fingerprint(ca_pem)
 
-    async def enroll(self, request: Enroll, timeout_s: float) -> EnrollAnswer:
+    async def enroll(self, request: Enroll, timeout_s: float) -> EnrollResponse:
         """Raises Unauthenticated, InvalidArgument, Conflict (a name or id is in use), NotReady, and
         what proposing raises."""
         token = await self.check_token(request.token, timeout_s)
@@ -66,7 +66,7 @@ class Enrolment:
 
     async def _node(
         self, request: Enroll, node: NodeId, key: bytes, token: TokenRecord, timeout_s: float
-    ) -> EnrollAnswer:
+    ) -> EnrollResponse:
         record = self._coordinator.machine.roster.find(node)
         if record is None or record.key != key:
             certificate = self._sign(request.csr_pem, node, Role.NODE)
@@ -88,7 +88,7 @@ class Enrolment:
             record.certificate, Role.NODE.value, record.name, self._coordinator.machine.roster.cluster_key
         )
 
-    async def _user(self, request: Enroll, key: bytes, token: TokenRecord, timeout_s: float) -> EnrollAnswer:
+    async def _user(self, request: Enroll, key: bytes, token: TokenRecord, timeout_s: float) -> EnrollResponse:
         record = self._coordinator.machine.roster.user(request.name)
         if record is None or record.key != key or rises(record.role, token.role):
             certificate = self._sign(request.csr_pem, check_label("user", request.name), Role(token.role))
@@ -122,9 +122,9 @@ class Enrolment:
             )
         return certificates.sign(self._ca_pem, ca_key_pem, csr_pem, common_name=common_name, role=role)
 
-    def _answer(self, certificate: bytes, role: str, name: str, cluster_key: bytes) -> EnrollAnswer:
+    def _answer(self, certificate: bytes, role: str, name: str, cluster_key: bytes) -> EnrollResponse:
         if not certificate:
             raise InvalidArgument(f"{name} was there from the beginning; its certificate is in its own directory")
         roster = self._coordinator.machine.roster
         members = [member_address(node) for node in roster.nodes()]
-        return EnrollAnswer(roster.cluster, certificate, role, name, members, cluster_key)
+        return EnrollResponse(roster.cluster, certificate, role, name, members, cluster_key)

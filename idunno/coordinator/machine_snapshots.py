@@ -27,7 +27,7 @@ from idunno.base.tasks import Tasks
 from idunno.consensus.core.voters import names_voters
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.state_machine import snapshot as snapshots
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, PutSmall, decode_entry
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block
 from idunno.coordinator.state_machine.state.block_checks import small_block
@@ -152,11 +152,11 @@ class Keeper:
     def restore(self) -> Restoring:
         return Restoring(self)
 
-    def install(self, machine: Machine) -> None:
+    def install(self, machine: ClusterStateMachine) -> None:
         was = self.applier.replace(machine)
         self._freeing.begin(self._free(was), "free the old machine")
 
-    async def _free(self, was: Machine) -> None:
+    async def _free(self, was: ClusterStateMachine) -> None:
         await self.offload(was.free)
 
 
@@ -168,7 +168,7 @@ class Restoring:
         self._reader = snapshots.Reader()
         self._lacking: dict[BlockId, None] = {}
         self._losses = keeper.smalls.losses  # before the store is asked what it holds
-        self._machine: Machine | None = None
+        self._machine: ClusterStateMachine | None = None
 
     def feed(self, piece: bytes) -> None:
         for kind, rows in self._reader.feed(piece):
@@ -178,9 +178,9 @@ class Restoring:
     async def finish(self) -> None:
         self._machine = await self._keeper.offload(self._make)
 
-    def _make(self) -> Machine:
+    def _make(self) -> ClusterStateMachine:
         with self._keeper.lasting():
-            machine = Machine.restored(self._reader, self._keeper.applier.machine.supports)
+            machine = ClusterStateMachine.restored(self._reader, self._keeper.applier.machine.supports)
             self._reader.free()
         return machine
 
@@ -192,7 +192,7 @@ class Restoring:
         if self._losses != self._keeper.smalls.losses:
             raise Unavailable("small contents were found unreadable meanwhile: they are fetched at the next attempt")
 
-    async def _ask_anew(self, machine: Machine) -> None:
+    async def _ask_anew(self, machine: ClusterStateMachine) -> None:
         """Ask the store again what it lacks of all that the machine refers to."""
         self._losses = self._keeper.smalls.losses
         self._lacking = await all_lacking(machine, self._keeper.smalls)
@@ -202,12 +202,12 @@ class Restoring:
         self._keeper.install(self._machine)
 
 
-def holders(machine: Machine) -> list[NodeId]:
+def holders(machine: ClusterStateMachine) -> list[NodeId]:
     """The present nodes. Each of them may hold any small content."""
     return [record.node for record in machine.roster.nodes() if record.presence == "present"]
 
 
-async def all_lacking(machine: Machine, smalls: Smalls) -> dict[BlockId, None]:
+async def all_lacking(machine: ClusterStateMachine, smalls: Smalls) -> dict[BlockId, None]:
     """The contents that the machine refers to now and the store lacks."""
     lacking: dict[BlockId, None] = {}
     for _ in machine.capture(lambda kind, record: note_lacking(kind, record, smalls, lacking)):

@@ -13,7 +13,8 @@ from idunno.wire.calls import Empty, Method, Role
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """A command (coordinator/state_machine/schema/commands.py, in MessagePack) on behalf of the call's actor,
+    """A command (coordinator/state_machine/schema/commands.py, in MessagePack) on behalf of the
+    call's actor,
     with the id of its request."""
 
     command: bytes
@@ -34,13 +35,13 @@ class ReadIndex(msgspec.Struct, frozen=True):
     """Ask the leader for an index that is safe to read at (Raft thesis, 6.4)."""
 
 
-class ReadIndexAnswer(msgspec.Struct, frozen=True):
+class ReadIndexResponse(msgspec.Struct, frozen=True):
     index: int
     term: int
 
 
 PROPOSE: Final = Method("coordinator.propose", Propose, Proposed, Role.READER, also_changes=True, known_by="request")
-READ_INDEX: Final = Method("coordinator.read-index", ReadIndex, ReadIndexAnswer, Role.READER)
+READ_INDEX: Final = Method("coordinator.read-index", ReadIndex, ReadIndexResponse, Role.READER)
 
 # -- joining ---------------------------------------------------------------------------------------
 
@@ -60,14 +61,14 @@ class CheckAddress(msgspec.Struct, frozen=True):
     nonce: bytes
 
 
-class CheckAddressAnswer(msgspec.Struct, frozen=True):
+class CheckAddressResponse(msgspec.Struct, frozen=True):
     """Why the address could not be reached; "" when it could."""
 
     tcp: str
     udp: str
 
 
-CHECK_ADDRESS: Final = Method("join.check-address", CheckAddress, CheckAddressAnswer, Role.ANYONE)
+CHECK_ADDRESS: Final = Method("join.check-address", CheckAddress, CheckAddressResponse, Role.ANYONE)
 
 # -- voting and leaving ----------------------------------------------------------------------------
 

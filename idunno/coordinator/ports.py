@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from idunno.base.errors import NotLeader
 from idunno.base.ids import NodeId, Term
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import Command
 from idunno.wire.calls import A, Actor, Call, Method, Q, left_s
 
@@ -22,14 +22,14 @@ class Leadership(Protocol):
 
 class Log(Protocol):
     @property
-    def machine(self) -> Machine: ...
+    def machine(self) -> ClusterStateMachine: ...
 
     async def propose(self, command: Command, *, actor: Actor, request: str = "", timeout_s: float) -> tuple[Any, int]:
         """Write the command into the log. Returns its result, and the number of nodes on which it
         is synced. Raises the command's own error, Unconfirmed, NoQuorum."""
         ...
 
-    async def read(self, timeout_s: float) -> Machine:
+    async def read(self, timeout_s: float) -> ClusterStateMachine:
         """The machine, after everything acknowledged before this call was applied."""
         ...
 

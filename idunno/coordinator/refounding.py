@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from idunno.base.ids import Index
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.coordinator.state_machine.state.roster import Roster, RosterState
@@ -32,7 +32,7 @@ class Founding:
     users: tuple[UserRecord, ...] = ()
 
 
-def found_anew(machine: Machine, founding: Founding, at_ms: int, *, jobs_go_on: bool) -> int:
+def found_anew(machine: ClusterStateMachine, founding: Founding, at_ms: int, *, jobs_go_on: bool) -> int:
     """Make `machine` the first state of the new cluster, at the index after its last entry. Returns
     how many jobs were cancelled."""
     old = machine.roster
@@ -65,7 +65,7 @@ def found_anew(machine: Machine, founding: Founding, at_ms: int, *, jobs_go_on: 
     return cancelled
 
 
-def what_is_there(machine: Machine) -> str:
+def what_is_there(machine: ClusterStateMachine) -> str:
     """The contents because of which a machine does not count as empty; "" when it is empty."""
     versions = sum(1 for _ in machine.namespace.each())
     found = [

@@ -90,12 +90,12 @@ class CoordinatorService:
         )
         return msgspec.structs.replace(done, result=msgspec.to_builtins(done.result, builtin_types=(bytes,)))
 
-    async def _read_index(self, call: Call[m.ReadIndex]) -> m.ReadIndexAnswer:
+    async def _read_index(self, call: Call[m.ReadIndex]) -> m.ReadIndexResponse:
         return await self._coordinator.read_index_here(call.remaining_s())
 
     # -- joining -----------------------------------------------------------------------------------
 
-    async def _hello(self, call: Call[api.Hello]) -> api.HelloAnswer:
+    async def _hello(self, call: Call[api.Hello]) -> api.HelloResponse:
         is_member = None
         if call.request.certificate:
             try:
@@ -104,26 +104,26 @@ class CoordinatorService:
             except IdunnoError as error:
                 log.info("membership cannot be confirmed", extra={"error": str(error)})
         roster = self._coordinator.machine.roster
-        return api.HelloAnswer(roster.cluster, self._ca_pem, self._version, self._succeeds, is_member)
+        return api.HelloResponse(roster.cluster, self._ca_pem, self._version, self._succeeds, is_member)
 
-    async def _enroll(self, call: Call[api.Enroll]) -> api.EnrollAnswer:
+    async def _enroll(self, call: Call[api.Enroll]) -> api.EnrollResponse:
         request = call.request
 
-        async def here(timeout_s: float) -> api.EnrollAnswer:
+        async def here(timeout_s: float) -> api.EnrollResponse:
             return await self._enrolment.enroll(request, timeout_s)
 
         return await self._coordinator.answer_at_leader(api.ENROLL, call, here)
 
     # -- tokens and users --------------------------------------------------------------------------
 
-    async def _token_new(self, call: Call[api.NewToken]) -> api.NewTokenAnswer:
+    async def _token_new(self, call: Call[api.NewToken]) -> api.NewTokenResponse:
         request, actor = call.request, call.actor
         if request.role not in TOKEN_ROLES:
             raise InvalidArgument(f"role {request.role[:40]!r} is not one of {', '.join(TOKEN_ROLES)}")
         if not 1 <= request.ttl_s <= TTL_MAX_S:
             raise InvalidArgument(f"a token is valid for 1 s to {TTL_MAX_S // 86_400} days, not {request.ttl_s} s")
 
-        async def here(timeout_s: float) -> api.NewTokenAnswer:
+        async def here(timeout_s: float) -> api.NewTokenResponse:
             # The leader makes the token, because the expiry counts by the leader's clock, which
             # also moves machine time.
             text, token, secret_hash = make_token(certificates.fingerprint(self._ca_pem))
@@ -132,18 +132,18 @@ class CoordinatorService:
             await self._coordinator.propose_here(
                 AddToken(record), actor=actor, request=request.request, timeout_s=timeout_s
             )
-            return api.NewTokenAnswer(token, text, request.role, iso_time(expires_ms))
+            return api.NewTokenResponse(token, text, request.role, iso_time(expires_ms))
 
         # A repeated request makes two tokens. Nobody has seen the text of the first, so it lets
         # nobody in.
         return await self._coordinator.answer_at_leader(api.TOKEN_NEW, call, here)
 
-    async def _http_key_new(self, call: Call[api.NewHttpKey]) -> api.NewHttpKeyAnswer:
+    async def _http_key_new(self, call: Call[api.NewHttpKey]) -> api.NewHttpKeyResponse:
         request, actor = call.request, call.actor
         if not 0 <= request.requests_per_s <= REQUESTS_PER_S_MAX:
             raise InvalidArgument(f"a key may send 1 to {REQUESTS_PER_S_MAX} requests/s, or 0 for no limit")
 
-        async def here(timeout_s: float) -> api.NewHttpKeyAnswer:
+        async def here(timeout_s: float) -> api.NewHttpKeyResponse:
             machine = self._coordinator.machine
             if machine.roster.machine_version < SINCE[AddKey]:  # nodes of older releases would stop at the command
                 raise Conflict("the nodes of this cluster may be too old for keys: run `idunno upgrade`")
@@ -155,7 +155,7 @@ class CoordinatorService:
             )
             command = AddKey(record, UserRecord(request.user, role, secrets.token_bytes(32)))
             await self._coordinator.propose_here(command, actor=actor, request=request.request, timeout_s=timeout_s)
-            return api.NewHttpKeyAnswer(key, text, request.user, role)
+            return api.NewHttpKeyResponse(key, text, request.user, role)
 
         return await self._coordinator.answer_at_leader(api.HTTP_KEY_NEW, call, here)
 

@@ -27,7 +27,7 @@ from idunno.fs.exception_in_with import left_by, why_lost
 from idunno.fs.listing import file_entry
 from idunno.fs.streams import Reader, Writer, joined
 from idunno.sdfs.client.upload import Source
-from idunno.sdfs.core.api import FileInfo, PutAnswer
+from idunno.sdfs.core.api import FileInfo, PutResponse
 
 if TYPE_CHECKING:
     from idunno.fs.filesystem import IdunnoFileSystem
@@ -225,13 +225,13 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
         if self._failed is not None:
             raise copy(self._failed)
 
-    async def _send(self, connection: Connection, piece: Buffer, *, final: bool) -> PutAnswer | None:
+    async def _send(self, connection: Connection, piece: Buffer, *, final: bool) -> PutResponse | None:
         if self._writer is None:
             files, timeout_s = connection.cluster.file_client, self.fs.transfer_s
             path, before, if_version = self.path, self._before, self._if_version
 
             # This function does not refer to `self`, so a dropped file is collected, and noticed.
-            async def put(source: Source) -> PutAnswer:
+            async def put(source: Source) -> PutResponse:
                 if before is not None:
                     source = joined(Reader(files, before, timeout_s).source(), source)
                 return await files.put(source, path, if_version=if_version, timeout_s=timeout_s, own_pace=True)

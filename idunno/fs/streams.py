@@ -16,7 +16,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import InvalidArgument
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.client.upload import Source
-from idunno.sdfs.core.api import FileInfo, PutAnswer
+from idunno.sdfs.core.api import FileInfo, PutResponse
 
 AHEAD: Final = 2
 """Blocks (16 MiB) fetched before they are asked for: one arrives while the next is requested."""
@@ -80,7 +80,7 @@ def _has_failed(task: asyncio.Task[Buffer]) -> bool:
 class Writer:
     """One put whose content comes piece by piece."""
 
-    def __init__(self, put: Callable[[Source], Awaitable[PutAnswer]]) -> None:
+    def __init__(self, put: Callable[[Source], Awaitable[PutResponse]]) -> None:
         self._rest = memoryview(b"")
         self._ended = self._discarded = False
         self._more, self._room = asyncio.Event(), asyncio.Event()
@@ -100,7 +100,7 @@ class Writer:
             self._room.clear()
         self._more.set()
 
-    async def finish(self) -> PutAnswer:
+    async def finish(self) -> PutResponse:
         """The content is complete: make the version. Raises what FileClient.put raises."""
         await self._room.wait()
         self._ended = True

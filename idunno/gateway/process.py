@@ -25,10 +25,10 @@ from idunno.base.tasks import Tasks
 from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.control import rpc_requests
-from idunno.gateway.control.messages import GRPC, AskApplication, Invitation, Invite, Listen, Look, Routes, Seen
+from idunno.gateway.control.messages import GRPC, Invitation, Invite, Listen, Look, Routes, RpcRequest, Seen
 from idunno.gateway.http.tls import follow, http_context
 from idunno.gateway.inference.core.history import NodeRequest
-from idunno.gateway.inference.core.request import Prediction
+from idunno.gateway.inference.core.request import InferenceRequest
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.protocols.common.models import Models
 from idunno.gateway.reader_process import ReaderProcess
@@ -110,7 +110,7 @@ class Process:
     def withdraw(self, number: int) -> None:
         self.dispatcher.withdraw(number)
 
-    def submit(self, prediction: Prediction) -> None:
+    def submit(self, prediction: InferenceRequest) -> None:
         self.dispatcher.submit(prediction)
 
     def look(self, look: Look) -> Seen:
@@ -128,7 +128,7 @@ class Process:
     def invited(self, node: str, invitation: Invitation) -> None:
         self.dispatcher.neighbours.invited(node, invitation)
 
-    def ask_application(self, asked: AskApplication, data: bytes, reply: rpc_requests.Reply) -> None:
+    def ask_application(self, asked: RpcRequest, data: bytes, reply: rpc_requests.Reply) -> None:
         rpc_requests.answer(self.models.applications, asked, data, reply)
 
     def drain(self, grace_s: float) -> None:

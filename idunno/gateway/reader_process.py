@@ -19,7 +19,7 @@ import msgspec
 from idunno.base.errors import Exhausted, IdunnoError, from_code
 from idunno.base.malloc import give_back_large_blocks
 from idunno.base.tasks import Tasks
-from idunno.gateway.inference.core.request import DEADLINE_S, Body, Packed, Route, parts_of
+from idunno.gateway.inference.core.request import DEADLINE_S, Body, ModelRoute, PackedRows, parts_of
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, pair
 from idunno.ipc.parent import die_with
@@ -33,7 +33,7 @@ BINARY: Final = "try again, or send tensors as binary data"
 class _Read(msgspec.Struct):
     """The data is the body."""
 
-    route: Route
+    route: ModelRoute
     json_size: int | None
 
 
@@ -57,7 +57,7 @@ class ReaderProcess:
         self._turn, self._idle = asyncio.Lock(), Tasks()
         self._running: tuple[Child, Packets] | None = None
 
-    async def read(self, route: Route, body: bytes, json_size: int | None) -> tuple[oip.Asked, Packed | Body]:
+    async def read(self, route: ModelRoute, body: bytes, json_size: int | None) -> tuple[oip.Asked, PackedRows | Body]:
         """As oip.Reader.read. Raises Exhausted, too."""
         try:
             async with asyncio.timeout(DEADLINE_S), self._turn:
@@ -76,7 +76,7 @@ class ReaderProcess:
         for size in found.sizes:
             inputs.append(rest[:size])
             rest = rest[size:]
-        return asked, Packed(tuple(inputs), found.rows, route.digest)
+        return asked, PackedRows(tuple(inputs), found.rows, route.digest)
 
     async def close(self) -> None:
         await self._idle.end()

@@ -12,23 +12,23 @@ from idunno.base.errors import Unavailable
 from idunno.features.dashboard.routes.data import Dashboard
 from idunno.features.durable.routes import Durable
 from idunno.gateway.access.access import Access, OwnUser
-from idunno.gateway.access.clients import Connect, People, no_node
+from idunno.gateway.access.clients import Connect, UserClients, no_node
 from idunno.gateway.access.connection_user import own_user
 from idunno.gateway.access.core.keys import Keys
 from idunno.gateway.control.messages import GRPC, Address
 from idunno.gateway.http import config, request
 from idunno.gateway.http.guard import Guard
-from idunno.gateway.http.router import Route, Router
+from idunno.gateway.http.router import HttpRoute, Router
 from idunno.gateway.http.server import Server
 from idunno.gateway.inference.core.request import Predictions
 from idunno.gateway.protocols.common.interface import dialect
 from idunno.gateway.protocols.common.models import Models
 from idunno.gateway.protocols.common.starting import until_caught_up
 from idunno.gateway.protocols.native.openapi import with_document
-from idunno.gateway.protocols.native.routes import Plain
+from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.native.scrapes import scrape
 from idunno.gateway.protocols.oip.repository import Node, Repository
-from idunno.gateway.protocols.oip.routes import Oip
+from idunno.gateway.protocols.oip.routes import OipRoutes
 from idunno.wire.calls import A, Actor, Method, Q, Role
 
 OTHER_DESCRIPTORS: Final = 64
@@ -64,7 +64,7 @@ class HttpServer(Server):
     ) -> None:
         models = models or Models(predictions, clock)
         access = Access(keys or Keys(), clock, own_user, models.check_knows)
-        people, refusal = People(access, connect), request.refusal
+        people, refusal = UserClients(access, connect), request.refusal
         durable = Durable(access, connect)
         if address.dialect not in ("", GRPC):
             spoken = dialect(address.dialect)
@@ -77,7 +77,7 @@ class HttpServer(Server):
         if connect is not no_node and not address.dialect:
             dashboard = Dashboard(models, people, is_open=address.is_open)
             metrics = people.action(partial(scrape, models=models, people=people))
-            routes.append(Route("GET", "/metrics", metrics, early=True))
+            routes.append(HttpRoute("GET", "/metrics", metrics, early=True))
         # Where a key is needed, none can be checked before the node has caught up.
         early = [one for one in routes if one.early and (one.role is Role.ANYONE or not address.is_open)]
         if address.is_open:
@@ -107,6 +107,11 @@ class HttpServer(Server):
             self._connection = GrpcConnection
 
 
-def own_routes(models: Models, people: People, node: Node, durable: Durable) -> list[Route]:
-    routes = [*Plain(models).routes(), *Oip(models).routes(), *Repository(people, node).routes(), durable.route()]
+def own_routes(models: Models, people: UserClients, node: Node, durable: Durable) -> list[HttpRoute]:
+    routes = [
+        *NativeRoutes(models).routes(),
+        *OipRoutes(models).routes(),
+        *Repository(people, node).routes(),
+        durable.route(),
+    ]
     return with_document(routes)

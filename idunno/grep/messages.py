@@ -69,7 +69,7 @@ class CopyUsed(msgspec.Struct, AsDataclass, frozen=True):
     until: str  # the time of its last line
 
 
-class QueryAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class QueryResponse(msgspec.Struct, AsDataclass, frozen=True):
     counts: dict[str, int]
     node_seconds: dict[str, float]
     unreachable: dict[str, str]  # node name -> why
@@ -108,11 +108,11 @@ class SearchCopy(msgspec.Struct, frozen=True):
 
 
 SEARCH: Final = Method("grep.search", Query, NodeResult, Role.NODE)
-QUERY: Final = Method("grep.query", Query, QueryAnswer, Role.READER)
+QUERY: Final = Method("grep.query", Query, QueryResponse, Role.READER)
 # Other files have calls of their own, because an older node would not see `files`, and would search
 # its logs instead.
 SEARCH_FILES: Final = Method("grep.search-files", Query, NodeResult, Role.NODE)
-QUERY_FILES: Final = Method("grep.query-files", Query, QueryAnswer, Role.ADMIN, provisional=True)
+QUERY_FILES: Final = Method("grep.query-files", Query, QueryResponse, Role.ADMIN, provisional=True)
 KEEP_LINES: Final = Method("grep.keep-lines", KeepLines, Empty, Role.NODE)
 LIST_COPIES: Final = Method("grep.list-copies", ListCopies, Copies, Role.NODE)
 SEARCH_COPY: Final = Method("grep.search-copy", SearchCopy, NodeResult, Role.NODE)

@@ -26,7 +26,7 @@ from idunno.grep.messages import (
     LogCopy,
     NodeResult,
     Query,
-    QueryAnswer,
+    QueryResponse,
     SearchCopy,
 )
 from idunno.membership.core.messages import MemberView
@@ -59,7 +59,7 @@ async def ask_all(
     peers: Peers,
     emit: Emit,
     timeout_s: float,
-) -> QueryAnswer:
+) -> QueryResponse:
     """Search on all `members`, passing lines on by `emit`. Raises NotFound for an unknown name in
     `query.nodes`."""
     return await _Round(query, members, me, search_here, peers, emit, timeout_s * ANSWER_SHARE).run()
@@ -85,7 +85,7 @@ class _Round:
         self._unreachable: dict[str, str] = {}
         self._heard: set[NodeId] = set()  # the nodes that gave lines or an answer
 
-    async def run(self) -> QueryAnswer:
+    async def run(self) -> QueryResponse:
         began_s, wanted = self._loop.time(), set(self._query.nodes)
         chosen = [m for m in self._members if (wanted & {m.name, m.node} if wanted else m.state != "left")]
         unknown = wanted - {m.name for m in chosen} - {m.node for m in chosen}
@@ -100,7 +100,7 @@ class _Round:
         needs_copies = not wanted or unknown or self._unreachable
         gone = await self._ask_copies(wanted) if needs_copies else {}
         results = dict(sorted(self._results.items()))
-        return QueryAnswer(
+        return QueryResponse(
             counts={name: result.count for name, result in results.items()},
             node_seconds={name: result.seconds for name, result in results.items()},
             unreachable=dict(sorted(self._unreachable.items())),

@@ -32,7 +32,7 @@ from idunno.grep.messages import (
     NodeResult,
     Order,
     Query,
-    QueryAnswer,
+    QueryResponse,
     SearchCopy,
 )
 from idunno.grep.process import Child, Spawn, spawn_child
@@ -79,7 +79,7 @@ class GrepService:
         registrar.register(SEARCH_FILES, self._search)
         registrar.register(SEARCH_COPY, self._search_copy)
 
-    async def _query(self, call: Call[Query]) -> QueryAnswer:
+    async def _query(self, call: Call[Query]) -> QueryResponse:
         check(call.request)
         if call.request.files:
             if not call.actor.may(Role.ADMIN):

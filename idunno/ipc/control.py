@@ -17,7 +17,7 @@ import msgspec
 
 from idunno.base.errors import DecodeError
 from idunno.base.latency import Timing
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest frames carry a contract with all its labels."""
@@ -31,14 +31,14 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     folder: str  # absolute; holds the model's files and nothing else
     runtime: str
     threads: int
-    contract: Contract | None = None  # None: the child makes it
+    signature: Signature | None = msgspec.field(default=None, name="contract")  # None: the child makes it
     prove: bool = True  # try made-up queries for a new contract
 
 
 class Settle(msgspec.Struct, frozen=True, tag="settle"):
     """Go on with this contract: another worker or process has settled it."""
 
-    contract: Contract
+    signature: Signature = msgspec.field(name="contract")
 
 
 class Count(msgspec.Struct, frozen=True, tag="count"):
@@ -73,8 +73,8 @@ class Ready(msgspec.Struct, frozen=True, tag="ready"):
 
 
 class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
-    signature: str  # for users to read: inputs and outputs of the model
-    contract: Contract | None = None
+    summary: str = msgspec.field(name="signature")  # for users to read: inputs and outputs of the model
+    signature: Signature | None = msgspec.field(default=None, name="contract")
 
 
 class Counted(msgspec.Struct, frozen=True, tag="counted"):
@@ -88,7 +88,9 @@ class Ran(msgspec.Struct, frozen=True, tag="ran"):
     errors: int  # queries answered with an error of their own
     size: int  # bytes written
     timing: Timing
-    contract: Contract | None = None  # if the task settled whether queries run together
+    signature: Signature | None = msgspec.field(
+        default=None, name="contract"
+    )  # if the task settled whether queries run together
     short: list[int] = []  # queries answered with an error because there was no memory for them
     content: bytes = b""  # the output, if it is inline
     # The answers to the first tasks of `more`. Those from the first one on that fails, or has too
@@ -103,14 +105,14 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
     text: str
 
 
-Answer: TypeAlias = Ready | Loaded | Counted | Ran | Refused
+Response: TypeAlias = Ready | Loaded | Counted | Ran | Refused
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
-_ANSWERS: Final[msgspec.msgpack.Decoder[Answer]] = msgspec.msgpack.Decoder(Answer)
+_RESPONSES: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
 
 
-def encode(message: Request | Answer) -> bytes:
+def encode(message: Request | Response) -> bytes:
     """The message as a frame, its length included."""
     payload = _ENCODER.encode(message)
     return LENGTH.pack(len(payload)) + payload
@@ -131,8 +133,8 @@ def decode_request(payload: bytes) -> Request:
         raise DecodeError(f"{len(payload)} bytes are no request to a child: {error}") from error
 
 
-def decode_answer(payload: bytes) -> Answer:
+def decode_response(payload: bytes) -> Response:
     try:
-        return _ANSWERS.decode(payload)
+        return _RESPONSES.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"{len(payload)} bytes are no answer of a child: {error}") from error

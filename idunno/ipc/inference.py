@@ -20,7 +20,7 @@ AXES_MAX: Final = 64
 OUTPUTS_MAX: Final = 10_000
 
 
-class Ask(msgspec.Struct, frozen=True, gc=False, tag="rows"):
+class RowsRequest(msgspec.Struct, frozen=True, gc=False, tag="rows"):
     """Rows as the model's inputs want them. The data has for each input the values of all rows,
     row-major and little-endian."""
 
@@ -39,7 +39,7 @@ class Ask(msgspec.Struct, frozen=True, gc=False, tag="rows"):
     """Whether the asker can read an answer that is `apart`. Earlier releases cannot."""
 
 
-class AskBody(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
+class BodyRequest(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
     """Files as the clients sent them, one after another in the data. They are read as a job's
     inputs are."""
 
@@ -71,7 +71,7 @@ class Output(msgspec.Struct, frozen=True, gc=False):
     """In bytes."""
 
 
-class Answered(msgspec.Struct, frozen=True, gc=False):
+class BatchResponse(msgspec.Struct, frozen=True, gc=False):
     """The data has a line of JSON for each row, or the `outputs` one after another."""
 
     id: int
@@ -91,23 +91,23 @@ class Answered(msgspec.Struct, frozen=True, gc=False):
     differ."""
 
 
-Question: TypeAlias = Ask | AskBody
+BatchRequest: TypeAlias = RowsRequest | BodyRequest
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_QUESTIONS: Final[msgspec.msgpack.Decoder[Question]] = msgspec.msgpack.Decoder(Question)
-_ANSWERS: Final = msgspec.msgpack.Decoder(Answered)
+_REQUESTS: Final[msgspec.msgpack.Decoder[BatchRequest]] = msgspec.msgpack.Decoder(BatchRequest)
+_RESPONSES: Final = msgspec.msgpack.Decoder(BatchResponse)
 encode = _ENCODER.encode
 
 
-def decode_question(head: bytes) -> Question:
+def decode_request(head: bytes) -> BatchRequest:
     try:
-        return _QUESTIONS.decode(head)
+        return _REQUESTS.decode(head)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"{len(head)} bytes are no question to a model: {error}") from error
 
 
-def decode_answer(head: bytes) -> Answered:
+def decode_response(head: bytes) -> BatchResponse:
     try:
-        return _ANSWERS.decode(head)
+        return _RESPONSES.decode(head)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"{len(head)} bytes are no answer of a model: {error}") from error

@@ -21,7 +21,7 @@ def new_categories(name: str, cells: Sequence[object], known: Set[object], advic
     if not new:
         return ""
     what = "texts" if isinstance(new[0], str) else "numbers"
-    advice = advice or f"it knows {listed(sorted(repr(one) for one in known if one not in GAPS), 3)}"
+    advice = advice or f"it knows {listed(sorted(repr(one) for one in known if one not in MISSING_MARKERS), 3)}"
     return f"{len(new)} of {len(cells)} {what} for {name} are new to the model, such as {new[0]!r}: {advice}"
 
 
@@ -31,9 +31,9 @@ def listed(names: Sequence[str], most: int = 5) -> str:
     return ", ".join(short if len(short) <= most else [*short[: most - 1], "...", short[-1]])
 
 
-GAPS: Final = frozenset(
+MISSING_MARKERS: Final = frozenset(
     ("", "#N/A", "#N/A N/A", "#NA", "-NaN", "-nan", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null")
 )
 """What pandas reads as a missing text in a text table."""
-FILLED: Final = frozenset(("missing", "Missing", "MISSING", "missing_value"))
+IMPUTED_MARKERS: Final = frozenset(("missing", "Missing", "MISSING", "missing_value"))
 """What people write into gaps before they train a model, and scikit-learn's SimpleImputer."""

@@ -29,7 +29,7 @@ class Configs(msgspec.Struct, frozen=True):
     """What the files say. `picture` holds fields of PictureRule; `sources` names the file of
     "picture" and of "labels"."""
 
-    picture: dict[str, Any] = {}
+    image: dict[str, Any] = {}
     labels: tuple[str, ...] = ()
     sources: dict[str, str] = {}
     refusal: str = ""  # why pictures cannot be prepared as the files say; a model.toml may say how
@@ -137,21 +137,21 @@ def read_configs(files: Mapping[str, bytes]) -> Configs:
     labels = _labels(config)
     if labels:
         sources["labels"] = CONFIG
-    source, refusal, picture = "", "", dict[str, Any]()
+    source, refusal, image = "", "", dict[str, Any]()
     try:
         if PREPROCESSOR in found:
-            source, picture = PREPROCESSOR, _hugging_face(found[PREPROCESSOR], config)
+            source, image = PREPROCESSOR, _hugging_face(found[PREPROCESSOR], config)
         elif isinstance(nested := found.get(PROCESSOR, {}).get("image_processor"), dict):
-            source, picture = PROCESSOR, _hugging_face(nested, config)
+            source, image = PROCESSOR, _hugging_face(nested, config)
         elif isinstance(config.get("pretrained_cfg"), dict):
-            source, picture = CONFIG, _timm(config["pretrained_cfg"])
+            source, image = CONFIG, _timm(config["pretrained_cfg"])
     except _Refused as error:
         refusal = f"{source or PREPROCESSOR} asks for {error}: say in [picture] of a model.toml what is done instead"
     except (TypeError, ValueError, KeyError, IndexError, ZeroDivisionError, OverflowError) as error:
         refusal = f"{source or PREPROCESSOR} holds a value that makes no sense: {error!r}"
-    if picture:
+    if image:
         sources["picture"] = source
-    return Configs(picture, labels, sources, refusal)
+    return Configs(image, labels, sources, refusal)
 
 
 def _labels(config: _Json) -> tuple[str, ...]:

@@ -17,8 +17,8 @@ from typing import Annotated, Any, Final, TypeAlias, get_type_hints
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.parts import Parts, PortParts
-from idunno.models.signature import RESAMPLES, TEXT, Contract, PictureRule, Port
+from idunno.models.parts import Parts, TensorSpecParts
+from idunno.models.signature import RESAMPLES, TEXT, ImagePreprocessing, Signature, TensorSpec
 from idunno.models.timeouts import CALL_S, LOAD_S, TIMEOUT_MAX_S, Timeouts
 
 NAME: Final = "model.toml"
@@ -94,8 +94,8 @@ USUAL: Final = {
 _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1_000_000)]
 _Length: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=1_000_000_000)]
 _Seconds: TypeAlias = Annotated[float, msgspec.Meta(gt=0, le=TIMEOUT_MAX_S)]
-_PICTURE: Final = PictureRule.__struct_fields__
-_PICTURE_TYPES: Final = get_type_hints(PictureRule)
+_IMAGE: Final = ImagePreprocessing.__struct_fields__
+_IMAGE_TYPES: Final = get_type_hints(ImagePreprocessing)
 _TOP: Final = (
     "batch",
     "timeout",
@@ -128,23 +128,23 @@ def read(content: bytes) -> Parts:
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise InvalidArgument(f"{NAME} is not valid TOML: {error}") from None
     _check_keys(given, _TOP, "")
-    inputs = tuple(_port(one, _INPUT, f"inputs[{at}]") for at, one in enumerate(_tables(given, "inputs")))
-    outputs = tuple(_port(one, _OUTPUT, f"outputs[{at}]") for at, one in enumerate(_tables(given, "outputs")))
+    inputs = tuple(_spec(one, _INPUT, f"inputs[{at}]") for at, one in enumerate(_tables(given, "inputs")))
+    outputs = tuple(_spec(one, _OUTPUT, f"outputs[{at}]") for at, one in enumerate(_tables(given, "outputs")))
     only: dict[str, Any] = {key: given[key] for key in _OF_THE_ONLY_INPUT if key in given}
     if only:
         if inputs:
             raise InvalidArgument(
                 f"{NAME}: {' and '.join(only)} above all tables mean the only input: put them below a line [[inputs]]"
             )
-        inputs = (_port(only, _OF_THE_ONLY_INPUT, ""),)
-    for what, ports in (("inputs", inputs), ("outputs", outputs)):
-        if len({port.name for port in ports}) < len(ports):
+        inputs = (_spec(only, _OF_THE_ONLY_INPUT, ""),)
+    for what, specs in (("inputs", inputs), ("outputs", outputs)):
+        if len({spec.name for spec in specs}) < len(specs):
             raise InvalidArgument(f"{NAME}: each of [[{what}]] needs a name of its own")
     labels, example = given.get("labels", ()), _value(given, "example", str, "")
     return Parts(
         inputs=inputs,
         outputs=outputs,
-        picture=_picture(given.get("picture", {})),
+        image=_image(given.get("picture", {})),
         labels=() if isinstance(labels, str) else _value(given, "labels", tuple[str, ...], "") or (),
         labels_file=_file_name(labels, "labels") if isinstance(labels, str) else "",
         example="" if example is None else _file_name(example, "example"),
@@ -168,52 +168,52 @@ def timeouts(folder: Path) -> Timeouts:
     return Timeouts(said.timeout_s or CALL_S, said.load_timeout_s or LOAD_S)
 
 
-def write(contract: Contract) -> str:
+def write(signature: Signature) -> str:
     """The contract as a model.toml with comments."""
-    ports = [*contract.inputs, *contract.outputs]
+    specs = [*signature.inputs, *signature.outputs]
     lines = [
         "# What this model takes and gives. A line that is left out is settled by the model's own files.",
-        *(f"# {line}" for line in _signature(contract)),
+        *(f"# {line}" for line in _summary(signature)),
         "",
     ]
-    why = f"  # {_comment(contract.why)}" if contract.why else ""
-    if contract.batched is False and not contract.whole:
+    why = f"  # {_comment(signature.why)}" if signature.why else ""
+    if signature.batched is False and not signature.whole:
         lines.append(f"batch = false{why}")
-    elif contract.sources.get("batch") == NAME:
+    elif signature.sources.get("batch") == NAME:
         lines.append("batch = true  # rows are independent, so that requests may share a call")
     else:
         lines.append("# batch = true  # true: requests may share a call; false: one row a call")
     for key, seconds, default_s, what in (
-        ("timeout", contract.timeout_s, CALL_S, "one call"),
-        ("load_timeout", contract.load_timeout_s, LOAD_S, "loading"),
+        ("timeout", signature.timeout_s, CALL_S, "one call"),
+        ("load_timeout", signature.load_timeout_s, LOAD_S, "loading"),
     ):
         lines.append(f"{'' if seconds else '# '}{key} = {seconds or default_s:g}  # seconds that {what} may take")
-    if contract.labels:
-        lines.append(_texts("labels", contract.labels))
+    if signature.labels:
+        lines.append(_texts("labels", signature.labels))
     else:
         lines.append('# labels = "labels.txt"  # the names of an output\'s values, one a line')
-    lines.append(f"top_k = {contract.top_k}" if contract.top_k else "# top_k = 5  # answer the best labels")
+    lines.append(f"top_k = {signature.top_k}" if signature.top_k else "# top_k = 5  # answer the best labels")
     lines.append('# example = "rows.csv"  # an input that a new version must answer before it serves')
-    for what, some in (("inputs", contract.inputs), ("outputs", contract.outputs)):
-        for port in some:
-            lines += ["", f"[[{what}]]", f"name = {_text(port.name)}", f"batch_axis = {_axis(port)}"]
-            if port.columns:
-                lines.append(_texts("columns", port.columns))
-            elif what == "inputs" and port.meaning == "numbers" and len(port.row_shape) == 1 and port.row_shape != (1,):
+    for what, some in (("inputs", signature.inputs), ("outputs", signature.outputs)):
+        for spec in some:
+            lines += ["", f"[[{what}]]", f"name = {_text(spec.name)}", f"batch_axis = {_axis(spec)}"]
+            if spec.columns:
+                lines.append(_texts("columns", spec.columns))
+            elif what == "inputs" and spec.meaning == "numbers" and len(spec.row_shape) == 1 and spec.row_shape != (1,):
                 lines.append('# columns = ["age", "income"]  # the names of a row\'s values, in this order')
-            if what == "inputs" and contract.kind != "onnx" and port.type in TYPES:
-                shape = f"shape = {_toml([n or -1 for n in port.row_shape])}  # of one query; -1: any length"
-                lines += [f"type = {_text(port.type)}", f"# {shape}" if port.loose else shape]
-            if what == "inputs" and port.meaning in MEANINGS:
-                lines.append(f"meaning = {_text(port.meaning)}  # {' | '.join(MEANINGS)}")
-            if port.missing is not None:
-                lines.append(f"missing = {_text(port.missing)}  # what the model calls a missing text")
-    if contract.picture is not None:
+            if what == "inputs" and signature.kind != "onnx" and spec.type in TYPES:
+                shape = f"shape = {_toml([n or -1 for n in spec.row_shape])}  # of one query; -1: any length"
+                lines += [f"type = {_text(spec.type)}", f"# {shape}" if spec.loose else shape]
+            if what == "inputs" and spec.meaning in MEANINGS:
+                lines.append(f"meaning = {_text(spec.meaning)}  # {' | '.join(MEANINGS)}")
+            if spec.missing is not None:
+                lines.append(f"missing = {_text(spec.missing)}  # what the model calls a missing text")
+    if signature.image is not None:
         lines += ["", "[picture]"]
-        for key, value in _steps(contract.picture):
+        for key, value in _steps(signature.image):
             about = " | ".join(CHOICES[key]) if key in CHOICES else POSSIBLE[key]
             lines.append(f"{key} = {_toml(value)}  # {about}")
-    assert ports, "a model has inputs and outputs"
+    assert specs, "a model has inputs and outputs"
     return "\n".join(lines) + "\n"
 
 
@@ -227,7 +227,7 @@ def _check_keys(given: Mapping[str, Any], known: Iterable[str], where: str) -> N
             meant = USUAL.get(key.lower(), key.lower())
             near = [meant] if meant in known else difflib.get_close_matches(meant, known, 1, 0.5)
             hint = f"do you mean {near[0]}? " if near else ""
-            if not where and meant in _PICTURE:
+            if not where and meant in _IMAGE:
                 hint = f"put {meant} below a line [picture]. "
             elif where == "picture" and meant in _TOP:
                 hint = f"put {meant} above the line [picture]. "
@@ -253,7 +253,7 @@ def _tables(given: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
     return _value(given, key, list[dict[str, Any]], "") or []
 
 
-def _port(given: Mapping[str, Any], known: tuple[str, ...], where: str) -> PortParts:
+def _spec(given: Mapping[str, Any], known: tuple[str, ...], where: str) -> TensorSpecParts:
     _check_keys(given, known, where)
     columns = _value(given, "columns", tuple[str, ...], where) or ()
     if len(set(columns)) < len(columns) or ("columns" in given and not columns):
@@ -264,7 +264,7 @@ def _port(given: Mapping[str, Any], known: tuple[str, ...], where: str) -> PortP
     if "name" in known and "name" not in given:
         raise InvalidArgument(f"{NAME}: {where} has no name: name is {POSSIBLE['name']}")
     shape = _value(given, "shape", tuple[_Length, ...], where)
-    return PortParts(
+    return TensorSpecParts(
         name=_value(given, "name", str, where) or "",
         batch_axis=axis,
         columns=columns,
@@ -275,13 +275,13 @@ def _port(given: Mapping[str, Any], known: tuple[str, ...], where: str) -> PortP
     )
 
 
-def _picture(given: Any) -> dict[str, Any]:
-    """The fields of a PictureRule that are given."""
+def _image(given: Any) -> dict[str, Any]:
+    """The fields of a ImagePreprocessing that are given."""
     if not isinstance(given, dict):
         raise InvalidArgument(f"{NAME}: picture is {_shown(given)}: possible is {POSSIBLE['picture']}")
-    _check_keys(given, _PICTURE, "picture")
+    _check_keys(given, _IMAGE, "picture")
     given = {key: _listed(key, value) for key, value in given.items()}
-    return {key: _value(given, key, _PICTURE_TYPES[key], "picture") for key in given}
+    return {key: _value(given, key, _IMAGE_TYPES[key], "picture") for key in given}
 
 
 def _listed(key: str, value: Any) -> Any:
@@ -338,24 +338,27 @@ def _toml(value: Any) -> str:
     return _text(value) if isinstance(value, str) else repr(value)
 
 
-def _steps(rule: PictureRule) -> Iterable[tuple[str, Any]]:
+def _steps(rule: ImagePreprocessing) -> Iterable[tuple[str, Any]]:
     """What is done to a picture, usual values too: a config beside the model may say others."""
     sized = rule.shortest_edge or rule.longest_edge or rule.size or rule.letterbox
-    plain, unused = PictureRule(), {"resample": not sized, "fill": not rule.letterbox, "crop_down": not rule.crop}
-    for key in _PICTURE:
+    plain, unused = (
+        ImagePreprocessing(),
+        {"resample": not sized, "fill": not rule.letterbox, "crop_down": not rule.crop},
+    )
+    for key in _IMAGE:
         value = getattr(rule, key)
         if value not in (None, "") and not (unused.get(key) and value == getattr(plain, key)):
             yield key, value
 
 
-def _axis(port: Port) -> str:
-    return "false  # the queries share one value" if port.batch_axis is None else str(port.batch_axis)
+def _axis(spec: TensorSpec) -> str:
+    return "false  # the queries share one value" if spec.batch_axis is None else str(spec.batch_axis)
 
 
 def _comment(text: str) -> str:
     return re.sub(r"[^\x20-\x7e\x80-\U0010ffff]+", " ", text)
 
 
-def _signature(contract: Contract) -> Iterable[str]:
-    for word, ports in (("takes", contract.inputs), ("gives", contract.outputs)):
-        yield from (f"{word} {_comment(str(port))}" for port in ports)
+def _summary(signature: Signature) -> Iterable[str]:
+    for word, specs in (("takes", signature.inputs), ("gives", signature.outputs)):
+        yield from (f"{word} {_comment(str(spec))}" for spec in specs)

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 
-class PortParts(msgspec.Struct, frozen=True, omit_defaults=True):
+class TensorSpecParts(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a source says of an input or an output."""
 
     name: str = ""  # "": the model's only one
@@ -25,9 +25,9 @@ class PortParts(msgspec.Struct, frozen=True, omit_defaults=True):
 class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a source says of a contract. `picture` holds fields of PictureRule."""
 
-    inputs: tuple[PortParts, ...] = ()
-    outputs: tuple[PortParts, ...] = ()
-    picture: dict[str, Any] = {}
+    inputs: tuple[TensorSpecParts, ...] = ()
+    outputs: tuple[TensorSpecParts, ...] = ()
+    image: dict[str, Any] = {}
     labels: tuple[str, ...] = ()
     labels_file: str = ""  # in the model's folder, one label a line
     example: str = ""  # in the model's folder: an input that a new version must answer

@@ -17,7 +17,7 @@ from idunno.base.errors import DecodeError
 from idunno.base.structs import AsDataclass
 from idunno.models.timeouts import CALL_S
 
-CONTRACTS: Final = ".idunno/contracts/"
+SIGNATURES: Final = ".idunno/contracts/"
 RULES: Final = "2"
 """The present rules of reading. A job's full rules add what its model wants: see `rules_of`."""
 BYTES_MAX: Final = 2 * 1024 * 1024
@@ -48,7 +48,7 @@ DEFAULT: Final = "default"
 """In `sources`: neither the model nor a file beside it says anything of this part."""
 
 
-class Port(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
+class TensorSpec(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     """An input or an output."""
 
     name: str
@@ -78,7 +78,7 @@ class Port(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
         return f"{self.name} {self.type}[{', '.join(axes)}]"
 
 
-class PictureRule(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
+class ImagePreprocessing(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     """How a picture becomes the row of an input. The steps are taken in the order of the fields."""
 
     channels: str = ""  # RGB | BGR | L (grey); "": as many as the input has
@@ -95,15 +95,19 @@ class PictureRule(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     deviation: tuple[float, ...] = ()  # then divide by, by channel
     layout: str = ""  # CHW | HWC | HW | flat; "": as the input's shape says
 
+    @property
+    def std(self) -> tuple[float, ...]:
+        return self.deviation
 
-class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
+
+class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     kind: str  # of the model: onnx, python ...
-    inputs: tuple[Port, ...]
-    outputs: tuple[Port, ...]
+    inputs: tuple[TensorSpec, ...]
+    outputs: tuple[TensorSpec, ...]
     batch: int = 0  # a run takes exactly so many rows; 0: any number
     batched: bool | None = None  # whether one caller's queries run together; None: the first real ones decide
     why: str = ""  # why they do, or do not
-    picture: PictureRule | None = None
+    picture: ImagePreprocessing | None = None  # the stored name; read it as `image`
     labels: tuple[str, ...] = ()  # the names of an output's values
     top_k: int = 0  # answer only so many labels with the highest values; 0: all values, without labels
     sources: dict[str, str] = {}  # part -> where it comes from
@@ -116,26 +120,31 @@ class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     timeout_s: float = 0.0  # for one call, from model.toml; 0: the default
     load_timeout_s: float = 0.0  # likewise
 
+    @property
+    def image(self) -> ImagePreprocessing | None:
+        """How images are preprocessed. None: the model takes no images."""
+        return self.picture
 
-def contract_name(model: str, version: int) -> str:
+
+def signature_name(model: str, version: int) -> str:
     """The name of the contract's file in SDFS."""
-    return f"{CONTRACTS}{model}/{version}.json"
+    return f"{SIGNATURES}{model}/{version}.json"
 
 
-def rules_of(contract: Contract) -> str:
+def rules_of(signature: Signature) -> str:
     """The rules of reading with this contract. Equal ones read every input alike."""
-    digest = hashlib.sha256(msgspec.json.encode((contract.inputs, contract.picture)))
+    digest = hashlib.sha256(msgspec.json.encode((signature.inputs, signature.image)))
     return f"{RULES}:{digest.hexdigest()[:12]}"
 
 
-def encode(contract: Contract) -> bytes:
-    return msgspec.json.encode(contract)
+def encode(signature: Signature) -> bytes:
+    return msgspec.json.encode(signature)
 
 
-def decode(content: bytes | bytearray | memoryview) -> Contract:
+def decode(content: bytes | bytearray | memoryview) -> Signature:
     """Raises DecodeError."""
     try:
-        found = msgspec.json.decode(content, type=Contract)
+        found = msgspec.json.decode(content, type=Signature)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise DecodeError(f"{len(content)} bytes are not a contract of a model: {error}") from error
     if _is_outdated(found):
@@ -143,53 +152,53 @@ def decode(content: bytes | bytearray | memoryview) -> Contract:
     return found
 
 
-def _is_outdated(contract: Contract) -> bool:
+def _is_outdated(signature: Signature) -> bool:
     """Whether the verdict is that of a check which tried no other order and no missing values, and
     which any random output passed."""
-    if contract.merged is not None or contract.batch or "batch" in contract.sources:
+    if signature.merged is not None or signature.batch or "batch" in signature.sources:
         return False
-    if contract.kind == "onnx":
-        return contract.why == "answers are random"
-    return bool(contract.batched) or contract.why.endswith(INTERACT)
+    if signature.kind == "onnx":
+        return signature.why == "answers are random"
+    return bool(signature.batched) or signature.why.endswith(INTERACT)
 
 
-def batching_note(contract: Contract) -> str:
+def batching_note(signature: Signature) -> str:
     """For whoever sent several rows that the check keeps apart; "": it does not."""
-    if contract.batched is False and contract.why.endswith((INTERACT, ALL_RANDOM, FAILS_TOGETHER)):
-        return f"each row is run by itself: {contract.why}"
-    if contract.batched and contract.missing_apart:
+    if signature.batched is False and signature.why.endswith((INTERACT, ALL_RANDOM, FAILS_TOGETHER)):
+        return f"each row is run by itself: {signature.why}"
+    if signature.batched and signature.missing_apart:
         return "each row with a missing value is run by itself: in a batch, such rows change outputs"
     return ""
 
 
-def call_timeout_s(contract: Contract | None) -> float:
+def call_timeout_s(signature: Signature | None) -> float:
     """After this time a call ends the model's process."""
-    return (contract is not None and contract.timeout_s) or CALL_S
+    return (signature is not None and signature.timeout_s) or CALL_S
 
 
-def row_size(port: Port) -> int | None:
+def row_size(spec: TensorSpec) -> int | None:
     """How many values one query's part has; None if an axis is open."""
-    shape = port.row_shape
+    shape = spec.row_shape
     return None if None in shape else math.prod(n for n in shape if n is not None)
 
 
-def takes_whole(contract: Contract) -> bool:
+def takes_whole(signature: Signature) -> bool:
     """Whether the model takes each query as it comes, a JSON value or a file, and not as
     tensors."""
-    return any(port.type in (JSON, BYTES) for port in contract.inputs)
+    return any(spec.type in (JSON, BYTES) for spec in signature.inputs)
 
 
-def takes_files(contract: Contract | None) -> bool:
+def takes_files(signature: Signature | None) -> bool:
     """Whether a file of any kind is one query of the model."""
-    return contract is not None and contract.inputs[0].meaning == "file"
+    return signature is not None and signature.inputs[0].meaning == "file"
 
 
-def fits_labels(port: Port, count: int) -> bool | None:
+def fits_labels(spec: TensorSpec, count: int) -> bool | None:
     """Whether an output has a value for each of `count` labels: in all, or for each token. None:
     its width is not known."""
-    if port.type == JSON or port.type.startswith(BY_CLASS):
+    if spec.type == JSON or spec.type.startswith(BY_CLASS):
         return None
-    last = port.row_shape[-1:]
-    if count in last or row_size(port) == count:
+    last = spec.row_shape[-1:]
+    if count in last or row_size(spec) == count:
         return True
     return None if None in last else False

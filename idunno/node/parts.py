@@ -22,7 +22,7 @@ from idunno.coordinator.leader.version_upgrade import Upgrades
 from idunno.coordinator.leader.voter_changes import Elector
 from idunno.coordinator.machine_snapshots import Keeper
 from idunno.coordinator.service import CoordinatorService
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.doctor.service import Checkups
 from idunno.features.durable.service import DurableRequests
@@ -36,23 +36,23 @@ from idunno.membership.core.events import Self
 from idunno.membership.detector import Membership
 from idunno.node.directory.config import NodeConfig, parse_size
 from idunno.node.gateway.serving import Serving
-from idunno.node.members.cluster_keys import Keys
-from idunno.node.members.early_failures import Vacant
-from idunno.node.members.known_members import Known
-from idunno.node.members.recovered_cluster import Lineage
-from idunno.node.members.self_fencing import Outcast
-from idunno.node.members.stalled_followers import Standstill
+from idunno.node.members.cluster_keys import ClusterKeys
+from idunno.node.members.early_failures import EarlyFailureDetector
+from idunno.node.members.known_members import MemberDirectory
+from idunno.node.members.recovered_cluster import RecoveredCluster
+from idunno.node.members.self_fencing import SelfFencing
+from idunno.node.members.stalled_followers import StalledFollowers
 from idunno.node.platform import Platform
-from idunno.node.services.address_check import Reach
+from idunno.node.services.address_check import AddressCheck
 from idunno.node.services.backup import Backups
 from idunno.node.services.clock import ClockCalls
-from idunno.node.services.dump import Dumping, consensus_state, software, work_under_way
+from idunno.node.services.dump import DumpService, consensus_state, software, work_under_way
 from idunno.node.services.model_setups import ModelSetups
-from idunno.node.services.status import Seat
+from idunno.node.services.status import StatusService
 from idunno.node.services.stop_call import stop_node
 from idunno.node.services.user_code import UserCode
 from idunno.node.system.clocks import Clocks
-from idunno.node.system.loop_delay import Lateness
+from idunno.node.system.loop_delay import LoopDelay
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.service import SchedulerService
 from idunno.sdfs.client.file_client import FileClient
@@ -87,7 +87,7 @@ class Parts:
         self.failed = asyncio.Event()
         self.again = False
         """Read once `failed` is set: whether a new process of this node must replace this one."""
-        self.lateness = Lateness()
+        self.lateness = LoopDelay()
         self.serving: Serving | None = None
         self.dashboard: DashboardService | None = None
 
@@ -96,8 +96,8 @@ class Parts:
     def _make(self) -> None:
         config, me, platform, rng = self.config, self.me, self.platform, self.platform.rng
         held, remembered = platform.secrets, platform.remembered
-        self.machine = Machine()
-        self.known = Known(lambda: self.machine.roster, remembered, self.disk)
+        self.machine = ClusterStateMachine()
+        self.known = MemberDirectory(lambda: self.machine.roster, remembered, self.disk)
         self.server = Server(self.known.identify, name=config.name)
         self.local: Caller = LocalCaller(self.server, Peer(Actor(me, Role.NODE), node=me, local=True))
         self.peers = PeerPool(self.known.endpoint, lambda: platform.client_tls, me=me, local=self.local)
@@ -118,7 +118,7 @@ class Parts:
             machine=Keeper(applier, self.small, self.small_copies.fetch, platform.offload, lasting=platform.lasting),
             proved=False,
         )
-        self.outcast = Outcast(
+        self.outcast = SelfFencing(
             me,
             config.name,
             platform.identity.cluster,
@@ -146,7 +146,7 @@ class Parts:
         over_tcp = membership_service.OverTcp(self.peers)
         sealer = Sealer([held.cluster_key], me, self.boot, platform.boot_salt)
         opener = Opener([held.cluster_key])
-        self.keys = Keys(held, sealer, opener, self.disk, self.server)
+        self.keys = ClusterKeys(held, sealer, opener, self.disk, self.server)
         self.membership = Membership(
             Self(me, config.name, config.address, self.boot),
             SwimConfig(),
@@ -191,14 +191,14 @@ class Parts:
         )
         self.digests = Digests(self.coordinator, self.driver, self.peers, self.server, differs=self.outcast.differs)
         self.upgrades = Upgrades(self.coordinator, self.peers, self.server, problem=lambda: self.driver.problem or "")
-        Reach(self.server, coordination.check_token)
+        AddressCheck(self.server, coordination.check_token)
         self._make_files()
         self.departures = Departures(
             self.coordinator, self.elector, self.peers, self.server, drained=self.files.leading.drain
         )
         NodePauses(self.coordinator, self.server)
-        self.vacant = Vacant(self.membership.view, lambda: asyncio.get_running_loop().time())
-        standstill = Standstill(
+        self.vacant = EarlyFailureDetector(self.membership.view, lambda: asyncio.get_running_loop().time())
+        standstill = StalledFollowers(
             self.vacant.view,
             lambda: self.driver.followers(),
             lambda: (self.driver.term, self.driver.commit),
@@ -262,7 +262,7 @@ class Parts:
                 self.peers,
                 self.server,
                 read=self.coordinator.read,
-                doors=platform.doors,
+                channels=platform.channels,
                 spawn=platform.spawn_gateway,
                 wake=self.agent.wake,
                 heard=self.agent.heard,
@@ -280,7 +280,7 @@ class Parts:
             count=platform.count_lines,
         )
         CopyStore(self.server, self.disk, self.membership.view, platform.now_ms)
-        self.lineage = Lineage(
+        self.lineage = RecoveredCluster(
             platform.identity.cluster,
             held,
             platform.anonymous_tls,
@@ -305,7 +305,7 @@ class Parts:
             ca_pem=platform.secrets.ca_pem,
             ca_key_pem=lambda: self.keys.ca_key_pem,
         )
-        seat = Seat(
+        seat = StatusService(
             name,
             self.machine,
             self.driver,
@@ -336,7 +336,7 @@ class Parts:
                 blocks=self.blocks.__len__,
                 gossip=lambda: self.membership.counters,
             )
-        Dumping(
+        DumpService(
             name,
             self.machine,
             self.disk,

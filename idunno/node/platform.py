@@ -36,11 +36,11 @@ from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.node.system.load import Load
 from idunno.node.system.memory import available_memory, usable_memory
-from idunno.node.system.sync_latency import Promptness
+from idunno.node.system.sync_latency import SyncLatency
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.sdfs.core.block_id import Offload
 from idunno.wire.certificates import client_context, server_context
-from idunno.worker.hosting.channels import Doors
+from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.process import ChildFactory, RunnerFactory
 
 DATA_THREADS = 4
@@ -81,7 +81,7 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """None: the log of this node is not copied to others."""
     spawn_gateway: SpawnGateway | None = None
     """None: this node has no gateway, and answers no predictions."""
-    doors: Doors = msgspec.field(default_factory=Doors)
+    channels: ProcessChannels = msgspec.field(default_factory=ProcessChannels)
     """Of the processes that `spawn_runner` starts."""
     server_tls: SSLContext | None
     """None only in a simulated world, with plain connections. Elsewhere rpc.Server refuses it."""
@@ -128,7 +128,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
     held = load_secrets(directory)
     boot = next_boot(directory)
     log_offload, offload = ThreadOffload(1, "log"), ThreadOffload(DATA_THREADS, "data")
-    doors, sandboxes = Doors(), node_sandboxes(directory, config, usable_memory())
+    channels, sandboxes = ProcessChannels(), node_sandboxes(directory, config, usable_memory())
     certificate, key = str(directory / "node.pem"), str(directory / "node.key")
 
     def examine() -> Facts:
@@ -146,16 +146,16 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         boot_salt=secrets.token_bytes(16),
         secrets=held,
         remembered=load_peers(directory),
-        log_disk=RealDisk(str(directory), log_offload, Promptness(time.monotonic)),
+        log_disk=RealDisk(str(directory), log_offload, SyncLatency(time.monotonic)),
         disk=RealDisk(str(directory), offload),
         offload=offload,
         now_ms=now_ms,
         steady_ms=steady_ms,
         rng=random.Random(secrets.randbits(256)),
-        spawn_runner=ChildFactory(sandboxes, doors),
+        spawn_runner=ChildFactory(sandboxes, channels),
         sandboxes=sandboxes,
         spawn_gateway=spawn_gateway,
-        doors=doors,
+        channels=channels,
         spawn_search=spawn_child,
         count_lines=count_lines,
         log_tail=log_tail,

@@ -32,7 +32,7 @@ from idunno.base.latency import TimingTotal
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
 from idunno.features.drift.runner import Sampler
-from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, QueryId, Source
+from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, QueryId, Reader
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc import control
@@ -40,7 +40,6 @@ from idunno.ipc.activity import Activity
 from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import (
     SOURCES_MAX,
-    Answer,
     Count,
     Counted,
     Load,
@@ -49,18 +48,20 @@ from idunno.ipc.control import (
     Ready,
     Refused,
     Request,
+    Response,
     Run,
     Settle,
     Stop,
 )
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.sample_page import SamplePage
+from idunno.models.kinds import kind, named
 from idunno.models.signature import rules_of
 from idunno.runner import merging
 from idunno.runner.agent_pipe import AgentPipe
-from idunno.runner.interface.model import Answered, Model, Rejected, Watcher, spread
+from idunno.runner.interface.model import Model, Rejected, RowOutput, Watcher, spread
 from idunno.runner.predictor.model import load_model
-from idunno.runner.requests import Online
+from idunno.runner.requests import RequestHandler
 from idunno.runner.tally import Tally, are_good
 from idunno.runner.task_output import TaskOutput
 from idunno.runner.turns import Turns
@@ -92,7 +93,7 @@ class _Failed(msgspec.Struct, frozen=True, gc=False):
     error: str
 
 
-class Child:
+class ModelRunner:
     """The process's state: a model and the inputs read last. `handle` answers one request.
 
     `pause` is called before each chunk of a task, and says whether the task must end. `aside` runs
@@ -111,25 +112,25 @@ class Child:
         self._is_sampled = True  # whether the job that is being planned has been checked
         self.watcher: Watcher | None = None
         self._chunk_size = ChunkSize()
-        self._sources: dict[tuple[str, str, str], Source] = {}
+        self._sources: dict[tuple[str, str, str], Reader] = {}
         self._lines = msgspec.json.Encoder()
 
-    def handle(self, request: Request) -> Answer:
+    def handle(self, request: Request) -> Response:
         try:
             match request:
                 case Load():
                     model = load_model(
-                        request.runtime, request.folder, request.threads, request.contract, prove=request.prove
+                        request.runtime, request.folder, request.threads, request.signature, prove=request.prove
                     )
                     model.watcher = self.watcher
                     self._model, self._chunk_size = model, ChunkSize()
-                    self._agents_verdict = (request.contract or model.contract).batched
-                    return Loaded(model.signature, model.contract)
+                    self._agents_verdict = (request.signature or model.signature).batched
+                    return Loaded(model.summary, model.signature)
                 case Settle():
                     model = self.model()
-                    model.settle(request.contract)
-                    self._agents_verdict = request.contract.batched
-                    return Loaded(model.signature, model.contract)
+                    model.settle(request.signature)
+                    self._agents_verdict = request.signature.batched
+                    return Loaded(model.summary, model.signature)
                 case Count():
                     return self._count(request)
                 case Run():
@@ -154,15 +155,15 @@ class Child:
         gc.collect(0)  # what refused requests have left
         give_back_free_memory()
 
-    def _source(self, path: str, kind: str, rules: str) -> Source:
+    def _source(self, path: str, kind: str, rules: str) -> Reader:
         key = (path, kind, rules)
         source = self._sources.pop(key, None)
         if source is None:
             while len(self._sources) >= SOURCES_MAX:
                 oldest = next(iter(self._sources))
                 self._sources.pop(oldest).close()
-            contract = self.model().contract
-            source = self._aside(lambda: open_source(path, kind, rules=rules, contract=contract))
+            signature = self.model().signature
+            source = self._aside(lambda: open_source(path, kind, rules=rules, signature=signature))
         self._sources[key] = source  # least recently used first
         return source
 
@@ -172,7 +173,7 @@ class Child:
         return self._model
 
     def _count(self, request: Count) -> Counted:
-        rules = rules_of(self.model().contract) if request.rules else ""
+        rules = rules_of(self.model().signature) if request.rules else ""
         source = self._source(request.path, request.kind, rules)
         queries: int = self._aside(source.count)
         self._is_sampled = not rules  # the first release's readers give other rows
@@ -191,7 +192,7 @@ class Child:
     def _check_rules(self, rules: str) -> None:
         """Raises InvalidArgument if this model reads inputs otherwise than the job was planned
         by."""
-        if rules and rules != rules_of(self.model().contract):
+        if rules and rules != rules_of(self.model().signature):
             raise InvalidArgument(
                 "the model was replaced by one that reads inputs otherwise than this job's first part was read: submit "
                 "the job again"
@@ -203,7 +204,7 @@ class Child:
         source = self._source(task.path, task.kind, task.rules)
         if not 0 <= task.first < task.last:
             raise InvalidArgument(f"a task has at least one query, not [{task.first}, {task.last})")
-        if task.only_timed and task.last > 1 and model.contract.batched is None and not self._is_sampled:
+        if task.only_timed and task.last > 1 and model.signature.batched is None and not self._is_sampled:
             self._check_across(model, source)
         tally = Tally()
         budget, timing = Budget(), TimingTotal()
@@ -219,7 +220,7 @@ class Child:
                 chunk = source.read(first, last if known is None else first + 1, budget)
                 if not chunk.ids:
                     raise InvalidArgument(f"the input ends before query {first} of the task")
-                answers: list[Answered | Bad] = [Rejected(known, known)] if known is not None else []
+                answers: list[RowOutput | Bad] = [Rejected(known, known)] if known is not None else []
                 answers = answers or self._predicted(model, chunk, task)
                 tally.add(first, answers)
                 each_us = (time.perf_counter_ns() - started) // 1000 // len(answers)
@@ -232,21 +233,21 @@ class Child:
                 if known is None:
                     self._chunk_size.took(len(answers), took_s)
         tally.check()
-        new = model.contract if model.contract.batched is not self._agents_verdict else None
-        self._agents_verdict = model.contract.batched
+        new = model.signature if model.signature.batched is not self._agents_verdict else None
+        self._agents_verdict = model.signature.batched
         return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.short, out.content)
 
-    def _check_across(self, model: Model, source: Source) -> None:
+    def _check_across(self, model: Model, source: Reader) -> None:
         """Let rows from across a new job's input decide whether queries run together."""
         self._is_sampled, budget = True, Budget()
         places = spread(source.count())[: model.rows_max]
-        found = self._aside(lambda: [feeds(source.read(at, at + 1, budget), model.contract)[0] for at in places])
+        found = self._aside(lambda: [feeds(source.read(at, at + 1, budget), model.signature)[0] for at in places])
         for group, _ in merging.calls(
-            [[(group, group.places) for groups in found for group in groups]], model.contract
+            [[(group, group.places) for groups in found for group in groups]], model.signature
         )[:1]:
             model.check(group, add_missing=True)
 
-    def _predicted(self, model: Model, chunk: Chunk, task: Run) -> list[Answered | Bad]:
+    def _predicted(self, model: Model, chunk: Chunk, task: Run) -> list[RowOutput | Bad]:
         model.watcher = None if task.only_timed else self.watcher
         try:
             return model.predict(chunk, task.rules)
@@ -266,12 +267,12 @@ class Child:
 
     def _rows(self, model: Model) -> int:
         """How many queries to read and run next."""
-        if model.contract.batched is None:  # the more there are, the surer they decide it
+        if model.signature.batched is None:  # the more there are, the surer they decide it
             return model.rows_max
-        batch, seconds = model.contract.batch or 1, self._turns.chunk_s(time.monotonic())
+        batch, seconds = model.signature.batch or 1, self._turns.chunk_s(time.monotonic())
         return min(model.rows_max, -(-self._chunk_size.rows(seconds) // batch) * batch)
 
-    def _encode(self, chunk: Chunk, answers: list[Answered | Bad]) -> Iterator[bytes]:
+    def _encode(self, chunk: Chunk, answers: list[RowOutput | Bad]) -> Iterator[bytes]:
         """The answers as JSON lines, some at a time. NaN and infinities, which JSON lacks, become
         null."""
         for at in range(0, len(answers), 1024):
@@ -296,13 +297,13 @@ class Work:
     def __init__(self, pipe: AgentPipe, free_memory: Callable[[], None]) -> None:
         self.turns = Turns()
         self._pipe, self._free_memory = pipe, free_memory
-        self._door: Online | None = None
+        self._channel: RequestHandler | None = None
         self._arrivals = select.poll()
         self._arrivals.register(pipe, select.POLLIN)
 
-    def open(self, door: Online) -> None:
-        self._door = door
-        self._arrivals.register(door, select.POLLIN)
+    def open(self, channel: RequestHandler) -> None:
+        self._channel = channel
+        self._arrivals.register(channel, select.POLLIN)
 
     def requests(self) -> Iterator[Request]:
         """The agent's requests. Those of the gateway are answered in between.
@@ -317,8 +318,8 @@ class Work:
                 self._free_memory()
                 continue
             is_agents = self._pipe.fileno() in dict(arrived)
-            if self._door is not None and len(arrived) > is_agents:
-                self._answer(self._door)
+            if self._channel is not None and len(arrived) > is_agents:
+                self._answer(self._channel)
             if is_agents:
                 request = self._pipe.read()
                 if request is None:
@@ -330,40 +331,40 @@ class Work:
         """Let people's requests go before the next chunk of a task. Returns whether the task must
         end."""
         wait_s = 0.0
-        while self._door is not None and not self.turns.is_due(time.monotonic()):
-            if not select.select([self._door], [], [], wait_s)[0]:
+        while self._channel is not None and not self.turns.is_due(time.monotonic()):
+            if not select.select([self._channel], [], [], wait_s)[0]:
                 break
-            self._answer(self._door)
+            self._answer(self._channel)
             wait_s = NEXT_S
         return self._pipe.stopped()
 
     def aside(self, work: Callable[[], Any]) -> Any:
         """Run `work` in a thread, and answer people's requests meanwhile. It may read a file of
         many gigabytes."""
-        if self._door is None:
+        if self._channel is None:
             return work()
         ended, end = os.pipe()
         try:
             with ThreadPoolExecutor(1) as thread:
                 result = thread.submit(work)
                 result.add_done_callback(lambda _: os.write(end, b"."))
-                while self._door is not None:
-                    arrived, _, _ = select.select([ended, self._door.fileno()], [], [])
+                while self._channel is not None:
+                    arrived, _, _ = select.select([ended, self._channel.fileno()], [], [])
                     if ended in arrived:
                         break
-                    self._answer(self._door)
+                    self._answer(self._channel)
                 return result.result()
         finally:
             os.close(ended)
             os.close(end)
 
-    def _answer(self, door: Online) -> None:
+    def _answer(self, channel: RequestHandler) -> None:
         try:
-            if door.answer():
+            if channel.answer():
                 self.turns.answered(time.monotonic())
         except Ended:  # the node has ended, and ends this process, too
-            self._arrivals.unregister(door)
-            self._door = None
+            self._arrivals.unregister(channel)
+            self._channel = None
 
 
 def main() -> None:
@@ -377,9 +378,7 @@ def main() -> None:
     if PACKAGES not in os.environ:
         import onnxruntime  # a warm process has its runtime imported before there is a model
 
-        from idunno.runner.predictor import model as predictor  # noqa: F401 - half of the time of a small load
-        from idunno.runtimes.onnx import load as onnx  # noqa: F401 - half of the time of a small load
-
+        named(kind("onnx").load)  # these imports are half of the time of a small load
         # Some builds do not know the variable that sandboxes.py sets.
         onnxruntime.disable_telemetry_events()
     # Pillow's are about EXIF and other things beside the pixels.
@@ -390,11 +389,11 @@ def main() -> None:
     # Only now: models that compute must not keep the next one from starting.
     os.nice(NICE)
     work = Work(pipe, lambda: child.free_memory())
-    child = Child(work.pause, work.turns, work.aside)
+    child = ModelRunner(work.pause, work.turns, work.aside)
     if len(sys.argv) > 1:
-        door, page = map(int, sys.argv[1:])
+        channel, page = map(int, sys.argv[1:])
         sys.setswitchinterval(SWITCH_S)
-        work.open(Online(Packets(inherited_socket(door)), child.model, Activity(page)))
+        work.open(RequestHandler(Packets(inherited_socket(channel)), child.model, Activity(page)))
         child.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
         os.close(page)
     answers.write(control.encode(Ready()))

@@ -12,16 +12,16 @@ from typing import Any, TypeAlias
 import numpy as np
 
 from idunno.inputs.tensors.feeds import Group
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 
 Groups: TypeAlias = list[tuple[Group, Sequence[int]]]
 """Rows that can run together, with the place of each among all rows of the question."""
 
 
-def calls(requests: Sequence[Groups], contract: Contract) -> Groups:
+def calls(requests: Sequence[Groups], signature: Signature) -> Groups:
     """The rows of these requests in as few groups as the contract allows."""
     alike: dict[Hashable, Groups] = {}
-    may_merge = contract.merged and len(requests) > 1
+    may_merge = signature.merged and len(requests) > 1
     for request, groups in enumerate(requests):
         types = set[Hashable]().union(*(_types(group) for group, _ in groups)) if may_merge else ()
         shared = frozenset(types) if len(types) == 1 else request
@@ -32,9 +32,9 @@ def calls(requests: Sequence[Groups], contract: Contract) -> Groups:
     return list(map(_joined, alike.values()))
 
 
-def may_cut(group: Group, contract: Contract) -> bool:
+def may_cut(group: Group, signature: Signature) -> bool:
     """Whether the rows may run in pieces whose size depends on the load."""
-    return not contract.whole and (not contract.merged or len(_types(group)) == 1)
+    return not signature.whole and (not signature.merged or len(_types(group)) == 1)
 
 
 def part(group: Group, places: Sequence[int], first: int, last: int) -> tuple[Group, Sequence[int]]:

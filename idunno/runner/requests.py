@@ -43,20 +43,19 @@ from idunno.ipc.activity import Activity
 from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.inference import (
     ROWS_MAX,
-    Answered,
-    Ask,
-    AskBody,
+    BatchRequest,
+    BatchResponse,
+    BodyRequest,
     Output,
-    Question,
     Refusal,
-    decode_question,
+    RowsRequest,
+    decode_request,
     encode,
 )
 from idunno.ipc.packets import Bytes, Packets, close_all
-from idunno.models.signature import TEXT, Contract, batching_note, rules_of
+from idunno.models.signature import TEXT, Signature, batching_note, rules_of
 from idunno.runner import merging, tensors
-from idunno.runner.interface.model import Answered as RowOutput
-from idunno.runner.interface.model import Model
+from idunno.runner.interface.model import Model, RowOutput
 from idunno.runner.merging import Groups
 from idunno.runner.turns import CHUNK_S
 
@@ -108,14 +107,14 @@ class Batch(msgspec.Struct, frozen=True):
         return found
 
 
-class Online:
+class RequestHandler:
     """The process's end of its door."""
 
     def __init__(self, packets: Packets, model: Callable[[], Model], activity: Activity) -> None:
         self._packets, self._model, self._activity = packets, model, activity
-        self._known: Contract | None = None  # the contract to which the next two belong
-        self._rules, self._ports = "", list[tuple[str, np.dtype[Any], list[int]]]()
-        self._checked: tuple[Contract, Contract] | None = None  # a contract, and what requests made of it
+        self._known: Signature | None = None  # the contract to which the next two belong
+        self._rules, self._specs = "", list[tuple[str, np.dtype[Any], list[int]]]()
+        self._checked: tuple[Signature, Signature] | None = None  # a contract, and what requests made of it
         self._passes = 0.0
         self._ends_s = math.inf  # of the present question
         self._speed = ChunkSize()
@@ -131,7 +130,7 @@ class Online:
             return False
         if packet.descriptors:
             close_all(packet.descriptors)
-        question = decode_question(packet.head)
+        question = decode_request(packet.head)
         began_s = time.monotonic()
         self._activity.begin(began_s)
         answered, data = self._answered(question, packet.data, began_s)
@@ -143,27 +142,33 @@ class Online:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _answered(self, question: Question, data: memoryview, began_s: float) -> tuple[Answered, Sequence[Bytes]]:
+    def _answered(
+        self, question: BatchRequest, data: memoryview, began_s: float
+    ) -> tuple[BatchResponse, Sequence[Bytes]]:
         model, self._ends_s = self._model(), began_s + question.left_s
-        stored, model.before_call = model.contract, self._before_call
-        before = model.contract = self._checked[1] if self._checked and self._checked[0] is stored else stored
+        stored, model.before_call = model.signature, self._before_call
+        before = model.signature = self._checked[1] if self._checked and self._checked[0] is stored else stored
         try:
-            batch = self._unpacked(question, data, model) if isinstance(question, Ask) else _read(question, data, model)
+            batch = (
+                self._unpacked(question, data, model)
+                if isinstance(question, RowsRequest)
+                else _read(question, data, model)
+            )
             outputs, parts = self._outputs(question, model, batch)
-            if not model.contract.merged and not model.contract.whole:
+            if not model.signature.merged and not model.signature.whole:
                 _note_rows_apart(model, batch)
         finally:
-            if model.contract is not before:
-                self._keep(stored, model.contract, time.monotonic() - began_s)
-            model.contract, model.before_call = stored, None
+            if model.signature is not before:
+                self._keep(stored, model.signature, time.monotonic() - began_s)
+            model.signature, model.before_call = stored, None
         errors, rows, refused = batch.errors, batch.rows, []
         if errors:
             refused = [Refusal(at, one.code, one_line(str(one), characters_max=1000)) for at, one in errors.items()]
             rows = [0 if at in errors else count for at, count in enumerate(rows)]
         took_s, apart = time.monotonic() - began_s, len(outputs) > len(stored.outputs)
-        return Answered(question.id, rows, took_s, refused, outputs, batch.notes, apart=apart), parts
+        return BatchResponse(question.id, rows, took_s, refused, outputs, batch.notes, apart=apart), parts
 
-    def _keep(self, stored: Contract, checked: Contract, took_s: float) -> None:
+    def _keep(self, stored: Signature, checked: Signature, took_s: float) -> None:
         """Remember what a check has shown. One request's few rows may pass by chance, so a pass
         counts only for that request until several have passed."""
         has_passed = checked.whole or (checked.batched and not checked.missing_apart)
@@ -178,7 +183,7 @@ class Online:
             raise DeadlineExceeded("the time was over before the model had answered")
         self._activity.begin(now_s)  # the model's timeout is for each call
 
-    def _outputs(self, question: Question, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
+    def _outputs(self, question: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
         try:
             if question.tensors:
                 return self._tensors(model, batch, question.apart)
@@ -189,15 +194,15 @@ class Online:
                 batch.errors.setdefault(at, from_code(error.code, str(error)))
             return [], []
 
-    def _unpacked(self, question: Ask, data: memoryview, model: Model) -> Batch:
-        contract = model.contract
-        if self._known is not contract:
-            self._known, self._rules = contract, rules_of(contract)
+    def _unpacked(self, question: RowsRequest, data: memoryview, model: Model) -> Batch:
+        signature = model.signature
+        if self._known is not signature:
+            self._known, self._rules = signature, rules_of(signature)
             # The numbers come little-endian. An open axis takes what there is.
-            self._ports = [
-                (port.name, np.dtype(port.type).newbyteorder("<"), [-1 if n is None else n for n in port.row_shape])
-                for port in contract.inputs
-                if port.type != TEXT
+            self._specs = [
+                (spec.name, np.dtype(spec.type).newbyteorder("<"), [-1 if n is None else n for n in spec.row_shape])
+                for spec in signature.inputs
+                if spec.type != TEXT
             ]
         if question.rules != self._rules:
             why = Conflict("the model was just replaced by one with other inputs: send the request again")
@@ -209,15 +214,15 @@ class Online:
             return Batch(question.rows, [], dict.fromkeys(range(len(question.rows)), wrong))
         places = range(sum(question.rows))
         batch = Batch(question.rows, [(Group(places, found, {}), places)], {})
-        if not contract.merged and len(batch.rows) > 1:
+        if not signature.merged and len(batch.rows) > 1:
             batch.groups[:] = [merging.part(*batch.groups[0], first, last) for first, last in batch.spans()]
         return batch
 
-    def _arrays(self, question: Ask, data: memoryview) -> dict[str, Array]:
+    def _arrays(self, question: RowsRequest, data: memoryview) -> dict[str, Array]:
         """The values of each input. Raises ValueError."""
         count, at = sum(question.rows), 0
         found: dict[str, Array] = {}
-        for (name, kind, shape), size in zip(self._ports, question.sizes, strict=True):
+        for (name, kind, shape), size in zip(self._specs, question.sizes, strict=True):
             # A copy, because the data does not lie where the processor wants it, and is not ours
             # for long.
             array = np.frombuffer(data[at : at + size], kind).copy()
@@ -275,7 +280,7 @@ class Online:
             if batch.errors:
                 good = batch.good()
                 columns = [[column[place] for place in good] for column in columns]
-        named = list(zip((port.name for port in model.contract.outputs), columns, strict=True))
+        named = list(zip((spec.name for spec in model.signature.outputs), columns, strict=True))
         is_apart = may_be_apart and len(batch.rows) > 1 and any(map(tensors.depends_on_all_rows, columns))
         if is_apart:
             named = [(name, column[first:last]) for first, last in batch.spans() for name, column in named]
@@ -288,7 +293,7 @@ class Online:
         count = sum(batch.rows)
         if len(batch.groups) == 1 == count and not batch.errors:  # nothing is to cut or to put together
             return model.tensors(batch.groups[0][0])
-        found: list[list[Any]] = [[None] * count for _ in model.contract.outputs]
+        found: list[list[Any]] = [[None] * count for _ in model.signature.outputs]
         for group, places in self._parts(model, batch):
             columns = model.tensors(group)
             if len(places) == len(found[0]) and isinstance(places, range):  # the usual case
@@ -300,7 +305,7 @@ class Online:
 
     def _parts(self, model: Model, batch: Batch) -> Iterator[tuple[Group, Sequence[int]]]:
         """Groups that take about CHUNK_S each, as far as they may be cut."""
-        size = model.contract.batch or 1
+        size = model.signature.batch or 1
         for group, places in batch.groups:
             first = 0
             while first < len(places):
@@ -309,7 +314,7 @@ class Online:
                     first += 1
                     continue
                 last = first + min(model.rows_max, -(-self._speed.rows(CHUNK_S) // size) * size)
-                if first == 0 and (last >= len(places) or not merging.may_cut(group, model.contract)):
+                if first == 0 and (last >= len(places) or not merging.may_cut(group, model.signature)):
                     last = len(places)
                     yield group, places
                 else:
@@ -331,7 +336,7 @@ def _answers(model: Model, batch: Batch, group: Group, places: Sequence[int]) ->
 
 def _note_rows_apart(model: Model, batch: Batch) -> None:
     """Tell callers whose rows did not meet: the model's own library would have let them."""
-    note = batching_note(model.contract)
+    note = batching_note(model.signature)
     for group, places in batch.groups if note else ():
         if (
             len(places) > 1
@@ -341,7 +346,7 @@ def _note_rows_apart(model: Model, batch: Batch) -> None:
             batch.notes[at] = "; ".join(filter(None, (batch.notes.get(at), note)))
 
 
-def _read(question: AskBody, data: memoryview, model: Model) -> Batch:
+def _read(question: BodyRequest, data: memoryview, model: Model) -> Batch:
     rows: list[int] = []
     found: list[Groups] = []
     errors: dict[int, IdunnoError] = {}
@@ -359,7 +364,7 @@ def _read(question: AskBody, data: memoryview, model: Model) -> Batch:
             rows.append(0)
             errors[request] = _reason(error)
         at += size
-    return Batch(rows, merging.calls(found, model.contract), errors, notes)
+    return Batch(rows, merging.calls(found, model.signature), errors, notes)
 
 
 def _reason(error: Exception) -> IdunnoError:
@@ -383,7 +388,7 @@ def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Gro
     file = memory_file("request")
     try:
         write(file, 0, [content])
-        source = open_source(f"/proc/self/fd/{file}", kind, rules=rules_of(model.contract), contract=model.contract)
+        source = open_source(f"/proc/self/fd/{file}", kind, rules=rules_of(model.signature), signature=model.signature)
         try:
             count = source.count()
             if count > ROWS_MAX:
@@ -392,7 +397,7 @@ def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Gro
             budget, rows, untrained = Budget(BYTES_MAX), 0, ""
             while rows < count:
                 chunk = source.read(rows, count, budget)
-                found, bad = feeds(chunk, model.contract)
+                found, bad = feeds(chunk, model.signature)
                 for place, error in sorted(bad.items()):
                     raise InvalidArgument(_of_row(error.error, rows + place, count))
                 groups += [Group([rows + place for place in group.places], group.rows, group.whole) for group in found]

@@ -7,12 +7,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from idunno.inputs.common.rows import Bad
-from idunno.runner.interface.model import Answered, BatchRejected, Rejected
+from idunno.runner.interface.model import BatchRejected, Rejected, RowOutput
 
 
-def are_good(answers: Sequence[Answered | Bad]) -> bool:
+def are_good(answers: Sequence[RowOutput | Bad]) -> bool:
     """Whether no query has an error. This looks at the types in C, because there are millions."""
-    return set(map(type, answers)) <= {Answered}
+    return set(map(type, answers)) <= {RowOutput}
 
 
 class Tally:
@@ -21,7 +21,7 @@ class Tally:
         self.short: list[int] = []  # queries for which there was no memory
         self._rejected, self._reason = 0, ""
 
-    def add(self, first: int, answers: Sequence[Answered | Bad]) -> None:
+    def add(self, first: int, answers: Sequence[RowOutput | Bad]) -> None:
         """`first`: the number of the first query."""
         if are_good(answers):
             self.done += len(answers)

@@ -32,7 +32,7 @@ from idunno.scheduler.handlers.jobs import JobCalls
 from idunno.scheduler.handlers.models import ModelCalls
 from idunno.scheduler.handlers.stats import StatsCalls
 from idunno.scheduler.handlers.workers import WorkerCalls
-from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.leader.long_polls import Waiters
 from idunno.scheduler.state.views import Work, job_waits_for
 from idunno.wire.calls import Registrar
@@ -63,7 +63,7 @@ class SchedulerService:
         self._config = config if config is not None else SchedulerConfig()
         self._window = RateWindow()
         self._waiters = Waiters(self._config.waiters_max)
-        self._leading: Leading | None = None
+        self._leading: SchedulerLeader | None = None
         self._ending = Tasks()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._calls = (
@@ -135,7 +135,9 @@ class SchedulerService:
             self._ending.begin(old.stop(), "end of the scheduler")
             self._waiters.close()  # waiting calls that need the scheduler must look for the new one
         if is_leader:
-            self._leading = Leading(self._cluster, self._me, term, self._members, self._config, self._machine_ms)
+            self._leading = SchedulerLeader(
+                self._cluster, self._me, term, self._members, self._config, self._machine_ms
+            )
             self._leading.start()
 
     def look_at_members(self) -> None:
@@ -149,7 +151,7 @@ class SchedulerService:
 
     # -- for status --------------------------------------------------------------------------------
 
-    def leading(self) -> Leading | None:
+    def leading(self) -> SchedulerLeader | None:
         """The scheduler's work; None where this node does not lead."""
         return self._leading
 

@@ -42,13 +42,13 @@ from idunno.sdfs.core.api import (
     PUT_SMALL,
     Abort,
     Begin,
-    BeginAnswer,
+    BeginResponse,
     BlockCopies,
     Commit,
     Delete,
-    DeleteAnswer,
+    DeleteResponse,
     FileInfo,
-    PutAnswer,
+    PutResponse,
     PutSmallFile,
 )
 from idunno.sdfs.core.block_id import block_id, check_block_id
@@ -176,7 +176,7 @@ class FileService:
 
     # -- writing -----------------------------------------------------------------------------------
 
-    async def begin(self, call: Call[Begin]) -> BeginAnswer:
+    async def begin(self, call: Call[Begin]) -> BeginResponse:
         request = call.request
         check_file_name(request.name, system=request.system)
         check_count(request.claimed)
@@ -190,7 +190,7 @@ class FileService:
             committed = FileInfo(
                 request.name, record.version, record.size, iso_time(record.created_ms), record.owner, _uncounted(record)
             )
-            return BeginAnswer(0, [], [], self._coordinator.driver.term, committed)
+            return BeginResponse(0, [], [], self._coordinator.driver.term, committed)
         placed = await self._where.place(request.put, request.size, left_s(call))
         if not placed.replicas:
             reasons = "; ".join(placed.left_out) or "there are no nodes"
@@ -206,11 +206,11 @@ class FileService:
                 heard_only={b.block for b in request.claimed if self.must_show(b.block, call.actor)},
             )
             proven = [BlockCopies(b.block, b.size, found[b.block]) for b in request.claimed]
-        return BeginAnswer(
+        return BeginResponse(
             placed.quorum, placed.replicas, placed.spares, placed.term, left_out=placed.left_out, proven=proven
         )
 
-    async def commit(self, call: Call[Commit]) -> PutAnswer:
+    async def commit(self, call: Call[Commit]) -> PutResponse:
         request = call.request
         check_count(request.blocks)
         machine = await self._coordinator.read(left_s(call))
@@ -275,7 +275,7 @@ class FileService:
             # This is only a hint: the nodes report their copies within moments.
             log.info("leader not told of copies", extra={"put": call.request.put, "error": str(error)})
 
-    async def put_small(self, call: Call[PutSmallFile]) -> PutAnswer:
+    async def put_small(self, call: Call[PutSmallFile]) -> PutResponse:
         request, content = call.request, bytes(call.body)
         check_file_name(request.name, system=request.system)
         if len(content) > SMALL_BYTES_MAX:
@@ -308,13 +308,13 @@ class FileService:
         await self._coordinator.propose(command, actor=call.actor, request=call.request.put, timeout_s=left_s(call))
         return Empty()
 
-    async def delete(self, call: Call[Delete]) -> DeleteAnswer:
+    async def delete(self, call: Call[Delete]) -> DeleteResponse:
         command = DeleteFile(call.request.name)
         gone, _ = await self._coordinator.propose(
             command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
         )
         assert isinstance(gone, FileGone)
-        return DeleteAnswer(gone.name, gone.versions)
+        return DeleteResponse(gone.name, gone.versions)
 
 
 def check_count(blocks: list[BlockCopies]) -> None:

@@ -1,7 +1,8 @@
 # Sends a request again until it is answered or its time is over.
 #
 # Rule 1: one place decides whether a request is sent again, and what it calls sends it once. A
-#         client chooses the node (client/connection/session.py, for files sdfs/client/retry.py), and that node
+#         client chooses the node (client/connection/session.py, for files sdfs/client/retry.py),
+#         and that node
 #         finds the leader (coordinator/coordinator.py).
 # Rule 2: a change that may have happened, or may still happen, is never reported as certainly not
 #         done. If any attempt was left unconfirmed, a later refusal or the end of the time is a

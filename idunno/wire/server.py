@@ -91,7 +91,7 @@ class Server:
         self._identify = identify
         self._limits = limits or Limits()
         self._dispatch = Dispatch(name)
-        self._doors: dict[_Door, None] = {}  # in the order in which they came, and are closed
+        self._channels: dict[_Channel, None] = {}  # in the order in which they came, and are closed
         self._local: list[Serving] = []
         self._listening: list[asyncio.AbstractServer] = []
         self._unix_paths: list[str] = []
@@ -108,7 +108,7 @@ class Server:
 
     @property
     def connections(self) -> int:
-        return len(self._doors)
+        return len(self._channels)
 
     async def listen_tcp(self, host: str, port: int, ssl_context: SSLContext | None) -> int:
         """Serve on a TCP port, or on a free one if `port` is 0. Returns the port. Raises
@@ -151,8 +151,8 @@ class Server:
     async def serve_socket(self, connection: socket.socket, peer: Callable[[], Peer]) -> None:
         """Serve a connected socket, whose other end the caller knows. If `peer` raises an
         IdunnoError, that end is told the error."""
-        door = _Door(self, self._limits, unix=False, known=peer)
-        wire = Wire(door, door.decoder, hold_reading=True)
+        channel = _Channel(self, self._limits, unix=False, known=peer)
+        wire = Wire(channel, channel.decoder, hold_reading=True)
         await asyncio.get_running_loop().connect_accepted_socket(lambda: wire, connection)
 
     def attach(self, link: Link, peer: Peer) -> Serving:
@@ -164,17 +164,17 @@ class Server:
     def recheck(self) -> None:
         """The roster has changed: cut the peers that `identify` does not know any more. Changed
         roles hold from the next call."""
-        for door in list(self._doors):
-            if door.serving is not None and door.fingerprint is not None:
+        for channel in list(self._channels):
+            if channel.serving is not None and channel.fingerprint is not None:
                 try:
-                    peer = self._identify(door.fingerprint)
+                    peer = self._identify(channel.fingerprint)
                 except IdunnoError as error:
-                    door.refuse(error)
+                    channel.refuse(error)
                     continue
                 if peer is None:
-                    door.refuse(self._unknown())
+                    channel.refuse(self._unknown())
                 else:
-                    door.serving.peer = peer
+                    channel.serving.peer = peer
 
     async def close(self, grace_s: float) -> None:
         """Accept no more requests, let those under way end for `grace_s`, cancel the rest, and
@@ -186,7 +186,7 @@ class Server:
             with contextlib.suppress(OSError), short_path(path) as short:
                 os.unlink(short)
         self._unix_paths.clear()
-        serving = [door.serving for door in self._doors if door.serving is not None] + self._local
+        serving = [channel.serving for channel in self._channels if channel.serving is not None] + self._local
         tasks = [call.task for one in serving for call in one.calls.values() if call.task is not None]
         tasks = [task for task in tasks if task is not asyncio.current_task()]
         if tasks and grace_s > 0:
@@ -195,13 +195,13 @@ class Server:
             # Not `Cancelled`, which says that a user wanted this end: these callers should ask
             # another node.
             one.stop(ConnectionLost(f"node {self.name} is stopping: ask another node"))
-        doors = list(self._doors)
-        for door in doors:
-            if door.link is not None:
-                door.link.close()
+        channels = list(self._channels)
+        for channel in channels:
+            if channel.link is not None:
+                channel.link.close()
         for one in self._local:
             one.link.close()
-        waiting = [asyncio.ensure_future(door.link.gone()) for door in doors if door.link is not None]
+        waiting = [asyncio.ensure_future(channel.link.gone()) for channel in channels if channel.link is not None]
         waiting += [asyncio.ensure_future(_ended(task)) for task in tasks if not task.done()]
         if waiting:
             await asyncio.wait(waiting, timeout=CLOSE_S + 1)
@@ -211,48 +211,48 @@ class Server:
     # -- new peers ---------------------------------------------------------------------------------
 
     def _accept(self, *, unix: bool) -> Wire:
-        door = _Door(self, self._limits, unix=unix)
-        return Wire(door, door.decoder, hold_reading=True)
+        channel = _Channel(self, self._limits, unix=unix)
+        return Wire(channel, channel.decoder, hold_reading=True)
 
-    def admit(self, door: _Door, link: Link, transport: asyncio.BaseTransport) -> Serving:
+    def admit(self, channel: _Channel, link: Link, transport: asyncio.BaseTransport) -> Serving:
         """Raises IdunnoError with the text that the peer is told."""
         if self._dispatch.stopping:
             raise Unavailable(f"node {self.name} is stopping: ask another node")
-        if len(self._doors) >= self._limits.connections_max:
+        if len(self._channels) >= self._limits.connections_max:
             raise Exhausted(
-                f"node {self.name} has {len(self._doors)} connections, which is its limit: ask another node"
+                f"node {self.name} has {len(self._channels)} connections, which is its limit: ask another node"
             )
-        if door.known is not None:
-            peer = door.known()
-        elif door.unix:
+        if channel.known is not None:
+            peer = channel.known()
+        elif channel.unix:
             peer = unix_peer(transport)
         else:
-            door.fingerprint = peer_fingerprint(transport)
-            known = self._identify(door.fingerprint)
-            if door.fingerprint is None:
+            channel.fingerprint = peer_fingerprint(transport)
+            known = self._identify(channel.fingerprint)
+            if channel.fingerprint is None:
                 peer = _ANONYMOUS
             elif known is None:
                 raise self._unknown()
             else:
                 peer = known
         if peer.actor.role is Role.ANYONE:
-            strangers = sum(1 for other in self._doors if other.anonymous)
+            strangers = sum(1 for other in self._channels if other.anonymous)
             if strangers >= self._limits.anonymous_max:
                 raise Exhausted(f"node {self.name} has {strangers} connections without a certificate: try again later")
-            door.anonymous = True
+            channel.anonymous = True
         if peer.node is None:
-            clients = sum(1 for other in self._doors if other.client)
+            clients = sum(1 for other in self._channels if other.client)
             if clients >= self._limits.clients_max:
                 raise Exhausted(
                     f"node {self.name} has {clients} connections of clients, which is its limit: ask another node"
                 )
-            door.client = True
-        self._doors[door] = None
+            channel.client = True
+        self._channels[channel] = None
         self.counters["accepted"] += 1
         return Serving(self._dispatch, link, peer)
 
-    def left(self, door: _Door) -> None:
-        self._doors.pop(door, None)
+    def left(self, channel: _Channel) -> None:
+        self._channels.pop(channel, None)
 
     def _unknown(self) -> Unauthenticated:
         return Unauthenticated(
@@ -261,7 +261,7 @@ class Server:
         )
 
 
-class _Door:
+class _Channel:
     """connection.Session of an accepted connection. It admits the peer, then passes everything to
     its Serving."""
 

@@ -47,7 +47,7 @@ from idunno.scheduler.core.common.messages import (
     Lease,
     LoadedModel,
     Poll,
-    PollAnswer,
+    PollResponse,
     WorkerReport,
 )
 from idunno.wire.attempts import PAUSE_MIN_S, Attempts, pause_s
@@ -57,10 +57,10 @@ from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.core.task_stock import HELD_PER_SLOT, TaskStock
 from idunno.worker.core.task_times import TASKS_KEPT, TaskTimes
 from idunno.worker.demand_sender import DemandSender
-from idunno.worker.hosting.host import Host
+from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.keeper import Keeper
 from idunno.worker.hosting.loads import ROOM_S, ModelLoads
-from idunno.worker.hosting.model_code import CodeOfModels
+from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.process import RunnerFactory
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import BYTES_MAX, Cache
@@ -139,11 +139,11 @@ class Agent:
         rng: random.Random,
         config: WorkerConfig | None = None,
         available_memory: Callable[[], int] = lambda: UNLIMITED,
-        code: CodeOfModels | None = None,
+        code: ModelCode | None = None,
     ) -> None:
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
         self._config = config or WorkerConfig()
-        self._files, self._code = files, code or CodeOfModels()
+        self._files, self._code = files, code or ModelCode()
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
         self._warm = WarmRunners(spawn, keep_one=self._config.warm_runner)
         memory = ModelMemory(self._config.memory_bytes, strict=self._config.memory_is_strict)
@@ -165,7 +165,7 @@ class Agent:
             freed=self._slot_freed,
             ailing=self._ailing,
         )
-        self._hosts: dict[tuple[str, int], Host] = {}
+        self._hosts: dict[tuple[str, int], ModelHost] = {}
         self._keeper = Keeper(self._hosts, self._loads)
         self._demand = DemandSender(lambda demands: self._call(DEMAND, Demands(me, demands), timeout_s=DEMAND_S))
         self._asking = asyncio.Semaphore(ASKED_AT_ONCE)
@@ -313,7 +313,7 @@ class Agent:
         host = self._hosts.get((lease.model, lease.model_version))
         return host.cost.task_us(lease.last - lease.first) if host is not None else 0
 
-    async def _poll(self) -> PollAnswer | None:
+    async def _poll(self) -> PollResponse | None:
         """The scheduler's answer, or None when there was something new to tell it first."""
         self._poll_news.clear()
         self._offered = self._free()
@@ -364,7 +364,7 @@ class Agent:
         self._well_again = None
         self._slot_freed()
 
-    def _take(self, answer: PollAnswer) -> None:
+    def _take(self, answer: PollResponse) -> None:
         """Raises StaleTerm for the answer of a deposed scheduler."""
         if answer.term < self._term:
             raise StaleTerm(f"the answer is of term {answer.term}, term {self._term} was seen")
@@ -442,7 +442,7 @@ class Agent:
                 self._report(host_known)
 
     def _set_up(self, assignment: Assignment) -> None:
-        host = Host(
+        host = ModelHost(
             assignment,
             self._cache,
             self._warm,
@@ -465,12 +465,12 @@ class Agent:
             request = AskFiles(self._me, assignment.model, assignment.version)
             return (await self.insist(MODEL_FILES, request)).files
 
-    def _host_changed(self, host: Host) -> None:
+    def _host_changed(self, host: ModelHost) -> None:
         if self._hosts.get(host.key) is host:
             self._poll_news.set()
             self._report(host)
 
-    def _close(self, host: Host) -> None:
+    def _close(self, host: ModelHost) -> None:
         """Close the host after the tasks that run on it have ended."""
 
         async def close() -> None:
@@ -486,7 +486,7 @@ class Agent:
         task.add_done_callback(self._closing.discard)
         task.add_done_callback(_look)
 
-    def _report(self, host: Host) -> None:
+    def _report(self, host: ModelHost) -> None:
         if not (host.serves or host.state == "failed") or self._stopping:
             return
         error = one_line(host.error or "no reason given", characters_max=1000) if host.state == "failed" else ""
@@ -497,7 +497,7 @@ class Agent:
         self._reports[host.key] = task
         task.add_done_callback(lambda task: self._reported(host.key, task))
 
-    async def _send(self, host: Host, error: str) -> None:
+    async def _send(self, host: ModelHost, error: str) -> None:
         model, version = host.key
         try:
             await self.insist(

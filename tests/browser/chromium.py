@@ -174,5 +174,5 @@ class Page:
         self.call("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code, **text)
         self.call("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
 
-    def picture(self) -> bytes:
+    def image(self) -> bytes:
         return base64.b64decode(self.call("Page.captureScreenshot")["data"])

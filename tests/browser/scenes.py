@@ -121,7 +121,7 @@ def _model(at, mark, alive, now):
         rate=round(40 + 9 * math.sin(now + at), 1) if at < 30 else 0.0,
         median=0.001 if at < 30 else None,
         p99=0.004 if at < 30 else None,
-        takes_pictures=at == 0,
+        takes_images=at == 0,
         differs=f"petal length{mark}" if at == 1 else "",
     )
 

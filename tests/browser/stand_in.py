@@ -18,7 +18,7 @@ from idunno.features.dashboard.core.snapshot import changes
 from idunno.features.dashboard.routes.pages import KINDS, POLICY
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Quality, QualityDay
 from idunno.features.training.api import TrainingInfo
-from idunno.models.signature import Port
+from idunno.models.signature import TensorSpec
 from tests.browser.scenes import SCENES, snapshot
 
 
@@ -89,9 +89,9 @@ class Handler(BaseHTTPRequestHandler):
 def about(model, mark):
     columns = ("sepal length", "sepal width", f"petal length{mark}", "petal width")
     port = (
-        Port("text", "text", (None,), 0)
+        TensorSpec("text", "text", (None,), 0)
         if model.startswith("topic")
-        else Port("x", "float32", (None, 4), 0, columns=columns)
+        else TensorSpec("x", "float32", (None, 4), 0, columns=columns)
     )
     difference = ColumnDifference(columns[2], "input", f"'a{mark}' in 40 %, before in 2 %")
     days = [QualityDay("2026-03-02", 2, 900, True, [difference]), QualityDay("2026-03-01", 2, 800, False, [])]

@@ -27,7 +27,7 @@ def test_the_dashboard_of_a_real_cluster(page, tmp_path):
         cluster.link = cluster.up()["dashboard"]
         cluster.address = urlsplit(cluster.link).netloc
         with idunno.connect(cluster.directory / "n1") as client:
-            a_dropped_model_classifies_a_dropped_picture(page, cluster, client, tmp_path)
+            a_dropped_model_classifies_a_dropped_image(page, cluster, client, tmp_path)
             a_day_that_differs_is_told(page, cluster, client)
             a_page_at_another_port_reads_and_changes_nothing(page, cluster, client)
             metrics_have_all_that_the_board_for_grafana_asks_for(cluster)
@@ -68,7 +68,7 @@ def signed_in(link):
     }
 
 
-def a_dropped_model_classifies_a_dropped_picture(page, cluster, client, tmp_path):
+def a_dropped_model_classifies_a_dropped_image(page, cluster, client, tmp_path):
     page.open(cluster.link)
     page.shows("Ready for a first model.", "h1")
     assert page.run("location.search + location.hash + document.cookie") == "#/now"
@@ -81,8 +81,8 @@ def a_dropped_model_classifies_a_dropped_picture(page, cluster, client, tmp_path
     page.click("dialog a.main")
     page.wait("document.querySelector('.picture')")
     with zipfile.ZipFile(DIGITS / "digits.zip") as archive:
-        (picture := tmp_path / "seven.png").write_bytes(archive.read("images/0007.png"))
-    page.drop(picture)
+        (image := tmp_path / "seven.png").write_bytes(archive.read("images/0007.png"))
+    page.drop(image)
     assert page.text(".said b") == "7"
 
     page.go("requests")
@@ -91,7 +91,7 @@ def a_dropped_model_classifies_a_dropped_picture(page, cluster, client, tmp_path
     page.click(".logs .main")
     page.shows("node started", ".lines")
 
-    request = client.predict("digits", picture).request
+    request = client.predict("digits", image).request
     until(lambda: cluster.look("trace", request).count("request to digits") == 1, "the trace of the request")
 
     page.go("work")

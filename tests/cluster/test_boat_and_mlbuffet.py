@@ -141,7 +141,7 @@ def test_mlbuffets_manual(cluster) -> None:
 
 
 @needs_curl
-def test_mlbuffet_uploads_a_model_for_pictures_and_deletes_it(cluster, tmp_path) -> None:
+def test_mlbuffet_uploads_a_model_for_images_and_deletes_it(cluster, tmp_path) -> None:
     model = f"http://{cluster.at['n1']['mlbuffet']}/api/v1/models/dog_model.onnx"
     takes = helper.make_tensor_value_info("picture", TensorProto.FLOAT, ["N", 3, 8, 8])
     gives = helper.make_tensor_value_info("colour", TensorProto.FLOAT, ["N", 3])
@@ -218,11 +218,11 @@ def test_what_is_acknowledged_survives_nodes_that_die_and_is_answered_once(clust
     def ask(address, number, **headers):
         return call(address, "POST", "/models/dice", [f"q{number}"], Idempotency_Key=f"k{number}", **headers)
 
-    door = cluster.at[leader]["own"]
-    answered = ask(door, 0)
-    assert call(door, "POST", "/v2/repository/models/dice/unload")[0] == 200  # so that the others must wait
-    until(lambda: call(door, "POST", "/models/dice", ["x"])[0] == 503, "the unloaded model")
-    stored = [ask(door, number, Prefer="respond-async") for number in range(1, 21)]
+    channel = cluster.at[leader]["own"]
+    answered = ask(channel, 0)
+    assert call(channel, "POST", "/v2/repository/models/dice/unload")[0] == 200  # so that the others must wait
+    until(lambda: call(channel, "POST", "/models/dice", ["x"])[0] == 503, "the unloaded model")
+    stored = [ask(channel, number, Prefer="respond-async") for number in range(1, 21)]
     assert {(status, body["state"]) for status, body in stored} == {(202, "running")}
     cluster.look("cancel", cancelled := stored.pop()[1]["job"])
     for name in dying:

@@ -19,10 +19,10 @@ def test_a_frozen_leader_is_replaced_and_answers_nothing_stale_when_it_comes_bac
     with Cluster(3) as cluster:
         leader = cluster.scheduler()
         other = next(name for name in cluster.names() if name != leader)
-        doors = {name: str(cluster.directory / name) for name in (leader, other)}
+        channels = {name: str(cluster.directory / name) for name in (leader, other)}
         (tmp_path / "old").write_bytes(b"old" * 100)
         (tmp_path / "new").write_bytes(b"new" * 100)
-        with idunno.connect(doors[leader], timeout_s=20.0) as at_leader, idunno.connect(doors[other]) as at_other:
+        with idunno.connect(channels[leader], timeout_s=20.0) as at_leader, idunno.connect(channels[other]) as at_other:
             at_leader.put(tmp_path / "old", "file")
             before = at_leader.status()
             os.kill(cluster.pid(leader), signal.SIGSTOP)

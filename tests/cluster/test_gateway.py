@@ -61,9 +61,9 @@ def test_every_node_answers_over_http_whatever_process_dies(tmp_path: Path) -> N
         addresses = {member["name"]: member["http"] for member in cluster.json("members")}
         (holder,) = cluster.json("models")[0]["workers"]
         other = next(name for name in addresses if name != holder)
-        picture = tmp_path / "two.png"
-        Image.fromarray(np.zeros((8, 8), np.uint8)).save(picture)
-        (label,) = (row["label"] for row in cluster.json("predict", "digits", str(picture))["outputs"])
+        image = tmp_path / "two.png"
+        Image.fromarray(np.zeros((8, 8), np.uint8)).save(image)
+        (label,) = (row["label"] for row in cluster.json("predict", "digits", str(image))["outputs"])
         zeros = [0.0] * 64
         assert [ask(address, zeros) for address in addresses.values()] == [label, label]
         described = [get(address, "/v2/models/digits") for address in addresses.values()]

@@ -42,9 +42,9 @@ class Grown:
             made = self.json("", "init", "--dir", str(where), "--listen", listen, "--name", name)
             self.token = made["token"]
         else:
-            door = f"127.0.0.1:{self.cluster.port + int(through[1:])}"
+            channel = f"127.0.0.1:{self.cluster.port + int(through[1:])}"
             self.json(
-                "", "join", door, "--token", self.token, "--dir", str(where), "--listen", listen, "--name", name
+                "", "join", channel, "--token", self.token, "--dir", str(where), "--listen", listen, "--name", name
             )  # fmt: skip
         settings = (where / "node.toml").read_text()
         names = [line.split(" = ")[0] for line in self.settings.splitlines()]

@@ -41,7 +41,7 @@ def tensors(answer):
     return {one["name"]: (one["datatype"], one["shape"], one["data"]) for one in answer["outputs"]}
 
 
-def test_python_models_of_a_folder_answer_at_every_door(tmp_path):
+def test_python_models_of_a_folder_answer_at_every_channel(tmp_path):
     write(tmp_path, MODELS)
     with Cluster(1) as cluster:
         up = cluster.json("up", "--dir", str(cluster.directory), "--models", str(tmp_path))

@@ -15,7 +15,7 @@ import pytest
 
 import idunno
 from idunno.base.errors import IdunnoError
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import TOP, Cluster, CommandFailed, until
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.cluster
 
 LAST_COMMIT_BEFORE = "c815427f5685be0697e7c8296fee7fe71d971ee2"
 """The last one on main of machine version 4."""
-assert MACHINE_VERSION == 5, "a new machine version: LAST_COMMIT_BEFORE is another one now"
+assert STATE_MACHINE_VERSION == 5, "a new machine version: LAST_COMMIT_BEFORE is another one now"
 
 
 def git(*words: str) -> bytes:
@@ -132,7 +132,11 @@ def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path
         for name in ("n1", "n3"):
             cluster.restart(name, TOP)
         found = cluster.json("upgrade", "--check")
-        assert (found["version"], found["next"], found["ready"]) == (MACHINE_VERSION - 1, MACHINE_VERSION, True)
+        assert (found["version"], found["next"], found["ready"]) == (
+            STATE_MACHINE_VERSION - 1,
+            STATE_MACHINE_VERSION,
+            True,
+        )
         assert cluster.json("upgrade")["raised"]
-        assert cluster.json("upgrade", "--check")["version"] == MACHINE_VERSION
+        assert cluster.json("upgrade", "--check")["version"] == STATE_MACHINE_VERSION
         work()

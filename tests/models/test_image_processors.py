@@ -12,9 +12,9 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from idunno.inputs.images.preprocessing import picture
+from idunno.inputs.images.preprocessing import preprocess
 from idunno.models.configs import read_configs
-from idunno.models.signature import PictureRule, Port
+from idunno.models.signature import ImagePreprocessing, TensorSpec
 
 torch = pytest.importorskip("torch")
 transforms = pytest.importorskip("torchvision.transforms")
@@ -22,7 +22,7 @@ transformers = pytest.importorskip("transformers")
 datasets = pytest.importorskip("sklearn.datasets")
 
 CLOSE = 1e-4
-ANY = Port("pixel_values", "float32", (None, 3, None, None), 0)
+ANY = TensorSpec("pixel_values", "float32", (None, 3, None, None), 0)
 IMAGENET = {"mean": (0.485, 0.456, 0.406), "deviation": (0.229, 0.224, 0.225)}
 PROCESSORS = (
     "ViT DeiT Beit Bit Blip CLIP ChineseCLIP ConditionalDetr ConvNext DeformableDetr Detr DPT EfficientNet Levit "
@@ -98,13 +98,13 @@ def photos() -> list[Image.Image]:
     return [photo.crop(box) for photo in whole for box in boxes]
 
 
-def ours(photo: Image.Image, rule: PictureRule) -> np.ndarray:
+def ours(photo: Image.Image, rule: ImagePreprocessing) -> np.ndarray:
     out = io.BytesIO()
     photo.save(out, "PNG")
-    return picture(out.getvalue(), ANY, rule)
+    return preprocess(out.getvalue(), ANY, rule)
 
 
-def furthest(rule: PictureRule, theirs: Any) -> float:
+def furthest(rule: ImagePreprocessing, theirs: Any) -> float:
     """The largest difference in any value of any photo; `theirs` makes an array of a photo."""
     most = 0.0
     for photo in photos():
@@ -124,22 +124,22 @@ def test_torchvision_classification(resize: int, crop: int) -> None:
             transforms.Normalize(IMAGENET["mean"], IMAGENET["deviation"]),
         ]
     )
-    rule = PictureRule(shortest_edge=resize, crop=(crop, crop), scale=1 / 255, **IMAGENET)
+    rule = ImagePreprocessing(shortest_edge=resize, crop=(crop, crop), scale=1 / 255, **IMAGENET)
     assert furthest(rule, steps) < CLOSE
 
 
 def test_torchvision_resize_to_a_fixed_size() -> None:
     steps = transforms.Compose([transforms.Resize((224, 320)), transforms.ToTensor()])
-    assert furthest(PictureRule(size=(224, 320), scale=1 / 255), steps) < CLOSE
+    assert furthest(ImagePreprocessing(size=(224, 320), scale=1 / 255), steps) < CLOSE
 
 
 def test_photos_that_are_smaller_than_the_cut() -> None:
     steps = transforms.Compose([transforms.CenterCrop((301, 400)), transforms.ToTensor()])
-    assert furthest(PictureRule(crop=(301, 400), scale=1 / 255), steps) < CLOSE
+    assert furthest(ImagePreprocessing(crop=(301, 400), scale=1 / 255), steps) < CLOSE
     cut = transformers.CLIPImageProcessorPil(
         do_resize=False, crop_size={"height": 301, "width": 400}, do_normalize=False
     )
-    rule = PictureRule(crop=(301, 400), crop_down=True, scale=1 / 255)
+    rule = ImagePreprocessing(crop=(301, 400), crop_down=True, scale=1 / 255)
     assert furthest(rule, lambda photo: cut(photo, return_tensors="np")["pixel_values"][0]) < CLOSE
 
 
@@ -151,7 +151,7 @@ def hugging_face(said: dict[str, Any], model_type: str, folder: Path) -> float:
     found = read_configs({name: content.encode() for name, content in files.items()})
     assert not found.refusal
     return furthest(
-        PictureRule(**found.picture), lambda photo: processor(photo, return_tensors="np")["pixel_values"][0]
+        ImagePreprocessing(**found.image), lambda photo: processor(photo, return_tensors="np")["pixel_values"][0]
     )
 
 
@@ -171,4 +171,4 @@ def test_timm(mode: str) -> None:
     said = {"input_size": [3, 224, 224], "interpolation": "bicubic", "crop_pct": 0.95, "crop_mode": mode}
     steps = data.create_transform(**data.resolve_data_config(pretrained_cfg=said), is_training=False)
     found = read_configs({"config.json": json.dumps({"pretrained_cfg": said}).encode()})
-    assert furthest(PictureRule(**found.picture), steps) < CLOSE
+    assert furthest(ImagePreprocessing(**found.image), steps) < CLOSE

@@ -80,7 +80,7 @@ def test_merged_requests_with_missing_values_get_the_librarys_answers(tmp_path, 
     else:
         joblib.dump(model, path := tmp_path / "m.joblib")
     served = serve(path)
-    assert (served.contract.batched, served.contract.merged) == (True, True)
+    assert (served.signature.batched, served.signature.merged) == (True, True)
     table.loc[::4, "x"] = np.nan
     rows = table.astype(object).where(table.notna(), None).to_dict("records")
     found = [output for (output,) in Process(served.child.model())(*rows)]

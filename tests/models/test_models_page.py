@@ -53,11 +53,11 @@ def test_lightgbm(compare):
 def test_pytorch(compare):
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     timm, torch = pytest.importorskip("timm"), pytest.importorskip("torch")
-    pictures = photos("holiday")
+    images = photos("holiday")
     model = follow("models.md", "PyTorch")["model"]
     prepare = timm.data.create_transform(**timm.data.resolve_model_data_config(model), is_training=False)
     with torch.inference_mode():
-        compare("exported ResNet-18", answers(), model(torch.stack(list(map(prepare, pictures)))).numpy())
+        compare("exported ResNet-18", answers(), model(torch.stack(list(map(prepare, images)))).numpy())
 
 
 def test_tensorflow(compare):
@@ -125,12 +125,12 @@ def test_a_runtime_of_mlserver(cluster, address):
 def test_torchserve(compare):
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     torch, steps = pytest.importorskip("torch"), pytest.importorskip("torchvision.transforms")
-    pictures = photos("holiday")
+    images = photos("holiday")
     model = follow("other-servers.md", "TorchServe")["model"]
     normalize = steps.Normalize([0.485, 0.456, 0.406], [0.229, 0.224, 0.225])
     prepare = steps.Compose([steps.Resize(256), steps.CenterCrop(224), steps.ToTensor(), normalize])
     with torch.inference_mode():
-        scores, places = model(torch.stack(list(map(prepare, pictures)))).softmax(1).topk(5)
+        scores, places = model(torch.stack(list(map(prepare, images)))).softmax(1).topk(5)
     assert [list(map(int, answer)) for answer in answers()] == places.tolist()
     compare("an archive of TorchServe", [list(answer.values()) for answer in answers()], scores)
 

@@ -60,25 +60,25 @@ def test_lightgbm(cluster: Cluster, compare) -> None:
 def test_pytorch(compare) -> None:
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     timm = pytest.importorskip("timm")
-    pictures = photos("holiday")
+    images = photos("holiday")
     model = follow(PAGE, "PyTorch")["model"]
     prepare = timm.data.create_transform(**timm.data.resolve_model_data_config(model), is_training=False)
     with torch.inference_mode():
-        expected = model(torch.stack([prepare(picture) for picture in pictures])).numpy()
+        expected = model(torch.stack([prepare(image) for image in images])).numpy()
     found = answers()
     assert np.argmax(found, axis=1).tolist() == expected.argmax(1).tolist()
     compare("ResNet-18 of timm", found, expected)
 
 
-def test_hugging_face_pictures(compare) -> None:
+def test_hugging_face_images(compare) -> None:
     name = "microsoft/resnet-50"
     from_hub(name, "*.safetensors")
     transformers = pytest.importorskip("transformers")
-    pictures = photos("holiday")
+    images = photos("holiday")
     model = follow(PAGE, "Hugging Face: pictures")["model"]
     prepare = transformers.AutoImageProcessor.from_pretrained(name, backend="pil")
     with torch.inference_mode():
-        values, places = model(**prepare(pictures, return_tensors="pt")).logits.topk(3)
+        values, places = model(**prepare(images, return_tensors="pt")).logits.topk(3)
     found = answers()
     labels = [[model.config.id2label[place] for place in row] for row in places.tolist()]
     assert [[one["label"] for one in answer] for answer in found] == labels

@@ -17,7 +17,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.coordinator.state_machine.schema.names import input_name, output_name
-from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest, StoredAnswer
+from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest, StoredResponse
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
     PROMOTE,
@@ -157,7 +157,7 @@ class ApplicationUser:
         if isinstance(got, IdunnoError):
             raise got
         version, line = got
-        output = msgspec.json.decode(line, type=StoredAnswer).output
+        output = msgspec.json.decode(line, type=StoredResponse).output
         if output is None or msgspec.json.decode(output[0])[0] != answer_to(self._requests[job]):
             self._found(f"durable request {job} does not have its answer, but {line[:300]!r}")
         if (version, info.done) != (1, 1) or self._answers.setdefault(job, line) != line:

@@ -21,7 +21,7 @@ import msgspec
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, NotFound
-from idunno.client.connection.locate import Door, Place, TcpDoor
+from idunno.client.connection.locate import Endpoint, Place, TcpEndpoint
 from idunno.client.connection.session import Link, Session
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.scheduler.api.calls import (
@@ -43,7 +43,7 @@ from idunno.scheduler.api.calls import (
     Submit,
 )
 from idunno.sdfs.client.file_client import FileClient, source_of
-from idunno.sdfs.core.api import PutAnswer
+from idunno.sdfs.core.api import PutResponse
 from idunno.wire.rpc import connect_tcp
 from tests.simulation.loop import new_loop
 from tests.simulation.machine import PORT, TLS, certificate_of
@@ -96,7 +96,7 @@ class Promises:
     puts_under_way: int = 0
     deploys_under_way: int = 0
     done: dict[str, int] = field(default_factory=dict)
-    on_acknowledged: list[Callable[[str, bytes, PutAnswer], None]] = field(default_factory=list)
+    on_acknowledged: list[Callable[[str, bytes, PutResponse], None]] = field(default_factory=list)
     """Told name, content and answer of each put."""
 
     def count(self, what: str) -> None:
@@ -118,8 +118,8 @@ class Client:
         self.stopping = False
         self._working: list[asyncio.Future[None]] = []
         world.know_client(self.host)
-        doors = tuple(TcpDoor(machine.address, PORT, machine.name) for machine in world.machines)
-        self._place = Place("the world", doors, "look at the story")
+        endpoints = tuple(TcpEndpoint(machine.address, PORT, machine.name) for machine in world.machines)
+        self._place = Place("the world", endpoints, "look at the story")
 
     def inside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
         """A future of the world's loop for what `work()` returns or raises."""
@@ -394,9 +394,9 @@ class Client:
             self.world.found(f"job {job}: output {part.name} answers other queries than {part.first} to {part.last}")
 
 
-async def _dial(door: Door, timeout_s: float) -> Link:
-    assert isinstance(door, TcpDoor)
-    return await connect_tcp(door.host, door.port, TLS, timeout_s=timeout_s)
+async def _dial(endpoint: Endpoint, timeout_s: float) -> Link:
+    assert isinstance(endpoint, TcpEndpoint)
+    return await connect_tcp(endpoint.host, endpoint.port, TLS, timeout_s=timeout_s)
 
 
 async def _inline(work: Callable[[], T], /) -> T:

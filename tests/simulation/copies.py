@@ -19,7 +19,7 @@ from blake3 import blake3
 from idunno.base.ids import BlockId
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, SMALL_BYTES_MAX
 from idunno.node.node import Node
-from idunno.sdfs.core.api import PutAnswer
+from idunno.sdfs.core.api import PutResponse
 from tests.simulation.clients import PUT_S, Promises
 from tests.simulation.machine import Machine
 
@@ -75,7 +75,7 @@ class Copies:
                 found.append(machine)
         return found
 
-    def _on_acknowledged(self, name: str, content: bytes, answer: PutAnswer) -> None:
+    def _on_acknowledged(self, name: str, content: bytes, answer: PutResponse) -> None:
         if len(content) <= SMALL_BYTES_MAX:
             return
         self._judge_later.append((self.world.scheduler.now, name, answer.copies))

@@ -21,7 +21,7 @@ from idunno.base.ids import NodeId, Term
 from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import MemberAddress
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.node.directory.identity import KnownPeers
@@ -45,10 +45,10 @@ class Loaded:
     def json(self, node: str, part: str) -> Any:
         return json.loads(self.files[f"{node}/{part}.json"])
 
-    def machine(self) -> Machine:
+    def machine(self) -> ClusterStateMachine:
         """A new one each time. Raises AssertionError when the dump holds only a part of it."""
         assert self.manifest["complete"], "only the beginning of the machine is in this dump"
-        return Machine.restore(self.files[f"{self.manifest['node']}/{MACHINE_FILE}"])
+        return ClusterStateMachine.restore(self.files[f"{self.manifest['node']}/{MACHINE_FILE}"])
 
     @property
     def term(self) -> int:
@@ -61,7 +61,7 @@ def load(path: Path) -> Loaded:
     return Loaded(json.loads(files.pop("manifest.json")), files)
 
 
-def grafted(machine: Machine) -> Machine:
+def grafted(machine: ClusterStateMachine) -> ClusterStateMachine:
     """The machine in a world: certificates, cluster and the admin's token are that world's."""
     state = machine.roster.state()
     nodes = tuple(_of_this_world(node) for node in state.nodes)
@@ -102,6 +102,6 @@ class DumpedWorld(World):
             await snapshot_file.replace(disk, snapshot_file.NEW_PATH)
 
 
-async def _pages(machine: Machine) -> AsyncIterator[bytes]:
+async def _pages(machine: ClusterStateMachine) -> AsyncIterator[bytes]:
     for page in machine.capture():
         yield page

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from idunno.base.errors import IdunnoError
 from idunno.consensus.storage.log import Log
-from idunno.coordinator.api import EnrollAnswer
+from idunno.coordinator.api import EnrollResponse
 from idunno.node.admin.init_and_join import enroll
 from idunno.node.directory.identity import KnownPeers
 from tests.simulation.disk import DiskView
@@ -30,7 +30,7 @@ async def join(world: World, machine: Machine, through: Machine) -> None:
     host = machine.host
     host.certificate, host.up = None, True
     loop = host.loop = new_loop(world.scheduler, f"{machine.name}.join", host)
-    answer: asyncio.Future[EnrollAnswer] = world.loop.create_future()
+    answer: asyncio.Future[EnrollResponse] = world.loop.create_future()
 
     async def process() -> None:
         try:
@@ -54,7 +54,7 @@ async def join(world: World, machine: Machine, through: Machine) -> None:
     host.certificate = machine.certificate
 
 
-async def _write(machine: Machine, answer: EnrollAnswer) -> None:
+async def _write(machine: Machine, answer: EnrollResponse) -> None:
     machine.certificate = answer.certificate_pem
     machine.prepare(KnownPeers(answer.members), answer.cluster_key, None)
     await Log.create(DiskView(machine.disk, serial=False), None, segment_bytes=SEGMENT_BYTES)

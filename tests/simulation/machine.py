@@ -19,7 +19,7 @@ import msgspec
 
 from idunno.base.errors import Corrupt, IdunnoError
 from idunno.base.ids import Index, NodeId
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.grep.engine import Search
 from idunno.grep.messages import LineBatch, NodeResult, Order
 from idunno.node.directory.config import NodeConfig
@@ -102,7 +102,7 @@ class Machine:
             name=self.name, listen=f"{self.address}:{PORT}", slots=1, snapshot_entries=SNAPSHOT_ENTRIES
         )
         self.cost, self.counts = Cost(), Counter[str]()
-        self.supports = MACHINE_VERSION
+        self.supports = STATE_MACHINE_VERSION
         """The newest machine version that the release installed here knows; it counts from the next
         start."""
         self.skew_ms, self.rate = 0, 1.0

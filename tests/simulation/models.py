@@ -20,7 +20,7 @@ from idunno.base.disk import Disk
 from idunno.base.errors import ModelFailed
 from idunno.base.latency import TimingTotal
 from idunno.ipc.control import Counted, Loaded, Ran
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 from idunno.worker.hosting.process import ModelDied
 
 READ_MAX = 1 << 30
@@ -73,7 +73,7 @@ class SimRunner:
             self._signature = {"by": weights.decode()}
         return Loaded("line -> number")
 
-    async def settle(self, contract: Contract, *, timeout_s: float) -> Loaded:
+    async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         raise AssertionError("these models have no contract")
 
     async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:

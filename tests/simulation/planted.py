@@ -25,7 +25,7 @@ from idunno.base.errors import IdunnoError, StaleTerm
 from idunno.base.ids import BlockId, Term
 from idunno.consensus.apply_loop import Applying
 from idunno.node.node import Node
-from idunno.sdfs.core.messages import Attest, AttestAnswer, Drop
+from idunno.sdfs.core.messages import Attest, AttestResponse, Drop
 from idunno.sdfs.leader.repair import Repairing
 from idunno.sdfs.node.attestation import Witness
 from idunno.sdfs.node.leader_orders import Orders
@@ -190,7 +190,7 @@ def _swept_while_claimed(seed: str) -> None:
             late[:] = [node.driver._replica.applying for node in others]
         return await begin(self, call)
 
-    async def and_sweeps(self: Witness, asked: Attest) -> AttestAnswer:
+    async def and_sweeps(self: Witness, asked: Attest) -> AttestResponse:
         answer = await attested(self, asked)
         node = next(node for node in _nodes(world) if node.blocks is self._blocks)
         if put_begins and any(answer.sizes) and node.machine.namespace.open_put(asked.put) is None:

@@ -24,7 +24,7 @@ from typing import Any
 from idunno.base.ids import Index, NodeId
 from idunno.consensus.core.events import Input, Output, Persist, Persisted, RaftRole, RoleChanged
 from idunno.consensus.core.log_claims import Claim, Run
-from idunno.consensus.core.messages import AppendAnswer, RaftMessage
+from idunno.consensus.core.messages import AppendResponse, RaftMessage
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.driver import RaftDriver
 from idunno.node.node import Node
@@ -182,7 +182,7 @@ class RaftChecks:
             return believe(sender, run)
 
         def told(sender: NodeId, message: RaftMessage) -> None:
-            if isinstance(message, AppendAnswer) and message.ok:
+            if isinstance(message, AppendResponse) and message.ok:
                 self._synced[self.world.by_id[sender].name].heard(by=machine.name)
             heard(sender, message)
 

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final, TextIO
 
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from tests.simulation.admin import Admin
 from tests.simulation.applications import ApplicationUser
 from tests.simulation.checkers import Checkers
@@ -126,7 +126,7 @@ def make(
     *,
     watch: bool = False,
     clients: int = CLIENTS,
-    machine_version: int = MACHINE_VERSION,
+    machine_version: int = STATE_MACHINE_VERSION,
 ) -> Cluster:
     world = World(seed, nodes, watch=watch, machine_version=machine_version)
     checkers, promises, dose = Checkers(world), Promises(), Dose()

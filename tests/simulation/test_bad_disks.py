@@ -9,7 +9,7 @@ import pytest
 from idunno.base.errors import Exhausted
 from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
 from idunno.sdfs.client.file_client import source_of
-from idunno.sdfs.core.api import PutAnswer
+from idunno.sdfs.core.api import PutResponse
 from idunno.sdfs.core.block_id import block_id
 from tests.simulation.scenario import make
 from tests.simulation.world import World
@@ -121,8 +121,8 @@ def test_one_bad_disk_of_three_stops_nobody_for_long(who: str, how: str) -> None
         await world.add_admin()
         client = cluster.clients[0]
 
-        async def put(name: str) -> PutAnswer:
-            async def asked() -> PutAnswer:
+        async def put(name: str) -> PutResponse:
+            async def asked() -> PutResponse:
                 return await client.files.put(source_of(b"what matters"), name, timeout_s=FORGIVEN_S)
 
             return await client.inside(asked)

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from idunno.scheduler.core.dispatch.health import SetAside
+from idunno.scheduler.core.dispatch.health import Exclusion
 from tests.seeds import cases
 from tests.simulation.scenario import Cluster, make
 from tests.simulation.world import World
@@ -15,7 +15,7 @@ PAUSE_MAX_MS = 40_000
 """Shorter than the product's, because the world has to wait for so long."""
 
 
-def set_aside(cluster: Cluster) -> list[SetAside]:
+def set_aside(cluster: Cluster) -> list[Exclusion]:
     leader = cluster.world.leader()
     assert leader is not None
     assert leader.node is not None

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from idunno.coordinator.state_machine.machine import Machine as ReplicatedMachine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine as ReplicatedMachine
 from tests.simulation.clients import Client
 from tests.simulation.disk import DiskView, Inode, SimDisk
 from tests.simulation.loop import Scheduler, Stuck, new_loop

@@ -10,7 +10,7 @@ import pytest
 
 from idunno.base.ids import Term
 from idunno.consensus.core.log_claims import Witness
-from idunno.consensus.core.messages import VoteAnswer
+from idunno.consensus.core.messages import VoteResponse
 from idunno.consensus.driver import RaftDriver
 from tests.seeds import cases
 from tests.simulation.disk import Inode
@@ -332,7 +332,7 @@ def test_who_stood_in_a_term_that_nobody_took_up_comes_back_above_it() -> None:
 
         async def stands() -> None:
             driver.receive(
-                other.id, VoteAnswer(term, True, pre=True)
+                other.id, VoteResponse(term, True, pre=True)
             )  # as if that one missed the leader too, for a moment
 
         await world.inside(machine.name, stands)

@@ -12,7 +12,7 @@ from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.client.connection.base import new_request
 from idunno.consensus.core.messages import TimeoutNow
-from idunno.coordinator.api import UpgradeAnswer
+from idunno.coordinator.api import UpgradeResponse
 from idunno.coordinator.state_machine.schema.commands import AddToken, AddUser, Command, RaiseVersion
 from idunno.coordinator.state_machine.schema.records import UserRecord
 from idunno.node.node import Node
@@ -42,17 +42,17 @@ async def lead(world: World, machine: Machine) -> None:
         await asyncio.sleep(0.3)
 
 
-async def look(world: World) -> UpgradeAnswer:
+async def look(world: World) -> UpgradeResponse:
     leader = await world.has_leader()
     node = node_of(leader)
     return await world.inside(leader.name, lambda: node.upgrades.look(5.0))
 
 
-async def raise_version(world: World) -> UpgradeAnswer:
+async def raise_version(world: World) -> UpgradeResponse:
     leader = await world.has_leader()
     node = node_of(leader)
 
-    async def work() -> UpgradeAnswer:
+    async def work() -> UpgradeResponse:
         found = await node.upgrades.look(5.0)
         return await node.upgrades._raise(found, Actor(NodeId("root"), Role.ADMIN), "", 5.0)
 

@@ -12,7 +12,7 @@ import pytest
 
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, NoQuorum, Unavailable, Unconfirmed
 from idunno.coordinator.api import MEMBERS, STATUS, Members, Status
-from idunno.grep.messages import QUERY, Line, LineBatch, Query, QueryAnswer
+from idunno.grep.messages import QUERY, Line, LineBatch, Query, QueryResponse
 from idunno.sdfs.client.file_client import source_of
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.loopback import LocalCaller
@@ -401,7 +401,7 @@ def test_a_search_finds_the_same_lines_that_the_nodes_wrote_and_names_who_is_dea
 
         client = cluster.clients[0]
 
-        async def ask() -> QueryAnswer:
+        async def ask() -> QueryResponse:
             async with client.session.open(QUERY, Query('member changed.*"n4".*failed'), timeout_s=10.0) as stream:
                 while (item := await stream.receive()) is not None:
                     take(bytes(item.note))

@@ -21,7 +21,7 @@ from idunno.base.version import VERSION
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import MemberAddress
 from idunno.coordinator.state_machine.schema.commands import FORMAT, AddUser, Entry, Genesis, encode_entry
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, NodeRecord, TokenRecord, UserRecord
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, NodeRecord, TokenRecord, UserRecord
 from idunno.coordinator.state_machine.voter_policy import voters_of
 from idunno.node.directory.identity import KnownPeers
 from idunno.node.node import Node
@@ -67,7 +67,7 @@ class ProcessDied(Exception):
 
 class World:
     def __init__(
-        self, seed: int | str, nodes: int = 5, *, watch: bool = False, machine_version: int = MACHINE_VERSION
+        self, seed: int | str, nodes: int = 5, *, watch: bool = False, machine_version: int = STATE_MACHINE_VERSION
     ) -> None:
         self.machine_version = machine_version
         self.seed = f"{seed}"

@@ -1,9 +1,10 @@
-# The house keeps its shape: packages import only what stands to their left, and cores stay pure.
+# The layering of packages and processes, and the purity of cores (docs/internals/architecture.md).
 from __future__ import annotations
 
 import ast
 import subprocess
 import sys
+from collections import Counter, defaultdict
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -12,47 +13,45 @@ import pytest
 
 TOP = Path(__file__).parents[2] / "idunno"
 
-LEFT = {
-    "base": set[str](),
-    "models": {"base"},
-    "wire": {"base"},
-    "membership": {"base", "wire"},
-    "consensus": {"base", "wire"},
-    "coordinator": {"base", "wire", "consensus", "membership"},
-    "sdfs": {"base", "models", "wire", "consensus", "membership", "coordinator"},
-    "scheduler": {"base", "models", "wire", "consensus", "membership", "coordinator", "sdfs"},
-    "diagnosis": {"base", "wire", "membership"},
-    "grep": {"base", "wire", "membership", "coordinator", "sdfs"},
-    "quality": {"base", "wire", "scheduler"},
-    "dashboard": {"base", "wire", "coordinator", "grep"},
-    "worker": {"base", "models", "wire", "consensus", "membership", "coordinator", "sdfs", "scheduler"},
-    # The gateway's process has nothing of a node: it knows models, the processes that hold them,
-    # and the client by which the node is asked for people.
-    "gateway": {"base", "models", "wire", "scheduler", "worker", "client", "dashboard"},
-    "node": {
-        *("base", "models", "wire", "consensus", "membership", "coordinator", "sdfs", "scheduler", "grep", "worker"),
-        *("gateway", "quality", "dashboard"),
-    },
-    # The client needs the wire, the message types and the file client: it never holds a node's
-    # state.
-    "client": {"base", "models", "wire", "coordinator", "sdfs", "scheduler", "grep", "quality", "dashboard"},
-    "fs": {"base", "wire", "coordinator", "sdfs", "scheduler", "grep", "client"},
-    "cli": {"base", "models", "wire", "coordinator", "sdfs", "scheduler", "grep", "node", "client", "quality"},
+ORDER = [
+    *("base", "models", "wire", "membership", "consensus", "coordinator", "sdfs", "grep", "ipc", "sandbox", "inputs"),
+    *("runner", "runtimes", "scheduler", "worker", "client", "gateway", "node", "fs", "cli"),
+]
+"""A package imports only those before it."""
+NEVER = {
+    "runner": {"wire", "membership", "consensus", "coordinator", "sdfs", "grep"},
+    "runtimes": {"wire", "membership", "consensus", "coordinator", "sdfs", "grep"},
+    "scheduler": {"ipc", "sandbox", "inputs", "runner", "runtimes"},
+    "worker": {"inputs", "runner", "runtimes"},
+    "client": {"membership", "consensus", "ipc", "sandbox", "runner", "worker"},
+    "gateway": {"membership", "consensus", "coordinator", "sdfs", "sandbox", "runner", "worker"},
+    "node": {"inputs", "runner", "runtimes", "client"},
+    "fs": {"gateway", "node", "runner", "worker"},
+    "cli": {"gateway", "runner", "worker"},
 }
-"""What each package may import besides itself (architecture.md)."""
-for _package in ("node", "client", "cli"):
-    LEFT[_package].add("diagnosis")
+"""Earlier packages that belong to another process."""
+PLUGGABLE = ("features", "connectors")
+LAYER_OF_PART = {
+    "service": "node",
+    "routes": "gateway",
+    "runner": "runner",
+    "client": "client",
+    "main": "client",
+    "cli": "cli",
+}
+"""A part of a feature or a connector follows the rules of the package in whose process it runs.
+`api` and `core` are shared: every package may import them."""
+FILES_MAX = 20
 
-PURE_FOLDERS = {"core", "machine", "tables"}
-"""What lies in them takes time, chance and messages as inputs, and does nothing itself
-(architecture.md)."""
+PURE_FOLDERS = {"core", "state_machine"}
+"""Their code takes time, randomness and messages as inputs, and does no I/O."""
 PURE_FILES = ["wire/frames.py", "wire/sealed_datagrams.py", "wire/tokens.py"]
 CORES = [
     *PURE_FILES,
     *(
         str(path.relative_to(TOP))
         for path in sorted(TOP.rglob("*.py"))
-        if PURE_FOLDERS & set(path.relative_to(TOP).parts[:-1])
+        if PURE_FOLDERS & set(path.relative_to(TOP).parts[:-1]) or path.parent == TOP / "coordinator" / "tables"
     ),
 ]
 IMPURE = {"asyncio", "time", "socket", "os", "threading", "logging", "datetime", "subprocess", "pathlib"}
@@ -77,6 +76,22 @@ def nodes(path: Path) -> list[ast.AST]:
     return list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
 
 
+def is_module(name: str) -> bool:
+    return name.startswith("idunno.") and TOP.parent.joinpath(*name.split(".")).with_suffix(".py").exists()
+
+
+def module_of(path: Path) -> str:
+    return ".".join(path.relative_to(TOP.parent).with_suffix("").parts)
+
+
+def layer(module: str) -> str | None:
+    """The package whose rules a module follows; None for shared parts and for other projects."""
+    top, package, _, part, *_ = [*module.split("."), "", "", ""]
+    if top != "idunno" or package.startswith("_"):
+        return None
+    return LAYER_OF_PART.get(part) if package in PLUGGABLE else package or None
+
+
 @cache
 def imports(path: Path, *, types_too: bool = True) -> list[str]:
     """The modules that a file imports anywhere, in functions as well."""
@@ -93,43 +108,57 @@ def imports(path: Path, *, types_too: bool = True) -> list[str]:
             found += [name.name for name in node.names]
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0, f"{path}: relative import"
-            found.append(node.module or "")
+            found += [whole if is_module(whole := f"{node.module}.{name.name}") else node.module for name in node.names]
     return found
 
 
-@pytest.mark.parametrize("package", sorted(LEFT))
-def test_a_package_imports_only_what_stands_to_its_left(package: str) -> None:
-    for path in sorted((TOP / package).rglob("*.py")):
+def test_imports_follow_the_order_of_packages_and_stay_in_their_process() -> None:
+    wrong = []
+    for path in sorted(TOP.rglob("*.py")):
+        if path.parent == TOP:
+            continue
+        own = layer(module_of(path)) or "scheduler"  # shared parts may name the scheduler's types
         for module in imports(path):
-            parts = module.split(".")
-            if parts[0] == "idunno" and len(parts) > 1:
-                assert parts[1] in LEFT[package] | {package}, f"{path.relative_to(TOP)} imports {module}"
+            other = layer(module)
+            if other is not None and (ORDER.index(other) > ORDER.index(own) or other in NEVER.get(own, ())):
+                wrong.append(f"{path.relative_to(TOP)} imports {module}")
+    assert wrong == []
 
 
 def test_clients_use_only_promised_calls() -> None:
-    for folder in ("client", "fs", "cli", "sdfs/client"):
-        for path in sorted((TOP / folder).rglob("*.py")):
-            between_nodes = {f"idunno.{package}.messages" for package in ("coordinator", "sdfs.core", "scheduler.core")}
-            assert not between_nodes & set(imports(path)), f"{path.relative_to(TOP)}: see api.py beside it"
+    between_nodes = {f"idunno.{package}.messages" for package in ("coordinator", "sdfs.core", "scheduler.core.common")}
+    for path in sorted(TOP.rglob("*.py")):
+        if layer(module_of(path)) in ("client", "fs", "cli") or path.parent == TOP / "sdfs" / "client":
+            assert not between_nodes & set(imports(path)), f"{path.relative_to(TOP)}: use the package's api"
 
 
 def test_every_package_has_its_place() -> None:
     found = {path.name for path in TOP.iterdir() if (path / "__init__.py").exists()}
-    assert found == set(LEFT)
+    assert found == {*ORDER, *PLUGGABLE}
+    parts = {path.stem for name in PLUGGABLE for path in TOP.glob(f"{name}/*/[!_]*")}
+    assert parts <= {"api", "core", "pages", *LAYER_OF_PART}
 
 
-def test_folders_of_a_package_import_each_other_in_one_direction() -> None:
-    folders = {
-        ".".join(["idunno", *path.relative_to(TOP).with_suffix("").parts]): path.parent for path in TOP.rglob("*.py")
-    }
-    needs: dict[Path, set[Path]] = {folder: set() for folder in folders.values()}
+def test_no_folder_has_too_many_files() -> None:
+    counts = Counter(path.parent for path in TOP.rglob("*.py") if path.name != "__init__.py")
+    assert {str(folder): count for folder, count in counts.items() if count > FILES_MAX} == {}
+
+
+def test_folders_import_each_other_in_one_direction() -> None:
+    def unit(module: str) -> str:
+        """The folder of a module. Each part of a feature counts as a folder."""
+        parts = module.split(".")
+        if len(parts) > 1 and parts[1] in PLUGGABLE:
+            return ".".join(parts[:4])
+        return module.rpartition(".")[0] if is_module(module) else module
+
+    needs: dict[str, set[str]] = defaultdict(set)
     for path in TOP.rglob("*.py"):
-        for module in imports(path, types_too=False):
-            found = folders.get(module)
-            same_package = found is not None and found.relative_to(TOP).parts[:1] == path.relative_to(TOP).parts[:1]
-            if found is not None and same_package and found != path.parent:
-                needs[path.parent].add(found)
-    assert list(TopologicalSorter(needs).static_order())  # raises CycleError, which names the circle
+        own = unit(module_of(path))
+        if path.parent != TOP:
+            found = (unit(module) for module in imports(path, types_too=False) if module.startswith("idunno."))
+            needs[own].update(other for other in found if other != own)
+    assert list(TopologicalSorter(needs).static_order())  # raises CycleError, which names the cycle
 
 
 @pytest.mark.parametrize("core", CORES)

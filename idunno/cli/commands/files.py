@@ -18,7 +18,7 @@ from idunno.cli.common.running import agree, can_ask, note, protect_inputs, resu
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.client.files.folders import FolderDeleted, FolderPut
-    from idunno.sdfs.core.api import DeleteAnswer, PutAnswer
+    from idunno.sdfs.core.api import DeleteResponse, PutResponse
 
 STREAM = "-"
 SOME = 5
@@ -79,7 +79,7 @@ def put(
         name += Path(local).name
     began = time.monotonic()
 
-    async def body(cluster: Cluster) -> PutAnswer:
+    async def body(cluster: Cluster) -> PutResponse:
         with render.bar(name, in_bytes=True) as progress:
             if local != STREAM:
                 return await cluster.put(
@@ -107,14 +107,14 @@ def _standard_input() -> IO[bytes]:
         return open(0, "rb", buffering=0, closefd=False)
 
 
-def _put_json(answer: PutAnswer) -> dict[str, Any]:
+def _put_json(answer: PutResponse) -> dict[str, Any]:
     import msgspec
 
     fields: dict[str, Any] = msgspec.to_builtins(answer)
     return fields
 
 
-def _warn_degraded(answer: PutAnswer) -> None:
+def _warn_degraded(answer: PutResponse) -> None:
     if answer.degraded:
         note(
             f"degraded: {answer.name} version {answer.version}: {answer.why or render.counted(answer.copies, 'copy', 'copies')}"
@@ -366,7 +366,7 @@ def delete(name: str, yes: bool) -> None:
         _delete_folder(name, asks=not yes and can_ask())
         return
 
-    async def body(cluster: Cluster) -> DeleteAnswer:
+    async def body(cluster: Cluster) -> DeleteResponse:
         try:
             return await cluster.delete(name)
         except NotFound:

@@ -20,13 +20,13 @@ PORTS_MAX: Final = 20
 """How many ports are tried to find one that is free for both TCP and UDP."""
 
 
-class Neighbour(msgspec.Struct, frozen=True):
+class LocalNode(msgspec.Struct, frozen=True):
     address: str
     token: str  # for one more node
     token_id: str
 
 
-def find_neighbour(where: str | None, timeout_s: float | None) -> Neighbour:
+def find_local_node(where: str | None, timeout_s: float | None) -> LocalNode:
     """Find the node or cluster of the directory `where`. None: the cluster whose nodes run on this
     machine.
 
@@ -36,17 +36,17 @@ def find_neighbour(where: str | None, timeout_s: float | None) -> Neighbour:
 
     from idunno.cli.common import running
 
-    async def ask() -> Neighbour:
+    async def ask() -> LocalNode:
         async with await running.connect(where or str(_running()), timeout_s) as cluster:
             token = await cluster.new_token("node", ttl_s=round(TOKEN_S))
             me = (await cluster.status()).node
             address = next(row.address for row in await cluster.members() if me == row.name)
-            return Neighbour(address, token.token, token.id)
+            return LocalNode(address, token.token, token.id)
 
     return asyncio.run(ask())
 
 
-def end_token(where: str | None, beside: Neighbour) -> None:
+def end_token(where: str | None, beside: LocalNode) -> None:
     """Revoke the neighbour's token, which the new node has used. Otherwise others could use it for
     TOKEN_S."""
     import asyncio

@@ -220,13 +220,13 @@ def join(
     Without ADDRESS, it joins the cluster whose nodes run on this machine. ADDRESS may also be the
     directory of one of them. Neither needs a token.
     """
-    from idunno.cli.commands.local_join import end_token, find_neighbour, free_address
+    from idunno.cli.commands.local_join import end_token, find_local_node, free_address
     from idunno.client.connection.locate import expanded
     from idunno.node.admin import init_and_join
 
     path, beside, where = Path(directory).absolute(), None, address
     if address is None or expanded(address).is_dir():
-        beside = find_neighbour(address, settings().timeout_s)
+        beside = find_local_node(address, settings().timeout_s)
         address, token = beside.address, token or beside.token
     if token is None:
         raise usage("--token TOKEN is missing")

@@ -11,7 +11,7 @@ from idunno.cli.common.running import json_line, note, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.grep.messages import Line, QueryAnswer
+    from idunno.grep.messages import Line, QueryResponse
 
 LEVELS = ("debug", "info", "warning", "error")
 CONTEXT_MAX = 100
@@ -83,7 +83,7 @@ def grep(
             about = "(gone) " if line.gone else f"{render.printable(line.file)}: " if files else ""
             click.echo(f"{line.node}{mark}{line.line}{mark} {about}{render.printable(line.text)}")
 
-    async def body(cluster: Cluster) -> QueryAnswer:
+    async def body(cluster: Cluster) -> QueryResponse:
         return await cluster.grep(
             pattern,
             heard,
@@ -112,7 +112,7 @@ def grep(
         raise click.ClickException(f"no node has searched {files}")
 
 
-def _document(found: list[Line], answer: QueryAnswer) -> dict[str, Any]:
+def _document(found: list[Line], answer: QueryResponse) -> dict[str, Any]:
     matches: list[dict[str, Any]] = []
     for line in found:
         match: dict[str, Any] = {"node": line.node, "file": line.file, "line": line.line, "text": line.text}
@@ -127,7 +127,7 @@ def _document(found: list[Line], answer: QueryAnswer) -> dict[str, Any]:
     }
 
 
-def _summary(answer: QueryAnswer) -> None:
+def _summary(answer: QueryResponse) -> None:
     parts = [
         f"{node} {count} in {answer.node_seconds.get(node, 0.0):.3f} s" for node, count in sorted(answer.counts.items())
     ]

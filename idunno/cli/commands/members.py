@@ -15,7 +15,7 @@ from idunno.cli.common.running import agree, can_ask, note, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.coordinator.api import GoneNode, Member, NodePause, StatusAnswer
+    from idunno.coordinator.api import GoneNode, Member, NodePause, StatusResponse
     from idunno.scheduler.api.calls import ModelInfo
 
 REFUSED_S = 1.0
@@ -63,7 +63,7 @@ def status() -> None:
     result(answer, lambda: _status_page(answer))
 
 
-def _status_page(answer: StatusAnswer) -> None:
+def _status_page(answer: StatusResponse) -> None:
     def counts(values: dict[str, Any]) -> str:
         return ", ".join(f"{count} {name}" for name, count in values.items() if count) or "none"
 

@@ -107,7 +107,7 @@ def deploy(
                 told=told,
             )
         with suppress(IdunnoError):  # the model is deployed all the same
-            if (said := (await cluster.contract(name)).why).startswith(UNTRIED):
+            if (said := (await cluster.signature(name)).why).startswith(UNTRIED):
                 note(_untried(info, said.removeprefix(f"{UNTRIED}: ")))
         return info
 
@@ -191,9 +191,9 @@ def models(name: str | None, as_toml: bool) -> None:
     """List the models, their states and their workers; with NAME, tell what that model takes and
     gives."""
     if name is not None:
-        from idunno.cli.common.signatures import show_contract
+        from idunno.cli.commands.signatures import show_signature
 
-        show_contract(name, as_toml=as_toml)
+        show_signature(name, as_toml=as_toml)
         return
     if as_toml:
         raise usage("--toml is about one model: `idunno models NAME --toml`")
@@ -326,7 +326,7 @@ def explain(what: str) -> None:
         answer = await with_quorum(cluster, cluster.explain(what))
         with suppress(IdunnoError):  # the explanation is complete without this advice
             is_waiting = any(row.model == what and row.waiting for row in (await cluster.rates()).models)
-            if is_waiting and could_merge(await cluster.contract(what)):
+            if is_waiting and could_merge(await cluster.signature(what)):
                 note(f"rows are waiting for {what}, which gets each request in a call of its own; {HOW_TO_MERGE}")
         return answer
 

@@ -24,5 +24,5 @@ def top(every: int) -> None:
     if sys.stdin.isatty() and sys.stdout.isatty() and not settings().json:
         work(lambda cluster: watch(cluster, every))
         return
-    picture = work(look)
-    result(picture, lambda: Console(width=None if sys.stdout.isatty() else 200).print(screen(picture, None)))
+    image = work(look)
+    result(image, lambda: Console(width=None if sys.stdout.isatty() else 200).print(screen(image, None)))

@@ -19,7 +19,7 @@ from rich.console import Console
 from rich.live import Live
 
 from idunno.base.errors import IdunnoError, PermissionDenied
-from idunno.cli.commands.top_screen import Picture, screen
+from idunno.cli.commands.top_screen import Screen, screen
 from idunno.client.api import Cluster
 from idunno.scheduler.api.calls import JobInfo
 
@@ -29,7 +29,7 @@ QUIT_KEYS: Final = b"qQ\x04"
 T = TypeVar("T")
 
 
-async def look(cluster: Cluster) -> Picture:
+async def look(cluster: Cluster) -> Screen:
     problems: list[str] = []
 
     async def ask(question: Awaitable[T]) -> T | None:
@@ -44,12 +44,12 @@ async def look(cluster: Cluster) -> Picture:
 
     status, members = await asyncio.gather(ask(cluster.status()), ask(cluster.members()))
     if status is None or status.scheduler is None:  # only a scheduler knows the rest
-        return Picture(status, members or [], problems=problems[:1])
+        return Screen(status, members or [], problems=problems[:1])
     workers, rates, models, jobs = await asyncio.gather(
         ask(cluster.assignments()), ask(cluster.rates()), ask(cluster.models()), ask(_jobs(cluster))
     )
     rows = rates.models if rates is not None else []
-    return Picture(status, members or [], workers or [], models or [], rows, jobs or [], problems[:1])
+    return Screen(status, members or [], workers or [], models or [], rows, jobs or [], problems[:1])
 
 
 async def _jobs(cluster: Cluster) -> list[JobInfo]:

@@ -13,7 +13,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from idunno.cli.common import attention, render
-from idunno.coordinator.api import Member, StatusAnswer
+from idunno.coordinator.api import Member, StatusResponse
 from idunno.scheduler.api.calls import JobInfo, ModelInfo, ModelRate, WorkerRow
 
 COLOURS: Final = {"active": "green", "deployed": "green", "failed": "red", "now": "red", "running": "none"}
@@ -22,10 +22,10 @@ DECISIONS_SHOWN: Final = 4
 PROGRESS_WIDTH: Final = 20
 
 
-class Picture(msgspec.Struct, frozen=True):
+class Screen(msgspec.Struct, frozen=True):
     """The cluster at one moment."""
 
-    status: StatusAnswer | None
+    status: StatusResponse | None
     members: list[Member]
     workers: list[WorkerRow] = []
     models: list[ModelInfo] = []
@@ -39,10 +39,10 @@ class _Section(NamedTuple):
     rows: Sequence[Sequence[str]]
 
 
-def screen(picture: Picture, height: int | None) -> RenderableType:
+def screen(image: Screen, height: int | None) -> RenderableType:
     """`height`: the lines of the terminal; None: there is no limit, and no key to press."""
-    parts: list[RenderableType] = [*_head(picture, is_live=height is not None)]
-    sections = [one for one in (_machines(picture), _models(picture), _jobs(picture)) if one.rows]
+    parts: list[RenderableType] = [*_head(image, is_live=height is not None)]
+    sections = [one for one in (_machines(image), _models(image), _jobs(image)) if one.rows]
     wanted = [len(section.rows) for section in sections]
     room = wanted if height is None else shares(wanted, height - len(parts) - 2 * len(sections))
     for section, lines in zip(sections, room, strict=True):
@@ -65,8 +65,8 @@ def _line(text: str, style: str = "") -> Text:
     return Text(render.printable(text), style, no_wrap=True, overflow="ellipsis")
 
 
-def _head(picture: Picture, *, is_live: bool) -> list[Text]:
-    status = picture.status
+def _head(image: Screen, *, is_live: bool) -> list[Text]:
+    status = image.status
     lines = [_line(f"idunno  {time.strftime('%H:%M:%S')}{'  (q quits)' if is_live else ''}", "bold")]
     if status is not None:
         lines[0].append(render.printable(f"  asked {status.node}, scheduler {status.scheduler or 'none'}"), "not bold")
@@ -79,7 +79,7 @@ def _head(picture: Picture, *, is_live: bool) -> list[Text]:
             )
         if (more := len(status.attention) - DECISIONS_SHOWN) > 0:
             lines.append(_line(f"and {more} more: idunno status", "dim"))
-    return lines + [_line(f"not all is shown: {problem}", "yellow") for problem in picture.problems]
+    return lines + [_line(f"not all is shown: {problem}", "yellow") for problem in image.problems]
 
 
 def _table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> list[Text]:
@@ -94,10 +94,10 @@ def _table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> list[Text]:
     return lines
 
 
-def _machines(picture: Picture) -> _Section:
-    workers = {row.node: row for row in picture.workers}
+def _machines(image: Screen) -> _Section:
+    workers = {row.node: row for row in image.workers}
     rows = []
-    for member in sorted(picture.members, key=lambda member: member.state == "active" and not member.problem):
+    for member in sorted(image.members, key=lambda member: member.state == "active" and not member.problem):
         worker = workers.get(member.name) or WorkerRow(member.name, member.role, [], None, None)
         memory = f"{render.size(worker.memory_used)} of {render.size(worker.memory)}" if worker.memory else ""
         state = "paused" if member.paused and member.state == "active" else member.state
@@ -106,9 +106,9 @@ def _machines(picture: Picture) -> _Section:
     return _Section(("machine", "state", "role", "task", "memory of models", "loaded"), rows)
 
 
-def _models(picture: Picture) -> _Section:
-    rates = {row.model: row for row in picture.rates}
-    pairs = [(model, rates.get(model.model) or ModelRate(model.model, 0.0, 0, 0, 0)) for model in picture.models]
+def _models(image: Screen) -> _Section:
+    rates = {row.model: row for row in image.rates}
+    pairs = [(model, rates.get(model.model) or ModelRate(model.model, 0.0, 0, 0, 0)) for model in image.models]
     pairs.sort(key=lambda pair: (pair[0].state != "failed", -pair[1].rate, -pair[1].waiting))
     rows = [
         [
@@ -123,9 +123,9 @@ def _models(picture: Picture) -> _Section:
     return _Section(("model", "state", "queries/s", "waiting", "workers"), rows)
 
 
-def _jobs(picture: Picture) -> _Section:
+def _jobs(image: Screen) -> _Section:
     rows = []
-    for job in picture.jobs:
+    for job in image.jobs:
         if job.finished is None:
             bar = "#" * (PROGRESS_WIDTH * job.done // max(1, job.queries))
             progress = f"[{bar:<{PROGRESS_WIDTH}}] {job.done:,} of {job.queries:,} {job.reason}"

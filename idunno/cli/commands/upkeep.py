@@ -13,7 +13,7 @@ from idunno.cli.common.running import can_ask, note, result, usage, work
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.client.files.folders import FolderRestored
-    from idunno.sdfs.core.api import RestoreAnswer
+    from idunno.sdfs.core.api import RestoreResponse
 
 
 @command("retain", example="idunno retain logs/ --versions 10 --age 7d")
@@ -85,7 +85,7 @@ def trash_restore(name: str) -> None:
         _restore_folder(name)
         return
 
-    async def body(cluster: Cluster) -> RestoreAnswer:
+    async def body(cluster: Cluster) -> RestoreResponse:
         try:
             return await cluster.restore(name)
         except NotFound:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from idunno.cli.common import render
 
 if TYPE_CHECKING:
-    from idunno.coordinator.api import Attention, StatusAnswer
+    from idunno.coordinator.api import Attention, StatusResponse
 
 
 def lines(entries: Sequence[Attention]) -> Iterator[str]:
@@ -18,7 +18,7 @@ def lines(entries: Sequence[Attention]) -> Iterator[str]:
         yield f"{'':<11} next: {render.printable(entry.command)}"
 
 
-def copies(status: StatusAnswer) -> str:
+def copies(status: StatusResponse) -> str:
     """Only a scheduler counts them, so without one 0 does not mean that all are there."""
     if status.scheduler is None:
         return "missing copies are not known"

@@ -33,30 +33,30 @@ from idunno.coordinator.api import (
     USER_REVOKE,
     USERS,
     ById,
-    ClockAnswer,
+    ClockResponse,
     GoneNode,
     LeaveNode,
     Member,
     MemberEvent,
     Members,
     NewHttpKey,
-    NewHttpKeyAnswer,
+    NewHttpKeyResponse,
     NewToken,
-    NewTokenAnswer,
+    NewTokenResponse,
     NodePause,
     PauseNode,
     RemoveDead,
     ResumeNode,
     SetClock,
     Status,
-    StatusAnswer,
+    StatusResponse,
     TokenRow,
     Upgrade,
-    UpgradeAnswer,
+    UpgradeResponse,
     UserRow,
 )
 from idunno.grep.by_time import by_time as merged
-from idunno.grep.messages import QUERY, QUERY_FILES, Line, LineBatch, Query, QueryAnswer
+from idunno.grep.messages import QUERY, QUERY_FILES, Line, LineBatch, Query, QueryResponse
 from idunno.wire.calls import Empty
 
 LEAVE_S: Final = 3_600.0
@@ -66,7 +66,7 @@ GREP_S: Final = 300.0
 TOKEN_ROLES: Final = ("node", "admin", "user", "reader")
 
 
-class Matches(QueryAnswer, frozen=True, kw_only=True):
+class Matches(QueryResponse, frozen=True, kw_only=True):
     """The result of a search. It iterates over the lines, and has their number for each node."""
 
     matches: list[Line]  # empty when the lines were given to `heard`
@@ -103,7 +103,7 @@ class Operations(Base):
         """
         return (await self._ask(MEMBER_EVENTS, Empty())).events
 
-    async def status(self) -> StatusAnswer:
+    async def status(self) -> StatusResponse:
         """Tell whether the cluster is healthy and if not why, with counts of all that it has.
 
         >>> (await cluster.status()).healthy
@@ -112,7 +112,7 @@ class Operations(Base):
         self._nodes, self._scheduler = answer.members, answer.scheduler
         return answer
 
-    async def new_token(self, role: str, *, ttl_s: int = 86_400) -> NewTokenAnswer:
+    async def new_token(self, role: str, *, ttl_s: int = 86_400) -> NewTokenResponse:
         """Make a token: for role "node" to join, for "admin", "user" and "reader" to log in.
 
         Its text is shown this once. Raises InvalidArgument.
@@ -125,7 +125,7 @@ class Operations(Base):
 
     async def new_http_key(
         self, user: str, *, role: str = "", requests_per_s: int = REQUESTS_PER_S
-    ) -> NewHttpKeyAnswer:
+    ) -> NewHttpKeyResponse:
         """Make a key with which programs act as `user` over HTTP, until it is revoked.
 
         A name that is free becomes a user with `role`, by default "user". `requests_per_s` is what
@@ -217,7 +217,7 @@ class Operations(Base):
         """
         return await self._ask(NODE_RESUME, ResumeNode(node, new_request()))
 
-    async def upgrade(self, *, check: bool = False) -> UpgradeAnswer:
+    async def upgrade(self, *, check: bool = False) -> UpgradeResponse:
         """Raise the cluster's machine version to the newest that all nodes know.
 
         With `check` nothing is raised: the answer tells whether it can be. Raises Conflict with the
@@ -227,7 +227,7 @@ class Operations(Base):
         """
         return await self._ask(UPGRADE_CHECK if check else UPGRADE, Upgrade(check, new_request()))
 
-    async def clock(self, *, mend: bool = False) -> ClockAnswer:
+    async def clock(self, *, mend: bool = False) -> ClockResponse:
         """Compare the cluster's time with the nodes' clocks.
 
         If the cluster's time is ahead, `mend` sets it back to the clocks.

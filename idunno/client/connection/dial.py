@@ -41,16 +41,16 @@ from idunno.base.ids import check_label
 from idunno.base.os_errors import naming
 from idunno.client.connection.locate import (
     LOGIN_FILE,
-    Door,
+    Endpoint,
     Login,
     Place,
-    SocketDoor,
+    SocketEndpoint,
     login_directory,
     logins,
     parse_address,
 )
 from idunno.client.connection.session import Dial, Link
-from idunno.coordinator.api import ENROLL, HELLO, MEMBERS, Enroll, EnrollAnswer, Hello, Members
+from idunno.coordinator.api import ENROLL, HELLO, MEMBERS, Enroll, EnrollResponse, Hello, Members
 from idunno.wire.attempts import Attempts
 from idunno.wire.rpc import connect_tcp, connect_unix
 
@@ -59,10 +59,10 @@ def dialer(place: Place) -> Dial:
     """Return the function that opens the doors of `place`."""
     context: ssl.SSLContext | None = None
 
-    async def dial(door: Door, timeout_s: float) -> Link:
+    async def dial(endpoint: Endpoint, timeout_s: float) -> Link:
         nonlocal context
-        if isinstance(door, SocketDoor):
-            return await connect_unix(str(door.path), timeout_s=timeout_s)
+        if isinstance(endpoint, SocketEndpoint):
+            return await connect_unix(str(endpoint.path), timeout_s=timeout_s)
         if context is None:
             from idunno.wire.certificates import client_context
 
@@ -72,15 +72,15 @@ def dialer(place: Place) -> Dial:
                 ca_pem = (login / "ca.pem").read_bytes()
             except OSError as error:
                 raise Unauthenticated(
-                    f"{login}: {error.strerror}; run `idunno login {door.host}:{door.port} --token TOKEN` again"
+                    f"{login}: {error.strerror}; run `idunno login {endpoint.host}:{endpoint.port} --token TOKEN` again"
                 ) from None
             context = client_context(str(login / "client.pem"), str(login / "client.key"), ca_pem)
         try:
-            return await connect_tcp(door.host, door.port, context, expect=None, timeout_s=timeout_s)
+            return await connect_tcp(endpoint.host, endpoint.port, context, expect=None, timeout_s=timeout_s)
         except Unauthenticated as error:
             raise Unauthenticated(
                 f"{error}; if that cluster was recovered or made again, run `idunno login "
-                f"{door.host}:{door.port} --token TOKEN`"
+                f"{endpoint.host}:{endpoint.port} --token TOKEN`"
             ) from None
 
     return dial
@@ -227,7 +227,7 @@ class _Begun:
         self._path.unlink(missing_ok=True)
 
 
-async def _enrolled(host: str, port: int, context: ssl.SSLContext, request: Enroll, timeout_s: float) -> EnrollAnswer:
+async def _enrolled(host: str, port: int, context: ssl.SSLContext, request: Enroll, timeout_s: float) -> EnrollResponse:
     """Send the request until there is an answer.
 
     With the same key, the cluster always gives the same answer. A later login with another key

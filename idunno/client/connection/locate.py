@@ -40,7 +40,7 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 @dataclass(frozen=True, slots=True)
-class SocketDoor:
+class SocketEndpoint:
     """A node on this machine that is reached by its Unix socket."""
 
     path: Path
@@ -48,13 +48,13 @@ class SocketDoor:
 
 
 @dataclass(frozen=True, slots=True)
-class TcpDoor:
+class TcpEndpoint:
     host: str
     port: int
     label: str
 
 
-Door: TypeAlias = SocketDoor | TcpDoor
+Endpoint: TypeAlias = SocketEndpoint | TcpEndpoint
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class Place:
     certificate for TCP doors."""
 
     where: str
-    doors: tuple[Door, ...]
+    endpoints: tuple[Endpoint, ...]
     next_step: str  # for the error when no door opens
     login: Path | None = None
 
@@ -193,7 +193,7 @@ def _running_elsewhere(at_home: Path) -> str:
     """For an error: how to reach the cluster that was remembered; "" if it does not run."""
     link = at_home / ELSEWHERE
     try:
-        if not link.is_dir() or not _directory(link).doors:
+        if not link.is_dir() or not _directory(link).endpoints:
             return ""
     except (Unavailable, PermissionError):
         return ""
@@ -216,16 +216,16 @@ def _directory(path: Path) -> Place:
         if not (path / "node.sock").exists():
             raise Unavailable(f"the node of {path} is not running: {step}")
         step = f"if it hangs, end the process in {path / 'node.pid'}; {step}"
-        return Place(str(path), (SocketDoor(path / "node.sock", path.name),), step)
+        return Place(str(path), (SocketEndpoint(path / "node.sock", path.name),), step)
     nodes = _nodes_in(path)
     if not nodes:
         raise Unavailable(f"no cluster at {path}: run `idunno up`, or choose another cluster: DIRECTORY or HOST:PORT")
     nodes.sort(key=lambda node: int(node.name[1:]))
-    doors = tuple(SocketDoor(node / "node.sock", node.name) for node in nodes if (node / "node.sock").exists())
+    endpoints = tuple(SocketEndpoint(node / "node.sock", node.name) for node in nodes if (node / "node.sock").exists())
     step = f"run `idunno up --dir {path}`"
-    if not doors:
+    if not endpoints:
         raise Unavailable(f"the cluster at {path} is not running (0 of {len(nodes)} nodes): {step}")
-    return Place(str(path), doors, step)
+    return Place(str(path), endpoints, step)
 
 
 def _address(text: str, at_home: Path) -> Place:
@@ -260,12 +260,12 @@ def _spot(address: str) -> tuple[str, int]:
 def _logged_in(text: str, at_home: Path, login: Login) -> Place:
     """The doors of the cluster of `login`. The one at the address `text` comes first."""
     host, port = parse_address(text)
-    doors = [TcpDoor(host, port, text)]
+    endpoints = [TcpEndpoint(host, port, text)]
     for member in login.members:
         if member.address != text:
-            doors.append(TcpDoor(*parse_address(member.address), member.name))
+            endpoints.append(TcpEndpoint(*parse_address(member.address), member.name))
     directory = login_directory(at_home, *parse_address(login.address))
-    return Place(text, tuple(doors), "check the address, and that the nodes are running", directory)
+    return Place(text, tuple(endpoints), "check the address, and that the nodes are running", directory)
 
 
 def _read(path: Path, kind: type[T]) -> T:

@@ -31,7 +31,7 @@ from typing import Final
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import Exhausted, IdunnoError, Unavailable, Unconfirmed
-from idunno.client.connection.locate import Door, Place
+from idunno.client.connection.locate import Endpoint, Place
 from idunno.client.connection.watch import Link as Link
 from idunno.client.connection.watch import Watch
 from idunno.sdfs.client.retry import PATIENCE_S, EntryNode
@@ -41,7 +41,7 @@ from idunno.wire.calls import A, Actor, Caller, Item, Method, Q, Stream
 CONNECT_TIMEOUT_S: Final = 3.0
 """The limit for opening one door. A handshake takes milliseconds, but without a limit a machine
 that is off would hold us for minutes."""
-NEXT_DOOR_S: Final = 0.5
+NEXT_ENDPOINT_S: Final = 0.5
 """After this time the next door is tried as well. The kernel of a frozen node still accepts
 connections, but the node does not answer on them."""
 ATTEMPT_S: Final = 10.0
@@ -63,7 +63,7 @@ class NobodyLeft(Unavailable):
     retryable = False
 
 
-Dial = Callable[[Door, float], Awaitable[Link]]
+Dial = Callable[[Endpoint, float], Awaitable[Link]]
 """Opens a door within so many seconds. Raises Unavailable or DeadlineExceeded if no node
 answers."""
 
@@ -76,13 +76,13 @@ class Session:
         self.changed = False  # whether a request was sent that changes the cluster
         self._dial = dial
         self._rng = rng
-        self._now = rng.randrange(len(place.doors))  # random, so that clients spread over the nodes
+        self._now = rng.randrange(len(place.endpoints))  # random, so that clients spread over the nodes
         self._links: dict[int, Link] = {}
         self._reached = False
         self._refused: tuple[float, float] | None = None  # loop times when all doors refused: first, last
         self._said_s = -math.inf  # the loop time when the user was last told that a request waits
         self._lock = asyncio.Lock()
-        self._watch = Watch(self._other) if len(place.doors) > 1 else None
+        self._watch = Watch(self._other) if len(place.endpoints) > 1 else None
 
     def caller(self) -> EntryNode:
         """Sends each request once, for code that repeats requests itself."""
@@ -149,7 +149,7 @@ class Session:
     def _leave(self, index: int) -> None:
         """Go to the next door. The old link stays open for streams that still use it."""
         if index == self._now:
-            self._now = (self._now + 1) % len(self.place.doors)
+            self._now = (self._now + 1) % len(self.place.endpoints)
 
     async def _link(self, end_s: float) -> tuple[int, Link]:
         """The index of a door, and a living connection through it.
@@ -161,15 +161,15 @@ class Session:
             return self._now, link
         try:
             async with asyncio.timeout_at(end_s), self._lock:
-                return await self._open_door()
+                return await self._open_endpoint()
         except TimeoutError:
             raise Unavailable(f"{self.place.where}: no node was reached in time: {self.place.next_step}") from None
 
-    async def _open_door(self) -> tuple[int, Link]:
+    async def _open_endpoint(self) -> tuple[int, Link]:
         link = self._links.get(self._now)  # another request may have opened it while this one waited for the lock
         if link is not None and not link.closed:
             return self._now, link
-        count = len(self.place.doors)
+        count = len(self.place.endpoints)
         errors: list[IdunnoError] = []
         opened = await self._first_open([(self._now + step) % count for step in range(count)], errors)
         if opened is not None:
@@ -188,10 +188,10 @@ class Session:
             raise NobodyLeft(f"{self.place.where}: {tried} ({last}): {self.place.next_step}")
         raise Unavailable(f"{self.place.where}: {tried} ({last}): {self.place.next_step}")
 
-    async def _first_open(self, doors: Sequence[int], errors: list[IdunnoError]) -> tuple[int, Link] | None:
+    async def _first_open(self, endpoints: Sequence[int], errors: list[IdunnoError]) -> tuple[int, Link] | None:
         """The first of these doors that opens. They are tried in this order, but a slow one does
         not hold up the next. If none opens, returns None, and `errors` holds the reason of each."""
-        waiting = list(doors)
+        waiting = list(endpoints)
         trying: dict[asyncio.Future[Link], int] = {}
         try:
             while waiting or trying:
@@ -200,9 +200,9 @@ class Session:
                     link = self._links.get(index)
                     if link is not None and not link.closed:
                         return index, link
-                    trying[asyncio.ensure_future(self._dial(self.place.doors[index], CONNECT_TIMEOUT_S))] = index
+                    trying[asyncio.ensure_future(self._dial(self.place.endpoints[index], CONNECT_TIMEOUT_S))] = index
                 await asyncio.wait(
-                    trying, timeout=NEXT_DOOR_S if waiting else None, return_when=asyncio.FIRST_COMPLETED
+                    trying, timeout=NEXT_ENDPOINT_S if waiting else None, return_when=asyncio.FIRST_COMPLETED
                 )
                 for task in [task for task in trying if task.done()]:
                     index = trying.pop(task)
@@ -223,9 +223,9 @@ class Session:
     async def _other(self, than: Link) -> Caller:
         """A connection to a node other than that of `than`."""
         async with self._lock:
-            doors = [index for index in range(len(self.place.doors)) if self._links.get(index) is not than]
+            endpoints = [index for index in range(len(self.place.endpoints)) if self._links.get(index) is not than]
             errors: list[IdunnoError] = []
-            opened = await self._first_open(doors, errors)
+            opened = await self._first_open(endpoints, errors)
         if opened is None:
             raise errors[-1]
         return opened[1]

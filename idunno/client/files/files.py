@@ -19,7 +19,7 @@ from idunno.client.files.transfer import LineEnds, Progress, Tally, sink_into, s
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.file_calls import FileCalls
 from idunno.sdfs.client.retry import Asker
-from idunno.sdfs.core.api import STAT, FileInfo, PutAnswer, RetainRow, Stat
+from idunno.sdfs.core.api import STAT, FileInfo, PutResponse, RetainRow, Stat
 
 DISCARD_S: Final = 5.0
 """The limit for deleting a file that was put in vain. Meanwhile an error waits to be shown."""
@@ -37,7 +37,7 @@ class Files(Base, FileCalls):
         write_quorum: int | None = None,
         if_version: int | None = None,
         progress: Progress | None = None,
-    ) -> PutAnswer:
+    ) -> PutResponse:
         """Store a file as the next version of `name`.
 
         `source` is a local path, bytes, or a file that is open in binary mode. With `if_version` it
@@ -167,7 +167,7 @@ class Files(Base, FileCalls):
         if_version: int | None = None,
         system: bool = False,
         progress: Progress | None = None,
-    ) -> PutAnswer:
+    ) -> PutResponse:
         with open_file(path) as file:
             return await self._put_file(
                 file,
@@ -189,7 +189,7 @@ class Files(Base, FileCalls):
         if_version: int | None = None,
         system: bool = False,
         progress: Progress | None = None,
-    ) -> PutAnswer:
+    ) -> PutResponse:
         source, size = source_of(file)
         return await self._file_client.put(
             source,

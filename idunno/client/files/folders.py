@@ -21,12 +21,12 @@ from idunno.client.files.files import Files
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.files.local_folder import LocalFile, look_below
 from idunno.client.files.transfer import Progress, Tally, several, sink_into
-from idunno.sdfs.core.api import DeleteAnswer, FileInfo, ListRow, PutAnswer, RestoreAnswer
+from idunno.sdfs.core.api import DeleteResponse, FileInfo, ListRow, PutResponse, RestoreResponse
 
 
 @dataclass(frozen=True, slots=True)
 class FolderPut:
-    files: list[PutAnswer]
+    files: list[PutResponse]
     size: int
     left_out: dict[str, str] = field(default_factory=dict)
     """The files that could not be read, or that changed meanwhile: local path and reason."""
@@ -40,14 +40,14 @@ class FolderGot:
 
 @dataclass(frozen=True, slots=True)
 class FolderRestored:
-    files: list[RestoreAnswer]
+    files: list[RestoreResponse]
     refused: dict[str, IdunnoError]
     """The files that stay in the trash: name and reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class FolderDeleted:
-    files: list[DeleteAnswer]
+    files: list[DeleteResponse]
     refused: dict[str, IdunnoError]
     """The files that were not deleted: name and reason."""
     added: list[str]
@@ -90,7 +90,7 @@ class Folders(Files):
             raise InvalidArgument(f"{folder} is not stored: {found.why_unreadable()}")
         tally = Tally(progress, sum(file.size for file in found.files))
 
-        async def one(file: LocalFile) -> PutAnswer | None:
+        async def one(file: LocalFile) -> PutResponse | None:
             try:
                 return await self._put_path(
                     Path(file.path), file.name, write_quorum=write_quorum, deadline=deadline, progress=tally.part()
@@ -136,7 +136,7 @@ class Folders(Files):
         infos = await several([(row.size, partial(one, row)) for row in rows])
         return FolderGot(infos, sum(info.size for info in infos))
 
-    async def delete(self, name: str) -> DeleteAnswer:
+    async def delete(self, name: str) -> DeleteResponse:
         """Delete a file with all its versions, or everything below a name that ends in "/".
 
         For a day, `restore` and `restore_folder` can bring it back. Raises NotFound,
@@ -150,7 +150,7 @@ class Folders(Files):
         done = await self.delete_folder(name)
         if why := done.why_not_all(name):
             raise Conflict(why)
-        return DeleteAnswer(name, sum(file.versions for file in done.files))
+        return DeleteResponse(name, sum(file.versions for file in done.files))
 
     async def delete_folder(self, prefix: str, *, progress: Progress | None = None) -> FolderDeleted:
         """Delete every file below `prefix`, which ends in "/", with all versions.
@@ -168,7 +168,7 @@ class Folders(Files):
         rows = await self._file_client.within(deadline.left_s(f"ls {prefix}")).ls(prefix)
         if not rows:
             raise NotFound(f"there is no file below {prefix}: see `idunno ls`")
-        deleted: list[DeleteAnswer] = []
+        deleted: list[DeleteResponse] = []
         refused: dict[str, IdunnoError] = {}
         seen = 0
 
@@ -206,7 +206,7 @@ class Folders(Files):
         names = list(dict.fromkeys(row.name for row in rows))  # a file that was deleted twice is listed twice
         if not names:
             raise NotFound(f"the trash has nothing below {prefix}; see `idunno trash ls`")
-        restored: list[RestoreAnswer] = []
+        restored: list[RestoreResponse] = []
         refused: dict[str, IdunnoError] = {}
 
         async def one(name: str) -> None:

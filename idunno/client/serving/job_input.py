@@ -76,7 +76,7 @@ def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:
         raise InvalidArgument(f"{folder} contains no files: give a folder of images")
     members.sort()
     if not any_files:
-        _check_pictures(folder, [path for _, path in members])
+        _check_images(folder, [path for _, path in members])
     return _zip(members)
 
 
@@ -92,7 +92,7 @@ def files_read(inputs: Sequence[str]) -> Iterator[Path]:
         yield from _files_below(path) if path.is_dir() else [path]
 
 
-def _check_pictures(folder: Path, paths: Sequence[Path]) -> None:
+def _check_images(folder: Path, paths: Sequence[Path]) -> None:
     """Raises InvalidArgument if none of the files in `folder` is a picture."""
     kinds = [(path, kind_of_name(path.name)) for path in paths]
     if any(kind == "image" for _, kind in kinds):

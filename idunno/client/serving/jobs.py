@@ -216,8 +216,8 @@ class Jobs(Models):
                 any_files = await self._takes_files(serving, deadline)
                 file, kind = await asyncio.to_thread(open_path, Path(data), any_files=any_files)
             else:
-                contract = await self._stored_contract(serving, deadline)
-                file, kind = await asyncio.to_thread(open_value, data, contract)
+                signature = await self._stored_signature(serving, deadline)
+                file, kind = await asyncio.to_thread(open_value, data, signature)
             name = _input_name(job)
             with file:
                 put = await self._put_file(file, name, deadline=deadline, system=True, progress=sent)

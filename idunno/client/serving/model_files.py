@@ -10,13 +10,13 @@ from idunno.base.errors import IdunnoError
 from idunno.base.ids import check_file_name
 from idunno.client.connection.base import Deadline
 from idunno.client.files.transfer import Progress, Tally, several
-from idunno.client.serving.signatures import Contracts
+from idunno.client.serving.signatures import Signatures
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
 from idunno.scheduler.api.calls import FileVersion
 
 
-class ModelFiles(Contracts):
+class ModelFiles(Signatures):
     async def _put_model(
         self, model: str, request: str, found: FoundModel, deadline: Deadline, progress: Progress | None
     ) -> list[FileVersion]:

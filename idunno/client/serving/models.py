@@ -120,8 +120,8 @@ class Models(ModelFiles):
             raise
         async with setup_told(self.session, model, info.version, deadline, told or log.info):
             info = await self._deployed(info, deadline, progress)
-        contract = await self._stored_contract(info, deadline)
-        for text in to_know(model, contract) if contract is not None else ():
+        signature = await self._stored_signature(info, deadline)
+        for text in to_know(model, signature) if signature is not None else ():
             tell(text)
         return info
 

@@ -15,7 +15,7 @@ from idunno.client.connection.base import Deadline
 from idunno.client.serving.applications import Applications
 from idunno.client.serving.job_input import stored_name
 from idunno.client.serving.python_input import open_path, open_value
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 from idunno.scheduler.api.calls import GET_MODEL, PREDICT, GetModel, PredictFile
 from idunno.scheduler.api.calls import Prediction as Predicted
 from idunno.wire.attempts import Attempts, may_pass
@@ -98,12 +98,12 @@ class Predictions(Applications):
                 return await asyncio.to_thread(_read, Path(data), any_files=True)
         if _is_json(data):
             return msgspec.json.encode(data), "json"
-        contract = await self._first_contract(model, deadline)
-        file, kind = await asyncio.to_thread(open_value, data, contract)
+        signature = await self._first_signature(model, deadline)
+        file, kind = await asyncio.to_thread(open_value, data, signature)
         with file:
             return await asyncio.to_thread(file.read), kind
 
-    async def _first_contract(self, name: str, deadline: Deadline) -> Contract | None:
+    async def _first_signature(self, name: str, deadline: Deadline) -> Signature | None:
         """Of the model, or of the first one that the application asks."""
         try:
             info = await self._ask(GET_MODEL, GetModel(name), deadline)
@@ -112,7 +112,7 @@ class Predictions(Applications):
             if not variants:
                 raise
             info = await self._ask(GET_MODEL, GetModel(variants[0].model), deadline)
-        return await self._stored_contract(info, deadline)
+        return await self._stored_signature(info, deadline)
 
 
 def _read(path: Path, *, any_files: bool = False) -> tuple[bytes, str]:

@@ -32,7 +32,7 @@ from idunno.client.serving.tables import (
 from idunno.inputs.common.archive_names import NUMBERED
 from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
 from idunno.models.columns import by_place
-from idunno.models.signature import JSON, TEXT, TOKENS, Contract, row_size, takes_files
+from idunno.models.signature import JSON, TEXT, TOKENS, Signature, row_size, takes_files
 
 ITEMS_MAX: Final = 1_000_000
 """The most that a generator may give. Archives of pictures have the same limit."""
@@ -51,35 +51,35 @@ def open_path(path: Path, *, any_files: bool = False) -> tuple[IO[bytes], str]:
     return open(path, "rb"), kind
 
 
-def open_value(data: Any, contract: Contract | None) -> tuple[IO[bytes], str]:
+def open_value(data: Any, signature: Signature | None) -> tuple[IO[bytes], str]:
     """`data` as an open file, and its kind. `contract` is that of the model, if it has one.
 
     Raises InvalidArgument, OSError.
     """
-    if _is_picture(data):
-        return io.BytesIO(_picture(data)), "image"
+    if _is_image(data):
+        return io.BytesIO(_image(data)), "image"
     if isinstance(data, (bytes, bytearray, memoryview)):
-        return io.BytesIO(data), "image" if takes_files(contract) else _kind_of_content(data)
+        return io.BytesIO(data), "image" if takes_files(signature) else _kind_of_content(data)
     data = _by_name(data)
     if isinstance(data, Mapping):
-        return _pack_mapping(data, contract)
+        return _pack_mapping(data, signature)
     table = table_of(data)
     if table is not None:
-        return _pack_table(table, contract)
+        return _pack_table(table, signature)
     if hasattr(data, "to_list") or hasattr(data, "to_pylist"):
-        return _pack_column(data, contract)
+        return _pack_column(data, signature)
     data = _as_array(data)
     if is_array(data):
-        return _pack_array(data, contract)
+        return _pack_array(data, signature)
     if isinstance(data, Sequence):
-        return _pack_list(data, contract)
+        return _pack_list(data, signature)
     why = _why_not(data)
     if why:
         raise InvalidArgument(f"{type(data).__name__} cannot be an input: {why}")
     items = list(islice(data, ITEMS_MAX + 1))  # a generator
     if len(items) > ITEMS_MAX:
         raise InvalidArgument(f"the generator gives more than {ITEMS_MAX:,} items: give a list, or store a file")
-    return _pack_list(items, contract)
+    return _pack_list(items, signature)
 
 
 def _why_not(data: Any) -> str:
@@ -101,11 +101,11 @@ def _why_not(data: Any) -> str:
 # -- pictures --------------------------------------------------------------------------------------
 
 
-def _is_picture(value: Any) -> bool:
+def _is_image(value: Any) -> bool:
     return hasattr(value, "getbands") and hasattr(value, "save")  # Pillow's Image
 
 
-def _picture(image: Any) -> bytes:
+def _image(image: Any) -> bytes:
     file = io.BytesIO()
     kind = "PNG" if image.mode in PNG_MODES else "TIFF"
     try:
@@ -128,10 +128,10 @@ def _kind_of_content(content: bytes | bytearray | memoryview) -> str:
     return kind
 
 
-def _pack_pictures(items: Sequence[Any]) -> tuple[IO[bytes], str]:
+def _pack_images(items: Sequence[Any]) -> tuple[IO[bytes], str]:
     """An archive of pictures. Each query is named by its place in the list."""
     for place, item in enumerate(items):
-        if not (_is_picture(item) or isinstance(item, bytes)):
+        if not (_is_image(item) or isinstance(item, bytes)):
             raise InvalidArgument(
                 f"item {place} of the list is of type {type(item).__name__}, but others are pictures: give only pictures, "
                 "or only paths"
@@ -141,7 +141,7 @@ def _pack_pictures(items: Sequence[Any]) -> tuple[IO[bytes], str]:
         with zipfile.ZipFile(file, "w", zipfile.ZIP_STORED) as archive:
             archive.comment = NUMBERED
             for place, item in enumerate(items):
-                content = item if isinstance(item, bytes) else _picture(item)
+                content = item if isinstance(item, bytes) else _image(item)
                 archive.writestr(zipfile.ZipInfo(str(place), EPOCH), content)
 
     return _packed(write), "zip"
@@ -159,65 +159,65 @@ def _as_array(value: Any) -> Any:
     return (tensor.float() if "bfloat16" in str(tensor.dtype) else tensor).numpy()
 
 
-def _pack_array(array: Any, contract: Contract | None) -> tuple[IO[bytes], str]:
+def _pack_array(array: Any, signature: Signature | None) -> tuple[IO[bytes], str]:
     import numpy
 
     rows = array if isinstance(array, numpy.ma.MaskedArray) else numpy.asarray(array)
     if rows.ndim == 1 and rows.dtype.names:
         names = list(rows.dtype.names)
-        return _pack_table(checked_table(names, [rows[name] for name in names]), contract)
+        return _pack_table(checked_table(names, [rows[name] for name in names]), signature)
     if rows.ndim and (rows.dtype.kind in "OT" or numpy.ma.is_masked(rows)):
         # The list has None for masked values.
-        return _pack_list(rows.tolist(), contract)
+        return _pack_list(rows.tolist(), signature)
     if rows.dtype.kind not in "biufUO":
         raise InvalidArgument(f"an array of {rows.dtype} cannot be an input: give numbers or text, array.astype(...)")
     return pack_array(rows), "npy"
 
 
-def _pack_table(table: MemoryTable, contract: Contract | None) -> tuple[IO[bytes], str]:
-    for_text = contract is not None and _takes_text(contract)
-    places = table.names is None or contract is None or _takes_places(contract, len(table.columns))
+def _pack_table(table: MemoryTable, signature: Signature | None) -> tuple[IO[bytes], str]:
+    for_text = signature is not None and _takes_text(signature)
+    places = table.names is None or signature is None or _takes_places(signature, len(table.columns))
     numbers = table.numbers() if places and not for_text else None
-    if numbers is None and contract is not None and any(port.meaning == "picture" for port in contract.inputs):
+    if numbers is None and signature is not None and any(spec.meaning == "picture" for spec in signature.inputs):
         raise InvalidArgument("the model takes pictures: give the column with their paths, such as table['path']")
     if numbers is not None:
-        if contract is not None and len(table.names or ()) > 1 and (note := by_place(table.names or ())):
+        if signature is not None and len(table.names or ()) > 1 and (note := by_place(table.names or ())):
             log.warning("%s", note)
         return pack_array(numbers), "npy"
     return _packed(lambda file: table.write(file, for_text=for_text)), "jsonl"
 
 
-def _pack_column(column: Any, contract: Contract | None) -> tuple[IO[bytes], str]:
+def _pack_column(column: Any, signature: Signature | None) -> tuple[IO[bytes], str]:
     """A column of a table has one query in each cell. A row of pandas is of the same type, but its
     cells have the columns' names."""
-    if contract is not None and _values_wanted(contract) != 1 and isinstance(row := _by_label(column), dict):
-        return _pack_mapping(row, contract)
+    if signature is not None and _values_wanted(signature) != 1 and isinstance(row := _by_label(column), dict):
+        return _pack_mapping(row, signature)
     name = getattr(column, "name", None)
-    if contract is not None and name and isinstance(name, str) and 1 < len(column) == _values_wanted(contract):
+    if signature is not None and name and isinstance(name, str) and 1 < len(column) == _values_wanted(signature):
         # Its reader would take so many numbers for one row.
         raise InvalidArgument(
             f"the column {name!r} has one value for each query, the model wants {len(column)}: give the table, or "
             "column.to_list() if these are the values of one query"
         )
     numbers = checked_table(None, [column]).numbers()
-    for_text = contract is not None and _takes_text(contract)
+    for_text = signature is not None and _takes_text(signature)
     if numbers is not None and not for_text:
         return pack_array(numbers[:, 0]), "npy"
-    return _pack_list(cells_of(column, 0, len(column), as_whole=for_text and is_whole(column)), contract)
+    return _pack_list(cells_of(column, 0, len(column), as_whole=for_text and is_whole(column)), signature)
 
 
-def _pack_mapping(data: Mapping[Any, Any], contract: Contract | None) -> tuple[IO[bytes], str]:
+def _pack_mapping(data: Mapping[Any, Any], signature: Signature | None) -> tuple[IO[bytes], str]:
     """One row by name, or columns or inputs by name."""
     import numpy
 
     if not data:
         raise InvalidArgument("the dict is empty: give the values by name")
-    if len(data) == 1 and _is_picture(only := next(iter(data.values()))):
-        return open_value(only, contract)
+    if len(data) == 1 and _is_image(only := next(iter(data.values()))):
+        return open_value(only, signature)
     values = {str(name): _as_array(value) for name, value in data.items()}
     arrays = {name: numpy.asarray(value) for name, value in values.items() if is_array(value)}
     arrays = {name: array for name, array in arrays.items() if array.ndim and array.dtype.kind in "biufU"}
-    if contract is not None and set(arrays) == set(values) <= {port.name for port in contract.inputs}:
+    if signature is not None and set(arrays) == set(values) <= {spec.name for spec in signature.inputs}:
         return _packed(lambda file: _write_arrays(file, arrays)), "npz"
     plain = {name: _listed(value) for name, value in values.items()}
     kind = "json" if any(_is_nested(value) for value in plain.values()) else "jsonl"
@@ -241,14 +241,14 @@ def _listed(value: Any) -> Any:
     return value
 
 
-def _pack_list(items: Sequence[Any], contract: Contract | None) -> tuple[IO[bytes], str]:
+def _pack_list(items: Sequence[Any], signature: Signature | None) -> tuple[IO[bytes], str]:
     if not items:
         raise InvalidArgument("the list is empty: give at least one query")
-    if any(_is_picture(item) or isinstance(item, bytes) for item in items):
-        return _pack_pictures(items)
-    texts = contract is not None and _takes_text(contract) and all(isinstance(item, str) for item in items)
+    if any(_is_image(item) or isinstance(item, bytes) for item in items):
+        return _pack_images(items)
+    texts = signature is not None and _takes_text(signature) and all(isinstance(item, str) for item in items)
     if not texts and all(isinstance(item, (str, os.PathLike)) for item in items):
-        if contract is not None and any(port.name == TOKENS for port in contract.inputs):
+        if signature is not None and any(spec.name == TOKENS for spec in signature.inputs):
             raise InvalidArgument(
                 "the model takes the numbers that its tokenizer makes of a text: give tokenizer(texts)"
             )
@@ -256,11 +256,11 @@ def _pack_list(items: Sequence[Any], contract: Contract | None) -> tuple[IO[byte
     if table_of(items[0]) is not None:
         raise InvalidArgument("the list holds tables: give one table, such as pandas.concat(tables)")
     rows = [_by_name(_by_label(_as_array(item))) for item in items]
-    only_numbers = contract is None or (len(contract.inputs) == 1 and not _takes_text(contract))
+    only_numbers = signature is None or (len(signature.inputs) == 1 and not _takes_text(signature))
     numbers = _numbers(rows) if only_numbers else None
     if numbers is not None:
         return pack_array(numbers), "npy"
-    is_column = contract is not None and _values_wanted(contract) == 1
+    is_column = signature is not None and _values_wanted(signature) == 1
     if is_column or any(_is_nested(row) for row in rows):
         return _packed(lambda file: _write_lines(file, rows)), "jsonl"
     # Single values may be one row, or one query each. The reader of JSON decides that by the model.
@@ -333,16 +333,16 @@ def _packed(write: Callable[[IO[bytes]], None]) -> IO[bytes]:
 # -- what the model takes --------------------------------------------------------------------------
 
 
-def _takes_text(contract: Contract) -> bool:
-    return any(port.type in (TEXT, JSON) for port in contract.inputs)
+def _takes_text(signature: Signature) -> bool:
+    return any(spec.type in (TEXT, JSON) for spec in signature.inputs)
 
 
-def _values_wanted(contract: Contract) -> int | None:
+def _values_wanted(signature: Signature) -> int | None:
     """How many values a query has; None if that is open."""
-    sizes = [row_size(port) for port in contract.inputs]
+    sizes = [row_size(spec) for spec in signature.inputs]
     return None if None in sizes else sum(size for size in sizes if size is not None)
 
 
-def _takes_places(contract: Contract, width: int) -> bool:
+def _takes_places(signature: Signature, width: int) -> bool:
     """Whether the model tells columns apart only by their places, and takes so many."""
-    return len(contract.inputs) == 1 and not contract.inputs[0].columns and _values_wanted(contract) == width
+    return len(signature.inputs) == 1 and not signature.inputs[0].columns and _values_wanted(signature) == width

@@ -16,11 +16,11 @@ from idunno.client.files.transfer import sink_of
 from idunno.features.drift.api import QUALITY, Quality
 from idunno.models.signature import (
     DEFAULT,
-    Contract,
+    Signature,
     batching_note,
-    contract_name,
     decode,
     fits_labels,
+    signature_name,
     takes_files,
     takes_whole,
 )
@@ -32,7 +32,7 @@ HOW_TO_MERGE: Final = (
 )
 
 
-class ModelContract(Contract, AsDataclass, frozen=True, kw_only=True, omit_defaults=False):
+class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_defaults=False):
     """What a model takes and gives, and how its queries run."""
 
     model: str
@@ -41,24 +41,24 @@ class ModelContract(Contract, AsDataclass, frozen=True, kw_only=True, omit_defau
     versions: list[int]  # the one that serves, and those to which `rollback` can go
 
 
-class Contracts(Folders):
-    async def contract(self, model: str) -> ModelContract:
+class Signatures(Folders):
+    async def signature(self, model: str) -> ModelSignature:
         """Tell what a model takes and gives, and whether its queries run together.
 
         Raises NotFound, also while no worker has loaded the model yet.
 
-        >>> [port.shape for port in (await cluster.contract("digits")).inputs]
+        >>> [port.shape for port in (await cluster.signature("digits")).inputs]
         """
         deadline = self._deadline()
         info = await self._ask(GET_MODEL, GetModel(model), deadline)
-        found = await self._stored_contract(info, deadline)
+        found = await self._stored_signature(info, deadline)
         if found is None:
             raise NotFound(
                 f"what {model} version {info.version} takes is not known yet: the first worker that loads it finds that "
                 f"out; see `idunno explain {model}`"
             )
         versions = (await self._ask(VERSIONS, ByModel(model), deadline)).versions
-        return ModelContract(
+        return ModelSignature(
             model=model,
             version=info.version,
             state=info.state,
@@ -75,51 +75,53 @@ class Contracts(Folders):
         """
         return await self._ask(QUALITY, ByModel(model))
 
-    async def _stored_contract(self, info: ModelInfo, deadline: Deadline) -> Contract | None:
+    contract = signature  # its name in earlier releases
+
+    async def _stored_signature(self, info: ModelInfo, deadline: Deadline) -> Signature | None:
         """None if no worker has written it yet. Workers of earlier releases never do."""
         content = io.BytesIO()
         try:
-            await self._get_file(contract_name(info.model, info.version), sink_of(content), deadline=deadline)
+            await self._get_file(signature_name(info.model, info.version), sink_of(content), deadline=deadline)
         except NotFound:
             return None
         return decode(content.getvalue())
 
     async def _takes_files(self, info: ModelInfo, deadline: Deadline) -> bool:
         """Whether a file of any kind is one query of the model."""
-        return info.runtime != "onnx" and takes_files(await self._stored_contract(info, deadline))
+        return info.runtime != "onnx" and takes_files(await self._stored_signature(info, deadline))
 
 
-def could_merge(contract: Contract) -> bool:
+def could_merge(signature: Signature) -> bool:
     """Whether the model has passed the batch-invariance check, and only its owner's word is
     missing."""
-    return bool(contract.batched) and contract.merged is False and not (contract.batch or contract.missing_apart)
+    return bool(signature.batched) and signature.merged is False and not (signature.batch or signature.missing_apart)
 
 
-def to_know(model: str, contract: Contract) -> Iterator[str]:
+def to_know(model: str, signature: Signature) -> Iterator[str]:
     """What the user of a new model must know, in one line each."""
-    if contract.batched is False and contract.batch != 1:
-        where = " in jobs, and each request whole" if contract.whole else ""
-        yield f"{model} answers one query at a time{where}{contract.why and f': {contract.why}'}"
-    if contract.missing_apart:
-        yield f"{model}: {batching_note(contract)}"
-    if could_merge(contract):
+    if signature.batched is False and signature.batch != 1:
+        where = " in jobs, and each request whole" if signature.whole else ""
+        yield f"{model} answers one query at a time{where}{signature.why and f': {signature.why}'}"
+    if signature.missing_apart:
+        yield f"{model}: {batching_note(signature)}"
+    if could_merge(signature):
         yield f"{model} gets each request in a call of its own; {HOW_TO_MERGE}"
-    if unknown := contract.sources.get("missing"):
+    if unknown := signature.sources.get("missing"):
         yield (
             f"{unknown}, so which one is a missing text is not known: it stays empty, unless the model's .toml says "
             'missing = "nan"'
         )
-    if contract.top_k and not any(fits_labels(port, len(contract.labels)) for port in contract.outputs):
+    if signature.top_k and not any(fits_labels(spec, len(signature.labels)) for spec in signature.outputs):
         yield (
-            f"how many values an output of {model} has is not known: only answers with {len(contract.labels)} values get "
+            f"how many values an output of {model} has is not known: only answers with {len(signature.labels)} values get "
             "labels"
         )
-    if takes_whole(contract) or not any(port.meaning == "picture" for port in contract.inputs):
+    if takes_whole(signature) or not any(spec.meaning == "picture" for spec in signature.inputs):
         return
-    source = contract.sources.get("picture", "")
-    if contract.picture is None:
+    source = signature.sources.get("picture", "")
+    if signature.image is None:
         yield f"{model} takes arrays, but no pictures: {source}; a [picture] in its .toml file may say how to prepare them"
-    elif source == DEFAULT and any(port.type.startswith("float") for port in contract.inputs):
+    elif source == DEFAULT and any(spec.type.startswith("float") for spec in signature.inputs):
         yield (
             f"no file says how pictures for {model} are prepared, so they are only resized and scaled: models of "
             f"torchvision want mean and deviation too, in a .toml file beside the model; see `idunno models {model} --toml`"

@@ -13,7 +13,7 @@ from typing import TypeAlias
 import msgspec
 
 from idunno.base.ids import Index, NodeId, Term
-from idunno.consensus.core.messages import Entry, Install, InstallAnswer, RaftMessage
+from idunno.consensus.core.messages import Entry, Install, InstallResponse, RaftMessage
 
 
 class RaftRole(enum.Enum):
@@ -205,7 +205,7 @@ class InstallAnswered(_Value, frozen=True):
     """How far a follower has come with the snapshot that it is being sent."""
 
     sender: NodeId
-    message: InstallAnswer
+    message: InstallResponse
 
 
 class Committed(_Value, frozen=True):

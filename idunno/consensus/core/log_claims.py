@@ -29,7 +29,14 @@ import msgspec
 
 from idunno.base.errors import Corrupt
 from idunno.base.ids import Index, NodeId, Term
-from idunno.consensus.core.messages import Append, AppendAnswer, InstallAnswer, RaftMessage, VoteAnswer, VoteRequest
+from idunno.consensus.core.messages import (
+    Append,
+    AppendResponse,
+    InstallResponse,
+    RaftMessage,
+    VoteRequest,
+    VoteResponse,
+)
 
 _CRC_BYTES: Final = 4
 FORMAT: Final = 1
@@ -108,9 +115,11 @@ class Witness:
     def heard(self, node: NodeId, message: RaftMessage) -> None:
         """The node said this, so it had it on its disk."""
         match message:
-            case AppendAnswer(term=term, ok=True, index=index) | InstallAnswer(term=term, index=index, done=True):
+            case AppendResponse(term=term, ok=True, index=index) | InstallResponse(term=term, index=index, done=True):
                 self.learn(node, term, index)
-            case VoteAnswer(term=term, granted=True, pre=False) | VoteRequest(term=term, pre=False) | Append(term=term):
+            case (
+                VoteResponse(term=term, granted=True, pre=False) | VoteRequest(term=term, pre=False) | Append(term=term)
+            ):
                 self.learn(node, term, Index(0))
 
     def learn(self, node: NodeId, term: Term, index: Index, run: int | None = None) -> None:

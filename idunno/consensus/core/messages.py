@@ -52,7 +52,7 @@ class VoteRequest(msgspec.Struct, frozen=True, tag="vote"):
     transfer: bool = False
 
 
-class VoteAnswer(msgspec.Struct, frozen=True, tag="voted"):
+class VoteResponse(msgspec.Struct, frozen=True, tag="voted"):
     """`term` is the asker's if granted, else the answerer's own."""
 
     term: Term
@@ -74,7 +74,7 @@ class Append(msgspec.Struct, frozen=True, tag="append"):
     notice: bool = False
 
 
-class AppendAnswer(msgspec.Struct, frozen=True, tag="appended"):
+class AppendResponse(msgspec.Struct, frozen=True, tag="appended"):
     """`ok`: everything up to `index` equals the leader's log and is synced here.
 
     Not ok: the log differs at `index` (the append's prev_index); `hint_index` is the last place
@@ -108,7 +108,7 @@ class Install(msgspec.Struct, frozen=True, tag="install"):
     data: bytes
 
 
-class InstallAnswer(msgspec.Struct, frozen=True, tag="installed"):
+class InstallResponse(msgspec.Struct, frozen=True, tag="installed"):
     """`done`: this node has synced the leader's log up to `index`. Not done: next it wants the
     bytes of the snapshot of `index` from `offset` on. It says so again and again while it works on
     what it got (`offset` is the file's size then)."""
@@ -119,7 +119,7 @@ class InstallAnswer(msgspec.Struct, frozen=True, tag="installed"):
     done: bool = False
 
 
-RaftMessage: TypeAlias = VoteRequest | VoteAnswer | Append | AppendAnswer | TimeoutNow | Install | InstallAnswer
+RaftMessage: TypeAlias = VoteRequest | VoteResponse | Append | AppendResponse | TimeoutNow | Install | InstallResponse
 
 
 class RaftEnvelope(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -141,7 +141,7 @@ class Hello(msgspec.Struct, frozen=True):
     index: Index
 
 
-class HelloAnswer(msgspec.Struct, frozen=True):
+class HelloResponse(msgspec.Struct, frozen=True):
     why: str  # why others do not listen to it, in one line; "" if they do
     voters: list[NodeId] = []  # as the answering node's log names them, in entry `voters_index`
     voters_index: Index = Index(0)
@@ -166,7 +166,7 @@ class Readmit(msgspec.Struct, frozen=True):
     run: int
 
 
-class ReadmitAnswer(msgspec.Struct, frozen=True):
+class ReadmitResponse(msgspec.Struct, frozen=True):
     """When the node's log holds entry `index` of `term`, its word may count again. Without an index
     it may not come back now, and `why` says the reason. Its boot number must then be above `boot`.
     `alive`: another process of the node was heard."""
@@ -179,8 +179,8 @@ class ReadmitAnswer(msgspec.Struct, frozen=True):
 
 
 RAFT: Final = Method("raft", RaftEnvelope, Empty, Role.NODE)
-HELLO: Final = Method("raft.hello", Hello, HelloAnswer, Role.NODE)
+HELLO: Final = Method("raft.hello", Hello, HelloResponse, Role.NODE)
 WHO: Final = Method("raft.who", Empty, Empty, Role.NODE)
 """To a process that this node does not listen to, because it has not said hello here."""
 MARKS: Final = Method("raft.marks", Marks, Empty, Role.NODE)
-READMIT: Final = Method("raft.readmit", Readmit, ReadmitAnswer, Role.NODE)
+READMIT: Final = Method("raft.readmit", Readmit, ReadmitResponse, Role.NODE)

@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from idunno.consensus.core.config import RaftConfig
-from idunno.consensus.core.messages import AppendAnswer
+from idunno.consensus.core.messages import AppendResponse
 from idunno.consensus.core.terms import Terms
 
 
@@ -62,7 +62,7 @@ class Progress:
         self.installing = False
         self.acknowledged(index)
 
-    def rejected(self, answer: AppendAnswer, terms: Terms) -> None:
+    def rejected(self, answer: AppendResponse, terms: Terms) -> None:
         """Go back to where the logs may agree. A rejection that is older than what is known does
         nothing."""
         if answer.index <= self.match or (self.probing and answer.index != self.next - 1):

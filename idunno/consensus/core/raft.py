@@ -56,14 +56,14 @@ from idunno.consensus.core.messages import (
     APPEND_BYTES_MAX,
     APPEND_ENTRIES_MAX,
     Append,
-    AppendAnswer,
+    AppendResponse,
     Entry,
     Install,
-    InstallAnswer,
+    InstallResponse,
     RaftMessage,
     TimeoutNow,
-    VoteAnswer,
     VoteRequest,
+    VoteResponse,
 )
 from idunno.consensus.core.progress import Progress
 from idunno.consensus.core.quorum import grants_vote, majority, reached
@@ -240,13 +240,13 @@ class Raft:
         return self._out
 
     def _received(self, sender: NodeId, message: RaftMessage, counts: bool) -> None:
-        if not counts and not isinstance(message, AppendAnswer | InstallAnswer):
+        if not counts and not isinstance(message, AppendResponse | InstallResponse):
             return
         match message:
             case VoteRequest():
                 self._asked_for_vote(sender, message)
                 return
-            case VoteAnswer(granted=True, pre=True):
+            case VoteResponse(granted=True, pre=True):
                 self._pre_vote_granted(sender, message)
                 return
         if message.term > self.term:
@@ -254,22 +254,22 @@ class Raft:
         elif message.term < self.term:
             # The answer tells a deposed leader, or one that lags behind our term.
             if isinstance(message, Append):
-                self._answer(sender, AppendAnswer(self.term, False, message.prev_index, message.round))
+                self._answer(sender, AppendResponse(self.term, False, message.prev_index, message.round))
             elif isinstance(message, Install):
-                self._answer(sender, InstallAnswer(self.term, message.index, 0))
+                self._answer(sender, InstallResponse(self.term, message.index, 0))
             return
         match message:
             case Append():
                 self._appended(sender, message)
-            case AppendAnswer():
+            case AppendResponse():
                 if p := self._heeded(sender, counts, less=not message.ok, index=message.hint_index):
                     self._append_answered(sender, p, message)
             case Install():
                 self._offered_snapshot(sender, message)
-            case InstallAnswer():
+            case InstallResponse():
                 if p := self._heeded(sender, counts):
                     self._install_answered(sender, p, message)
-            case VoteAnswer(granted=True):
+            case VoteResponse(granted=True):
                 if self.role is RaftRole.CANDIDATE and sender in self.voters:
                     self._count_vote(sender)
             case TimeoutNow():
@@ -341,7 +341,7 @@ class Raft:
         last, last_term = self.terms.last, self.terms.last_term
         self._broadcast(VoteRequest(Term(self.term + 1), last, last_term, pre=True))
 
-    def _pre_vote_granted(self, sender: NodeId, answer: VoteAnswer) -> None:
+    def _pre_vote_granted(self, sender: NodeId, answer: VoteResponse) -> None:
         if self.role is RaftRole.PRE_CANDIDATE and answer.term == self.term + 1 and sender in self.voters:
             self._votes.add(sender)
             if self._is_majority(self._votes):
@@ -379,7 +379,7 @@ class Raft:
         # 9.6: it only asks whether a vote would be granted, and nothing changes here.
         if request.pre:
             granted = request.term > self.term and theirs >= mine
-            self._answer(sender, VoteAnswer(request.term if granted else self.term, granted, pre=True))
+            self._answer(sender, VoteResponse(request.term if granted else self.term, granted, pre=True))
             return
         if request.term > self.term:
             self._follow(request.term, None)
@@ -387,7 +387,7 @@ class Raft:
         if granted and self.voted_for is None:
             self.voted_for, self._hard_dirty = sender, True
             self._restart_election_timer()
-        self._answer(sender, VoteAnswer(self.term, granted))
+        self._answer(sender, VoteResponse(self.term, granted))
 
     def _follow(self, term: Term, leader: NodeId | None) -> None:
         if term > self.term:
@@ -490,7 +490,7 @@ class Raft:
             p.silent = False
         return p
 
-    def _append_answered(self, sender: NodeId, p: Progress, answer: AppendAnswer) -> None:
+    def _append_answered(self, sender: NodeId, p: Progress, answer: AppendResponse) -> None:
         if not p.silent:
             p.unanswered = 0
             if answer.round > p.round:
@@ -573,7 +573,7 @@ class Raft:
             return
         if not agrees:
             hint, hint_term = self.terms.last_agreeing(append.prev_index, append.prev_term)
-            self._answer(sender, AppendAnswer(self.term, False, append.prev_index, append.round, hint, hint_term))
+            self._answer(sender, AppendResponse(self.term, False, append.prev_index, append.round, hint, hint_term))
             return
         new = self._take_over(append)
         if new is None:
@@ -581,10 +581,10 @@ class Raft:
         last = append.prev_index + len(append.entries)
         if new:
             first = Index(last - len(new) + 1)
-            answer = AppendAnswer(self.term, True, Index(last), append.round)
+            answer = AppendResponse(self.term, True, Index(last), append.round)
             self._persist(Send(sender, answer), first=first, entries=new)
         elif not append.notice:
-            self._answer(sender, AppendAnswer(self.term, True, Index(min(last, self.synced)), append.round))
+            self._answer(sender, AppendResponse(self.term, True, Index(min(last, self.synced)), append.round))
         self._commit_to(min(append.commit, last))
 
     def _use_up_vote(self, leader: NodeId) -> None:
@@ -641,11 +641,11 @@ class Raft:
         elif self.halted:
             return
         if offer.index <= self.commit:
-            self._answer(sender, InstallAnswer(self.term, Index(min(offer.index, self.synced)), offer.size, True))
+            self._answer(sender, InstallResponse(self.term, Index(min(offer.index, self.synced)), offer.size, True))
         else:
             self._out.append(TakeInstall(sender, offer))
 
-    def _install_answered(self, sender: NodeId, p: Progress, answer: InstallAnswer) -> None:
+    def _install_answered(self, sender: NodeId, p: Progress, answer: InstallResponse) -> None:
         if not p.silent:
             p.unanswered = 0
         self._out.append(InstallAnswered(sender, answer))
@@ -656,10 +656,10 @@ class Raft:
                 self._replicate(sender, p)
 
     def _installed(self, event: Installed) -> None:
-        then = Send(event.sender, InstallAnswer(self.term, event.index, 0, True))
+        then = Send(event.sender, InstallResponse(self.term, event.index, 0, True))
         if event.index <= self.commit or self.terms.term(event.index) == event.term:
             self._commit_to(event.index)  # the entries came by appends in the meantime
-            then = Send(event.sender, InstallAnswer(self.term, Index(min(event.index, self.synced)), 0, True))
+            then = Send(event.sender, InstallResponse(self.term, Index(min(event.index, self.synced)), 0, True))
             self._persist(then)
             return
         assert not self.is_leader, f"{self.me} leads without entry {event.index}, which is committed"

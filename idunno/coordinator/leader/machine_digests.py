@@ -47,11 +47,11 @@ class AskDigest(msgspec.Struct, frozen=True):
     index: Index
 
 
-class DigestAnswer(msgspec.Struct, frozen=True):
+class DigestResponse(msgspec.Struct, frozen=True):
     digest: bytes  # empty: not known (yet)
 
 
-DIGEST: Final = Method("coordinator.digest", AskDigest, DigestAnswer, Role.NODE)
+DIGEST: Final = Method("coordinator.digest", AskDigest, DigestResponse, Role.NODE)
 
 
 class Digests:
@@ -118,8 +118,8 @@ class Digests:
                 f"{told.hex()[:16]}"
             )
 
-    async def _asked(self, call: Call[AskDigest]) -> DigestAnswer:
-        return DigestAnswer(self._digest if call.request.index == self._index else b"")
+    async def _asked(self, call: Call[AskDigest]) -> DigestResponse:
+        return DigestResponse(self._digest if call.request.index == self._index else b"")
 
     # -- the leader --------------------------------------------------------------------------------
 

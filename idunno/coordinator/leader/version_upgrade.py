@@ -13,7 +13,7 @@ from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.version import VERSION
-from idunno.coordinator.api import UPGRADE, UPGRADE_CHECK, Upgrade, UpgradeAnswer, UpgradeNode
+from idunno.coordinator.api import UPGRADE, UPGRADE_CHECK, Upgrade, UpgradeNode, UpgradeResponse
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.messages import KNOWS, Knows
 from idunno.coordinator.state_machine.schema.commands import RaiseVersion
@@ -43,16 +43,16 @@ class Upgrades:
     def _own(self) -> Knows:
         return Knows(VERSION, self._coordinator.machine.supports, self._problem())
 
-    async def _at_leader(self, method: Method[Upgrade, UpgradeAnswer], call: Call[Upgrade]) -> UpgradeAnswer:
+    async def _at_leader(self, method: Method[Upgrade, UpgradeResponse], call: Call[Upgrade]) -> UpgradeResponse:
         check = method is UPGRADE_CHECK or call.request.check
 
-        async def here(timeout_s: float) -> UpgradeAnswer:
+        async def here(timeout_s: float) -> UpgradeResponse:
             found = await self.look(timeout_s)
             return found if check else await self._raise(found, call.actor, call.request.request, timeout_s)
 
         return await self._coordinator.answer_at_leader(method, call, here)
 
-    async def look(self, timeout_s: float) -> UpgradeAnswer:
+    async def look(self, timeout_s: float) -> UpgradeResponse:
         """Ask every node which version it knows. Raises NotLeader, NoQuorum."""
         machine = await self._coordinator.read(timeout_s)
         version, records = machine.roster.machine_version, machine.roster.nodes()
@@ -73,7 +73,7 @@ class Upgrades:
             why = f"all {len(nodes)} nodes know machine version {newest}: `idunno upgrade` raises it from {version}"
         else:
             why = f"machine version {version} is the newest that the nodes know: there is nothing to do"
-        return UpgradeAnswer(version, newest, not held, False, why, nodes)
+        return UpgradeResponse(version, newest, not held, False, why, nodes)
 
     async def _ask(self, record: NodeRecord) -> Knows | IdunnoError:
         if record.node == self._coordinator.me:
@@ -83,7 +83,7 @@ class Upgrades:
         except IdunnoError as error:
             return error
 
-    async def _raise(self, found: UpgradeAnswer, actor: Actor, request: str, timeout_s: float) -> UpgradeAnswer:
+    async def _raise(self, found: UpgradeResponse, actor: Actor, request: str, timeout_s: float) -> UpgradeResponse:
         if not found.ready:
             raise Conflict(found.why)
         if found.next <= found.version:
@@ -92,7 +92,7 @@ class Upgrades:
             RaiseVersion(found.next), actor=actor, request=request, timeout_s=timeout_s
         )
         why = f"the machine version is {found.next} now: releases that do not know it can no longer take part"
-        return UpgradeAnswer(found.next, found.next, True, True, why, found.nodes)
+        return UpgradeResponse(found.next, found.next, True, True, why, found.nodes)
 
 
 def _row(record: NodeRecord, answer: Knows | IdunnoError, newest: int) -> UpgradeNode:

@@ -18,10 +18,10 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.wire.calls import Actor, Role
 
 if TYPE_CHECKING:
-    from idunno.coordinator.state_machine.machine import Machine
+    from idunno.coordinator.state_machine.machine import ClusterStateMachine
 
 
-def check_aliases(command: c.Command, actor: Actor, machine: Machine) -> None:
+def check_aliases(command: c.Command, actor: Actor, machine: ClusterStateMachine) -> None:
     """Raises PermissionDenied or Conflict if the command brings a new name that shares requests
     with one of another owner."""
     if isinstance(command, c.Deploy) and machine.registry.find(command.model) is None:
@@ -45,7 +45,7 @@ def check_aliases(command: c.Command, actor: Actor, machine: Machine) -> None:
             raise Conflict(f"{text}, and would get requests for {name}: choose another name, or remove it")
 
 
-def clashes(machine: Machine) -> list[tuple[str, str]]:
+def clashes(machine: ClusterStateMachine) -> list[tuple[str, str]]:
     """Each alias that would get the requests for a name of another owner, with that name."""
     owners = {one.model: one.owner for one in machine.registry.models()}
     owners |= {one.name: one.owner for one in machine.applications.each()}
@@ -58,11 +58,11 @@ def clashes(machine: Machine) -> list[tuple[str, str]]:
     ]
 
 
-def _owner(name: str, machine: Machine) -> str | None:
+def _owner(name: str, machine: ClusterStateMachine) -> str | None:
     """Of what answers under this name."""
     found = machine.applications.find(name) or machine.registry.find(name)
     return None if found is None else found.owner
 
 
-def _is_admin(owner: str, machine: Machine) -> bool:
+def _is_admin(owner: str, machine: ClusterStateMachine) -> bool:
     return present_actor(machine.roster, owner).may(Role.ADMIN)

@@ -29,7 +29,7 @@ from idunno.coordinator.state_machine.machine_state import Asked, Handlers, Mach
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, check_not_too_old
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old
 from idunno.coordinator.state_machine.state.block_references import References, model_blocks
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
@@ -54,11 +54,11 @@ def _actor(name: str, role: str) -> Actor:
     return Actor(name, Role(role))
 
 
-class Machine(MachineState):
+class ClusterStateMachine(MachineState):
     """`supports`: the newest machine version that this machine knows. That is this release's
     version, or an older one in a test."""
 
-    def __init__(self, supports: int = MACHINE_VERSION) -> None:
+    def __init__(self, supports: int = STATE_MACHINE_VERSION) -> None:
         super().__init__()
         self.supports = supports
         self.index = Index(0)
@@ -155,14 +155,14 @@ class Machine(MachineState):
         return b"".join(self.capture())
 
     @classmethod
-    def restore(cls, data: bytes | memoryview) -> Machine:
+    def restore(cls, data: bytes | memoryview) -> ClusterStateMachine:
         """The machine of a snapshot. Raises Corrupt, Incompatible, DecodeError."""
         reader = snapshots.Reader()
         reader.feed(data)
         return cls.restored(reader)
 
     @classmethod
-    def restored(cls, reader: snapshots.Reader, supports: int = MACHINE_VERSION) -> Machine:
+    def restored(cls, reader: snapshots.Reader, supports: int = STATE_MACHINE_VERSION) -> ClusterStateMachine:
         """The machine of a snapshot that was read to its end. Raises Corrupt, DecodeError,
         Incompatible."""
         reader.finish()
@@ -183,10 +183,10 @@ class Machine(MachineState):
         machine.references = machine.recount()
         return machine
 
-    def become(self, other: Machine) -> Machine:
+    def become(self, other: ClusterStateMachine) -> ClusterStateMachine:
         """All parts that hold this machine see the other one's state from now on. Returns the old
         state as a machine."""
-        was = Machine.__new__(Machine)
+        was = ClusterStateMachine.__new__(ClusterStateMachine)
         vars(was).update(vars(self))
         vars(self).update(vars(other))
         return was

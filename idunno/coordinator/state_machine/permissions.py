@@ -20,15 +20,15 @@ from idunno.coordinator.state_machine.schema.names import SYSTEM, input_name, in
 from idunno.wire.calls import Actor, Role
 
 if TYPE_CHECKING:
-    from idunno.coordinator.state_machine.machine import Machine
+    from idunno.coordinator.state_machine.machine import ClusterStateMachine
     from idunno.coordinator.state_machine.state.roster import Roster
 
-Owns = Callable[[Any, Actor, "Machine"], None]
+Owns = Callable[[Any, Actor, "ClusterStateMachine"], None]
 
 _PUTS: Final = (c.BeginPut, c.PutSmall)
 
 
-def check(command: c.Command, actor: Actor, machine: Machine) -> None:
+def check(command: c.Command, actor: Actor, machine: ClusterStateMachine) -> None:
     """Raises PermissionDenied unless `actor` may give this command now. The error names the role or
     the owner that may."""
     least, owns = RULES[type(command)]
@@ -38,14 +38,14 @@ def check(command: c.Command, actor: Actor, machine: Machine) -> None:
         owns(command, actor, machine)
 
 
-def check_new_name(command: c.Command, machine: Machine) -> None:
+def check_new_name(command: c.Command, machine: ClusterStateMachine) -> None:
     """Check the name of a file that does not exist yet. The leader does this before it proposes, so
     that a command that apply would refuse does not enter the log."""
     if isinstance(command, _PUTS) and machine.namespace.find(command.name) is None:
         check_file_name(command.name, system=True)
 
 
-def may_read(name: str, actor: Actor, machine: Machine) -> bool:
+def may_read(name: str, actor: Actor, machine: ClusterStateMachine) -> bool:
     """Whether `actor` may read that file. Everybody may read all files, but users may not read the
     files of others' jobs."""
     if actor.role is not Role.USER or job_of(name) is None:
@@ -54,7 +54,7 @@ def may_read(name: str, actor: Actor, machine: Machine) -> bool:
     return current is None or current.owner == actor.name
 
 
-def check_read(name: str, actor: Actor, machine: Machine) -> None:
+def check_read(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
     """Raises PermissionDenied unless `may_read`."""
     if not may_read(name, actor, machine):
         raise PermissionDenied(f"{name[:200]} belongs to another user's job; to see your own jobs: `idunno jobs`")
@@ -80,19 +80,19 @@ def _owner(what: str, owner: str, actor: Actor, instead: str) -> None:
         raise PermissionDenied(f"{what} belongs to {owner}; {instead}, or ask {owner} or an admin")
 
 
-def _genesis(command: c.Genesis, actor: Actor, machine: Machine) -> None:
+def _genesis(command: c.Genesis, actor: Actor, machine: ClusterStateMachine) -> None:
     if machine.roster.cluster:
         raise Conflict(f"this log already belongs to cluster {machine.roster.cluster}")
 
 
-def _itself(command: c.UpdateNode, actor: Actor, machine: Machine) -> None:
+def _itself(command: c.UpdateNode, actor: Actor, machine: ClusterStateMachine) -> None:
     if actor.name != command.node:
         raise PermissionDenied(
             f"node {machine.roster.name(command.node)} may only be described by itself, not by {_who(actor)}"
         )
 
 
-def _put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: Machine) -> None:
+def _put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: ClusterStateMachine) -> None:
     made = machine.namespace.made(command.put)
     if made is not None and made[0] == command.name:
         return  # a retry gets its answer, and changes nothing
@@ -100,7 +100,7 @@ def _put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: Machine) -> No
     _file(command.name, actor, machine, "choose another name")
 
 
-def _end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: Machine) -> None:
+def _end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: ClusterStateMachine) -> None:
     open_put = machine.namespace.open_put(command.put)
     if open_put is None:
         return
@@ -109,12 +109,12 @@ def _end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: Machine) 
         _file(open_put.name, actor, machine, "choose another name")
 
 
-def _delete(command: c.DeleteFile, actor: Actor, machine: Machine) -> None:
+def _delete(command: c.DeleteFile, actor: Actor, machine: ClusterStateMachine) -> None:
     _system_name(command.name, actor, machine)
     _file(command.name, actor, machine, "it stays")
 
 
-def _file(name: str, actor: Actor, machine: Machine, instead: str) -> None:
+def _file(name: str, actor: Actor, machine: ClusterStateMachine, instead: str) -> None:
     """A description belongs to the owner of its model, whoever has written it last."""
     model = machine.registry.find(model_of(name) or "")
     if model is not None and machine.description(model.model) == name:
@@ -123,20 +123,20 @@ def _file(name: str, actor: Actor, machine: Machine, instead: str) -> None:
         _owner(name, current.owner, actor, instead)
 
 
-def _restore(command: c.RestoreTrash, actor: Actor, machine: Machine) -> None:
+def _restore(command: c.RestoreTrash, actor: Actor, machine: ClusterStateMachine) -> None:
     current = machine.namespace.find(command.name)
     if current is not None:
         _owner(command.name, current.owner, actor, "get the old versions under another name")
 
 
-def _purge(command: c.Purge, actor: Actor, machine: Machine) -> None:
+def _purge(command: c.Purge, actor: Actor, machine: ClusterStateMachine) -> None:
     for number in command.entries:
         entry = machine.namespace.trash.entries.get(number)
         if entry is not None:
             _owner(f"{entry.name} in the trash", entry.owner, actor, "it stays there")
 
 
-def _system_name(name: str, actor: Actor, machine: Machine) -> None:
+def _system_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
     """Only nodes may write below .idunno/. The exceptions are the files that a client puts before
     it submits a job or deploys a model."""
     if not (name + "/").startswith(SYSTEM) or actor.role is Role.NODE:
@@ -163,7 +163,7 @@ def _system_name(name: str, actor: Actor, machine: Machine) -> None:
 def _model(
     command: c.Deploy | c.Undeploy | c.Rollback | c.SetLoaded | c.SetBatchSize | c.Promote | c.Configure,
     actor: Actor,
-    machine: Machine,
+    machine: ClusterStateMachine,
 ) -> None:
     model = machine.registry.find(command.model)
     if model is not None:
@@ -175,7 +175,7 @@ def _model(
         check_read(file.name, actor, machine)
 
 
-def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, machine: Machine) -> None:
+def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, machine: ClusterStateMachine) -> None:
     """An application gets the requests for a model of its name, so that model must be one's own.
     So must a version that it names, because its owner could not undeploy it any more."""
     name = command.application.name if isinstance(command, c.SetApplication) else command.name
@@ -188,7 +188,7 @@ def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, 
             _owner(f"model {variant.model}", model.owner, actor, "name it without a version")
 
 
-def _new_name(name: str, actor: Actor, machine: Machine) -> None:
+def _new_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
     """Whatever gets the requests for this name so far must be one's own. Other aliases are checked
     outside apply (alias_owners.py)."""
     for one in (name, ENDPOINT + name, name.removeprefix(ENDPOINT)):
@@ -203,12 +203,12 @@ def _new_name(name: str, actor: Actor, machine: Machine) -> None:
         )
 
 
-def _submit(command: c.SubmitJob, actor: Actor, machine: Machine) -> None:
+def _submit(command: c.SubmitJob, actor: Actor, machine: ClusterStateMachine) -> None:
     check_read(command.input_name, actor, machine)
     _own_input(command, actor, machine)
 
 
-def _own_input(command: c.SubmitJob | c.SubmitRequest, actor: Actor, machine: Machine) -> None:
+def _own_input(command: c.SubmitJob | c.SubmitRequest, actor: Actor, machine: ClusterStateMachine) -> None:
     given = machine.namespace.find(input_name(command.job))
     # Forgetting a job removes its files. So they must not belong to another user that put them for
     # a job with the same id.
@@ -216,7 +216,7 @@ def _own_input(command: c.SubmitJob | c.SubmitRequest, actor: Actor, machine: Ma
         _owner(f"the input of job {command.job}", given.owner, actor, "a new job needs a new id")
 
 
-def _job(command: c.CancelJob | c.ForgetJob, actor: Actor, machine: Machine) -> None:
+def _job(command: c.CancelJob | c.ForgetJob, actor: Actor, machine: ClusterStateMachine) -> None:
     job = machine.ledger.find(command.job)
     if job is not None:
         _owner(f"job {command.job}", job.client, actor, "leave it alone")

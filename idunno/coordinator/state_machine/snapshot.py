@@ -29,7 +29,7 @@ from blake3 import blake3
 from idunno.base.errors import Corrupt, DecodeError, Exhausted, Incompatible
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import (
-    MACHINE_VERSION,
+    STATE_MACHINE_VERSION,
     NodeRecord,
     OpenPut,
     Record,
@@ -216,11 +216,11 @@ class Reader:
             len(formats) != 1
             or formats[0][0] != FORMAT
             or not isinstance(formats[0][1], int)
-            or formats[0][1] > MACHINE_VERSION
+            or formats[0][1] > STATE_MACHINE_VERSION
         ):
             raise Incompatible(
                 f"the snapshot has (format, machine version) {formats}, but this idunno reads "
-                f"format {FORMAT} and machine versions up to {MACHINE_VERSION}: upgrade it"
+                f"format {FORMAT} and machine versions up to {STATE_MACHINE_VERSION}: upgrade it"
             )
         check_not_too_old(formats[0][1], "a snapshot")
         self.head = msgspec.msgpack.decode(raw, type=list[Head])[0]

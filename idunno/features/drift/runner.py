@@ -19,7 +19,7 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.sample_page import ROWS, Cell, SampledRow, SamplePage
-from idunno.models.signature import Contract, Port, row_size
+from idunno.models.signature import Signature, TensorSpec, row_size
 
 DAY_S: Final = 86_400
 COLUMNS_MAX: Final = 200
@@ -38,7 +38,7 @@ class Sampler:
         self._day = self._rows = self._next = 0
         self._share = 1.0  # about the share of the day's rows that is in the sample
 
-    def saw(self, contract: Contract, group: Group, outputs: Callable[[int], Mapping[str, Any]]) -> None:
+    def saw(self, signature: Signature, group: Group, outputs: Callable[[int], Mapping[str, Any]]) -> None:
         """Implements runtimes.Watcher."""
         day = int(self._wall_time() // DAY_S)
         if day != self._day:
@@ -48,8 +48,8 @@ class Sampler:
         if self._next < self._rows:
             drawn = self._draw()
             places = [row - first for row in drawn.values()]
-            for slot, place, inputs in zip(drawn, places, _inputs(contract, group, places), strict=True):
-                self._page.put(slot, SampledRow(inputs, _answers(outputs(place), contract.labels)))
+            for slot, place, inputs in zip(drawn, places, _inputs(signature, group, places), strict=True):
+                self._page.put(slot, SampledRow(inputs, _answers(outputs(place), signature.labels)))
         self._page.count(day, self._rows)
 
     def _draw(self) -> dict[int, int]:
@@ -64,39 +64,39 @@ class Sampler:
         return drawn
 
 
-def _inputs(contract: Contract, group: Group, places: list[int]) -> list[dict[str, Cell | list[Cell]]]:
+def _inputs(signature: Signature, group: Group, places: list[int]) -> list[dict[str, Cell | list[Cell]]]:
     rows: list[dict[str, Cell | list[Cell]]] = [{} for _ in places]
     room = COLUMNS_MAX
-    for port in contract.inputs:
-        if port.name in group.rows:
-            table, chosen = group.rows[port.name], places
-        elif port.name in group.whole:
-            table, chosen = group.whole[port.name][None], [0] * len(places)
+    for spec in signature.inputs:
+        if spec.name in group.rows:
+            table, chosen = group.rows[spec.name], places
+        elif spec.name in group.whole:
+            table, chosen = group.whole[spec.name][None], [0] * len(places)
         else:
             continue
         if table.size and room > 0:
             table = table.reshape(len(table), -1)
-            for name, column in _columns(port, table, chosen, room, is_alone=len(contract.inputs) == 1).items():
+            for name, column in _columns(spec, table, chosen, room, is_alone=len(signature.inputs) == 1).items():
                 room -= len(column[0]) if isinstance(column[0], list) else 1
                 for row, cell in zip(rows, column, strict=True):
                     row[name] = cell
     return rows
 
 
-def _columns(port: Port, table: Array, places: list[int], room: int, *, is_alone: bool) -> dict[str, list[Any]]:
+def _columns(spec: TensorSpec, table: Array, places: list[int], room: int, *, is_alone: bool) -> dict[str, list[Any]]:
     """For each name what it has in the rows at `places`. `room`: for how many more columns."""
-    width, name = table.shape[1], port.name
+    width, name = table.shape[1], spec.name
     if table.dtype.kind not in "biuf":
         rows = table[places, :room].tolist()
         if width == 1 and all(isinstance(one, dict) for (one,) in rows):  # objects of JSON
             keys = list(dict.fromkeys(key for (one,) in rows for key in islice(one, room)))[:room]
             return {_name(key): [_cell(one.get(key)) for (one,) in rows] for key in keys}
-        columns: dict[str, list[Any]] = {name: [[_cell(value, port.missing) for value in row] for row in rows]}
+        columns: dict[str, list[Any]] = {name: [[_cell(value, spec.missing) for value in row] for row in rows]}
         if is_alone and width == 1:
             columns[f"length of {name}"] = [len(one) if isinstance(one, str | bytes) else None for (one,) in rows]
         return columns
-    is_open = row_size(port) is None
-    if port.columns or (port.meaning != "picture" and not is_open and width <= room):
+    is_open = row_size(spec) is None
+    if spec.columns or (spec.meaning != "picture" and not is_open and width <= room):
         return {name: table[places, :room].astype(np.float64).tolist()}
     values = table[places, :: width // VALUES_MAX | 1].astype(np.float64)
     with np.errstate(all="ignore"):  # what is not finite counts as missing

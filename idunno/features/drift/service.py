@@ -22,16 +22,16 @@ from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
 from idunno.coordinator.api import Member
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.drift.api import QUALITY, Quality
 from idunno.features.drift.core.days import DAYS_KEPT, by_day, kept, report
 from idunno.features.drift.core.profile import Cell, Profile, columns_of, least, mark
 from idunno.ipc.sample_page import SampledRow, sample_of
-from idunno.models.signature import Contract, rules_of
+from idunno.models.signature import Signature, rules_of
 from idunno.scheduler.api.calls import ByModel
 from idunno.sdfs.core.block_id import Offload
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
-from idunno.worker.hosting.channels import Door, Doors
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 
 log = logging.getLogger("idunno.node")
 
@@ -56,18 +56,18 @@ class _Reading(NamedTuple):
     version: int
     owner: str
     process: str
-    contract: Contract
+    signature: Signature
     page: bytes
 
 
-class QualityService:
+class DriftService:
     """`boot` tells this node's processes from those before its start."""
 
     def __init__(
         self,
         boot: int,
-        machine: Machine,
-        doors: Doors,
+        machine: ClusterStateMachine,
+        channels: ProcessChannels,
         disk: Disk,
         offload: Offload,
         peers: Peers,
@@ -76,7 +76,7 @@ class QualityService:
         members: Callable[[], list[Member]],
         now_ms: Callable[[], int],
     ) -> None:
-        self._boot, self._machine, self._doors, self._disk, self._offload = boot, machine, doors, disk, offload
+        self._boot, self._machine, self._channels, self._disk, self._offload = boot, machine, channels, disk, offload
         self._peers, self._members, self._now_ms = peers, members, now_ms
         self._counted: dict[int, tuple[int, int]] = {}  # what each door's page said when it was read last
         self._unsaved: deque[_Reading] = deque(maxlen=UNSAVED_MAX)
@@ -87,11 +87,11 @@ class QualityService:
         server.register(PROFILES, self._profiles)
 
     def start(self) -> None:
-        self._doors.last_look = self._has_ended
+        self._channels.last_look = self._has_ended
         self._tasks.begin(self._keep_reading(), "quality")
 
     async def stop(self) -> None:
-        self._doors.last_look = lambda door: None
+        self._channels.last_look = lambda channel: None
         async with self._saving:
             await self._tasks.end()
         await self._save()
@@ -130,9 +130,9 @@ class QualityService:
 
     async def _profiles(self, call: Call[ByModel]) -> Empty:
         model = self._machine.registry.get(call.request.model).model  # so it is a name, and not a path
-        for door in self._doors:
-            if door.model == model:
-                self._read(door)
+        for channel in self._channels:
+            if channel.model == model:
+                self._read(channel)
         await self._save()
         today, stored = self._now_ms() // DAY_MS, await self._stored(model)
         for profile in await self._offload(lambda: by_day(one for one in stored if one.day > today - DAYS_KEPT)):
@@ -141,30 +141,30 @@ class QualityService:
 
     # -- this node's profiles ----------------------------------------------------------------------
 
-    def _has_ended(self, door: Door) -> None:
-        self._read(door)
-        self._counted.pop(door.number, None)
+    def _has_ended(self, channel: ProcessChannel) -> None:
+        self._read(channel)
+        self._counted.pop(channel.number, None)
         if self._unsaved:
             self._tasks.begin(self._save(), "profile of an ended process")
 
-    def _read(self, door: Door) -> None:
-        counted, record = door.sample.counted(), self._machine.registry.find(door.model)
-        if counted[1] and counted != self._counted.get(door.number) and door.contract and record is not None:
-            self._counted[door.number] = counted
-            page = door.sample.copy()
+    def _read(self, channel: ProcessChannel) -> None:
+        counted, record = channel.sample.counted(), self._machine.registry.find(channel.model)
+        if counted[1] and counted != self._counted.get(channel.number) and channel.signature and record is not None:
+            self._counted[channel.number] = counted
+            page = channel.sample.copy()
             self._unsaved.append(
-                _Reading(door.model, door.version, record.owner, self._name(door), door.contract, page)
+                _Reading(channel.model, channel.version, record.owner, self._name(channel), channel.signature, page)
             )
 
-    def _name(self, door: Door) -> str:
-        return f"{self._boot}-{door.number}"
+    def _name(self, channel: ProcessChannel) -> str:
+        return f"{self._boot}-{channel.number}"
 
     async def _keep_reading(self) -> None:
         while True:
             await asyncio.sleep(READ_S)
-            for door in self._doors:
-                if door in self._doors:  # it may have ended while another one was saved
-                    self._read(door)
+            for channel in self._channels:
+                if channel in self._channels:  # it may have ended while another one was saved
+                    self._read(channel)
                     await self._save()
             await self._remove_old()
 
@@ -173,7 +173,7 @@ class QualityService:
             while self._unsaved:
                 reading = self._unsaved.popleft()
                 # The last reading of a process that has ended may still wait behind this one.
-                running = {self._name(door) for door in self._doors} | {one.process for one in self._unsaved}
+                running = {self._name(channel) for channel in self._channels} | {one.process for one in self._unsaved}
                 try:
                     stored = await self._stored(reading.model)
                     content = await self._offload(partial(_added, stored, reading, self._now_ms() // DAY_MS, running))
@@ -214,12 +214,12 @@ def _added(stored: list[Profile], reading: _Reading, today: int, running: set[st
     """The file with this reading in place of the process's earlier one."""
     day, total, rows = sample_of(reading.page)
     if rows and 0 < total < ROWS_MAX and abs(day - today) <= DAYS_KEPT:  # the process may say anything
-        inputs = [_by_column(row, reading.contract) for row in rows]
+        inputs = [_by_column(row, reading.signature) for row in rows]
         marks = [mark(row) for row in inputs]
         new = Profile(
             day=day,
             version=reading.version,
-            rules=rules_of(reading.contract),
+            rules=rules_of(reading.signature),
             owner=reading.owner,
             rows=total,
             marks=least(marks),
@@ -231,13 +231,13 @@ def _added(stored: list[Profile], reading: _Reading, today: int, running: set[st
     return msgspec.msgpack.encode(kept(stored, today, running))
 
 
-def _by_column(row: SampledRow, contract: Contract) -> dict[str, Cell]:
+def _by_column(row: SampledRow, signature: Signature) -> dict[str, Cell]:
     cells: dict[str, Cell] = {}
     for name, value in row.inputs.items():
         if not isinstance(value, list):
             cells[name] = value
             continue
-        names = next((port.columns for port in contract.inputs if port.name == name), ())
+        names = next((port.columns for port in signature.inputs if port.name == name), ())
         unnamed = [name] if len(value) == 1 else [f"{name}[{at}]" for at in range(len(value))]
         cells.update(zip(names or unnamed, value, strict=False))
     return cells

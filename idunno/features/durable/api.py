@@ -18,7 +18,7 @@ class DurableRequest(msgspec.Struct, frozen=True):
     digest: str  # of the input
 
 
-class StoredAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
+class StoredResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """The only line of the job's results, as JSON. It has `output` or `error`."""
 
     query: int

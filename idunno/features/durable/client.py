@@ -14,7 +14,7 @@ from idunno.base.errors import Cancelled, Conflict, IdunnoError, InvalidArgument
 from idunno.client.connection.base import QUESTION_S
 from idunno.client.serving.jobs import Jobs
 from idunno.coordinator.state_machine.schema.names import input_name
-from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest, StoredAnswer
+from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest, StoredResponse
 from idunno.scheduler.api.calls import JobInfo
 from idunno.sdfs.client.file_client import source_of
 
@@ -37,11 +37,11 @@ async def submit_request(cluster: Jobs, job: str, name: str, content: bytes, kin
         raise
 
 
-async def stored_answer(cluster: Jobs, job: JobInfo) -> StoredAnswer:
+async def stored_answer(cluster: Jobs, job: JobInfo) -> StoredResponse:
     """Wait for it. Raises InvalidArgument for a job that is no durable request."""
     if not job.is_request:
         raise InvalidArgument(f"job {job.job} is no durable request: see `idunno results {job.job}`")
     async with aclosing(cluster.result_lines(job.job)) as lines:
-        answer = msgspec.json.decode(await anext(lines), type=StoredAnswer)
+        answer = msgspec.json.decode(await anext(lines), type=StoredResponse)
     # Only the line that stands for a cancelled job has neither.
     return answer if answer.code or answer.output is not None else msgspec.structs.replace(answer, code=Cancelled.code)

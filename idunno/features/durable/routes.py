@@ -13,10 +13,10 @@ import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, from_code
 from idunno.gateway.access.access import Access
-from idunno.gateway.access.clients import Connect, People
-from idunno.gateway.applications.core.runs import LATE, Answer
+from idunno.gateway.access.clients import Connect, UserClients
+from idunno.gateway.applications.core.runs import LATE, ApplicationResponse
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import Route
+from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.request import Body
 from idunno.gateway.protocols.common.models import KEY, HttpPrediction, wants_no_wait
 from idunno.scheduler.api.calls import JOB_ID_CHARS, JobInfo
@@ -42,11 +42,11 @@ def location(job: str) -> bytes:
 
 class Durable:
     def __init__(self, access: Access, connect: Connect) -> None:
-        self._people = People(access, connect, WAITING_MAX)
+        self._people = UserClients(access, connect, WAITING_MAX)
         self._begin = self._people.action(self._predict)
 
-    def route(self) -> Route:
-        return Route("GET", "/jobs/{job}", self._people.action(self._show))
+    def route(self) -> HttpRoute:
+        return HttpRoute("GET", "/jobs/{job}", self._people.action(self._show))
 
     def submit(self, prediction: HttpPrediction) -> None:
         self._begin(prediction.request, prediction=prediction)
@@ -73,7 +73,9 @@ class Durable:
             return prediction.failed(from_code(found.code, found.error))
         values, variants = tuple(map(bytes, found.output)), tuple(found.variants)
         is_late = LATE in found.default
-        answer = Answer(found.version, values, (), found.note, variants, found.default, is_late, info.job, found.number)
+        answer = ApplicationResponse(
+            found.version, values, (), found.note, variants, found.default, is_late, info.job, found.number
+        )
         return prediction.done(answer)
 
     async def _show(self, request: Request, job: str) -> None:

@@ -24,7 +24,7 @@ from idunno.coordinator.state_machine.schema.commands import CompleteTask
 from idunno.coordinator.state_machine.schema.effects import Effect, JobChanged
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, JobRecord
-from idunno.features.durable.api import StoredAnswer
+from idunno.features.durable.api import StoredResponse
 from idunno.gateway.inference.core.request import DEADLINE_S
 from idunno.scheduler.api.calls import PREDICT, PredictFile
 from idunno.sdfs.client.file_client import FileClient, source_of
@@ -82,7 +82,7 @@ class DurableRequests:
             self._begin_some()
 
     async def _see_through(self, job: JobRecord) -> None:
-        answer: StoredAnswer | None = None
+        answer: StoredResponse | None = None
         while self._cluster.machine.ledger.find(job.job) is job:  # an answer or a cancel replaces the record
             try:
                 if answer is None:
@@ -93,7 +93,7 @@ class DurableRequests:
                 log.debug("durable request waits", extra={"job": job.job, "code": error.code})
                 await asyncio.sleep(AGAIN_S)
 
-    async def _answer(self, job: JobRecord) -> StoredAnswer:
+    async def _answer(self, job: JobRecord) -> StoredResponse:
         """Raises what may pass."""
         try:
             return await self._ask(job)
@@ -107,7 +107,7 @@ class DurableRequests:
                 return _refusal(DeadlineExceeded(f"{job.model} has not answered for an hour: {error}"))
             raise
 
-    async def _ask(self, job: JobRecord, needs_s: float = 0.0) -> StoredAnswer:
+    async def _ask(self, job: JobRecord, needs_s: float = 0.0) -> StoredResponse:
         lines, request = bytearray(), PredictFile(job.model, 0, job.input_kind, may_wait=not needs_s)
         async with self._here.open(PREDICT, request, timeout_s=needs_s or DEADLINE_S) as stream:
 
@@ -127,9 +127,9 @@ class DurableRequests:
             return await self._ask(job, done.needs_s)
         variants = done.variants or ([] if done.default else [f"{done.model}@{done.version}"])
         rows = [msgspec.Raw(line) for line in bytes(lines).splitlines()]
-        return StoredAnswer(0, rows, done.version, variants, done.note, done.default, job.number)
+        return StoredResponse(0, rows, done.version, variants, done.note, done.default, job.number)
 
-    async def _store(self, job: JobRecord, answer: StoredAnswer) -> None:
+    async def _store(self, job: JobRecord, answer: StoredResponse) -> None:
         content = msgspec.json.encode(answer) + b"\n"
         put, size, blocks = "", len(content), tuple[Block, ...]()
         if size > SMALL_BYTES_MAX:
@@ -141,5 +141,5 @@ class DurableRequests:
         await self._cluster.propose(command, actor=Actor(self._me, Role.NODE), timeout_s=DEADLINE_S)
 
 
-def _refusal(error: IdunnoError) -> StoredAnswer:
-    return StoredAnswer(0, error=str(error), code=error.code)
+def _refusal(error: IdunnoError) -> StoredResponse:
+    return StoredResponse(0, error=str(error), code=error.code)

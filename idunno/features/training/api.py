@@ -55,7 +55,7 @@ class GetTraining(msgspec.Struct, frozen=True):
     wait_s: float = 0.0
 
 
-class TrainingAnswer(msgspec.Struct, frozen=True):
+class TrainingResponse(msgspec.Struct, frozen=True):
     info: TrainingInfo
     printed: Printed = Printed()
 
@@ -73,6 +73,6 @@ class Trainings(msgspec.Struct, frozen=True):
 
 
 TRAIN: Final = Method("training.submit", Train, TrainingInfo, Role.USER, known_by="training")
-GET_TRAINING: Final = Method("training.get", GetTraining, TrainingAnswer, Role.READER)
+GET_TRAINING: Final = Method("training.get", GetTraining, TrainingResponse, Role.READER)
 TRAININGS: Final = Method("training.ls", ListTrainings, Trainings, Role.READER)
 CANCEL_TRAINING: Final = Method("training.cancel", CancelTraining, TrainingInfo, Role.USER, known_by="training")

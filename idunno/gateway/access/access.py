@@ -16,7 +16,7 @@ from idunno.base.errors import PermissionDenied, Unauthenticated
 from idunno.gateway.access.core.keys import Key, Keys, WrongKeys, shown_key
 from idunno.gateway.http.errors import WrongKey
 from idunno.gateway.http.request import Handler, Request, Router
-from idunno.gateway.http.router import Action, Route
+from idunno.gateway.http.router import Action, HttpRoute
 from idunno.wire.calls import Actor, Role
 from idunno.wire.tokens import PREFIX as TOKEN_PREFIX
 
@@ -69,7 +69,7 @@ class Access:
 
     # -- where each request needs a key ------------------------------------------------------------
 
-    def with_keys(self, routes: Iterable[Route]) -> list[Route]:
+    def with_keys(self, routes: Iterable[HttpRoute]) -> list[HttpRoute]:
         return [route._replace(action=self._with_key(route.action, route.role)) for route in routes]
 
     def before_bodies(self, router: Router, needs_no_key: Callable[[Request], bool] | None = None) -> Router:

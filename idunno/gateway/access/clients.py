@@ -44,7 +44,7 @@ async def no_node(person: str, timeout_s: float) -> Connection:
     raise Unavailable("this server has no node, so it can only predict")
 
 
-class People:
+class UserClients:
     def __init__(self, access: Access, connect: Connect, connections_max: int = CONNECTIONS_MAX) -> None:
         self.access, self._connections_max = access, connections_max
         self._connect, self._tasks, self._connections = connect, Tasks(), 0
@@ -81,11 +81,11 @@ class People:
     async def cluster_of(self, person: str) -> AsyncIterator[Cluster]:
         """As a person whom the caller has identified."""
         from idunno.client.api import open_cluster
-        from idunno.client.connection.locate import Place, SocketDoor
+        from idunno.client.connection.locate import Place, SocketEndpoint
 
         if self._connections >= self._connections_max:
             raise Exhausted(f"{self._connections} requests wait for the cluster at this address: try again later")
-        place = Place("this node", (SocketDoor(Path(), "this node"),), "ask another node")
+        place = Place("this node", (SocketEndpoint(Path(), "this node"),), "ask another node")
         self._connections += 1
         try:
             async with await open_cluster(place, lambda _, timeout_s: self._connect(person, timeout_s)) as cluster:

@@ -33,9 +33,9 @@ from idunno.base.errors import (
 from idunno.base.safe_logs import kind_of
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
 from idunno.gateway.inference.core.queue import Line
-from idunno.gateway.inference.core.request import Body, Outputs, Prediction, Relayed, Tensor, Trip
+from idunno.gateway.inference.core.request import Body, InferenceRequest, Outputs, Relayed, Tensor, Trip
 from idunno.gateway.inference.core.routing import Pace, Slowest
-from idunno.ipc.inference import Answered, Ask, AskBody, Output, Question, decode_answer, encode
+from idunno.ipc.inference import BatchRequest, BatchResponse, BodyRequest, Output, RowsRequest, decode_response, encode
 from idunno.ipc.packets import Bytes, Ended, Packets, close_all
 
 log = logging.getLogger("idunno.gateway")
@@ -55,7 +55,7 @@ _DEADLINE, _FILE = attrgetter("deadline"), attrgetter("content.content")
 _INPUTS, _ROWS = attrgetter("content.inputs"), attrgetter("content.rows")
 
 
-class RelayedPrediction(Prediction):
+class RelayedRequest(InferenceRequest):
     """What another node asked. Its answer goes back as it is."""
 
     __slots__ = ()
@@ -68,31 +68,31 @@ class RelayedPrediction(Prediction):
         raise NotImplementedError
 
 
-class Owner(Protocol):
+class ChannelOwner(Protocol):
     """What a way tells of."""
 
-    def is_idle(self, way: Way) -> None: ...
-    def has_computed(self, door: Door, rows: int, took_s: float) -> None: ...
+    def is_idle(self, way: Channel) -> None: ...
+    def has_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None: ...
 
-    def has_answered(self, way: Way, trip: Trip) -> None:
+    def has_answered(self, way: Channel, trip: Trip) -> None:
         """So long the model can take."""
         ...
 
-    def has_died(self, way: Way, asked: list[Prediction]) -> None:
+    def has_died(self, way: Channel, asked: list[InferenceRequest]) -> None:
         """A process died while it had these."""
         ...
 
-    def is_to_ask(self, way: Way, asked: list[Prediction]) -> None:
+    def is_to_ask(self, way: Channel, asked: list[InferenceRequest]) -> None:
         """These are to be asked once more. They are not to blame."""
         ...
 
 
-class Way:
+class Channel:
     """To a process with the model `key[0]` of version `key[1]`."""
 
-    def __init__(self, key: tuple[str, int], owner: Owner, pace: Pace | None = None) -> None:
+    def __init__(self, key: tuple[str, int], owner: ChannelOwner, pace: Pace | None = None) -> None:
         self.key, self.pace = key, pace or Pace()
-        self.asked: list[Prediction] = []
+        self.asked: list[InferenceRequest] = []
         self.rows = 0  # of the last question; a file counts as one
         self.death = ""  # how its process has died last, if that is known
         self.is_stuck = False
@@ -102,7 +102,7 @@ class Way:
         self._line: Line | None = None
         self._trip = Trip(0.0)
 
-    def ask(self, batch: list[Prediction], line: Line | None, now: float) -> None:
+    def ask(self, batch: list[InferenceRequest], line: Line | None, now: float) -> None:
         """Ask about the batch. The way must be idle."""
         self.asked, self._line = batch, line
         self._id += 1
@@ -110,26 +110,26 @@ class Way:
         for prediction in batch:
             prediction.trip = trip
         question, data = _question(self._id, batch, now)
-        self.rows = sum(question.rows) if isinstance(question, Ask) else len(question.sizes)
+        self.rows = sum(question.rows) if isinstance(question, RowsRequest) else len(question.sizes)
         self.pace.left(trip.left)
         self._send(question, data)
 
     def is_overdue(self, slowest: Slowest, now: float) -> bool:
         return bool(self.asked) and not self.is_stuck and now - self._trip.left > self.pace.patience_s(slowest)
 
-    def stick(self) -> list[Prediction]:
+    def stick(self) -> list[InferenceRequest]:
         """The question is stuck. Returns the predictions whose second try is due. Another node sees
         to its own."""
         self.is_stuck = True
         self.pace.stuck += 1
         first = self.asked[0]  # what has its second try is asked alone
-        self._is_relieved = not first.deaths and not isinstance(first, RelayedPrediction)
+        self._is_relieved = not first.deaths and not isinstance(first, RelayedRequest)
         return [one for one in self.asked if not one.over] if self._is_relieved else []
 
-    def _send(self, question: Question, data: Sequence[Bytes]) -> None:
+    def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
         raise NotImplementedError
 
-    def _is_overtaken(self, asked: list[Prediction]) -> bool:
+    def _is_overtaken(self, asked: list[InferenceRequest]) -> bool:
         """Whether a second try was quicker. Then the process was slow, and not the model."""
         return any(one.trip is not None and one.trip is not self._trip and one.trip.back for one in asked)
 
@@ -137,7 +137,7 @@ class Way:
         self.pace.stuck -= self.is_stuck
         self.is_stuck = self._is_relieved = False
 
-    def _unanswered(self) -> list[Prediction]:
+    def _unanswered(self) -> list[InferenceRequest]:
         """Take back what is on the way."""
         asked, self.asked = self.asked, []
         if asked:
@@ -153,7 +153,7 @@ class Way:
         for prediction in asked:
             end(prediction, error)
 
-    def _answered(self, answered: Answered, head: bytes, data: bytes | memoryview) -> None:
+    def _answered(self, answered: BatchResponse, head: bytes, data: bytes | memoryview) -> None:
         """The answer to the question on the way. `head`: as it came."""
         asked, self.asked, content = self.asked, [], bytes(data)
         self._trip.back, self._trip.compute_s = time.monotonic(), max(answered.took_s, 0.0)
@@ -173,9 +173,9 @@ class Way:
             self._owner.is_idle(self)
             self._hand_on(asked, answered, head, content)
 
-    def _hand_on(self, asked: list[Prediction], answered: Answered, head: bytes, content: bytes) -> None:
+    def _hand_on(self, asked: list[InferenceRequest], answered: BatchResponse, head: bytes, content: bytes) -> None:
         first = asked[0]
-        if isinstance(first, RelayedPrediction):
+        if isinstance(first, RelayedRequest):
             if not first.over:
                 first.over = True
                 first.answered(head, content)
@@ -190,10 +190,10 @@ class Way:
             end(prediction, output)
 
 
-class Door(Way):
+class LocalChannel(Channel):
     """Straight to a process of this node."""
 
-    def __init__(self, number: int, key: tuple[str, int], packets: Packets, owner: Owner) -> None:
+    def __init__(self, number: int, key: tuple[str, int], packets: Packets, owner: ChannelOwner) -> None:
         super().__init__(key, owner)
         self.number = number
         self._packets = packets
@@ -212,7 +212,7 @@ class Door(Way):
             if packet is not None:
                 if packet.descriptors:
                     close_all(packet.descriptors)
-                answered = decode_answer(packet.head)
+                answered = decode_response(packet.head)
                 self.death = answered.died[:1000]
                 if answered.id == self._id and self.asked:  # else it is for a gateway that has ended
                     self._has_answered = True
@@ -228,7 +228,7 @@ class Door(Way):
             if self.asked:
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
 
-    def _send(self, question: Question, data: Sequence[Bytes]) -> None:
+    def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
         has_answered, self._has_answered = self._has_answered, False
         try:
             sent = self._packets.send(encode(question), data, all_are_read=has_answered)
@@ -241,7 +241,7 @@ class Door(Way):
             self._fail(ModelFailed(f"the process of model {self.key[0]} takes no requests now: try again"))
 
 
-def end(prediction: Prediction, outcome: Outputs | IdunnoError) -> None:
+def end(prediction: InferenceRequest, outcome: Outputs | IdunnoError) -> None:
     """Tell the prediction, unless it is over."""
     if prediction.over:
         return
@@ -255,7 +255,7 @@ def end(prediction: Prediction, outcome: Outputs | IdunnoError) -> None:
         log.exception("answer not handed on", extra={"model": prediction.model})
 
 
-def _question(number: int, batch: list[Prediction], now: float) -> tuple[Question, Sequence[Bytes]]:
+def _question(number: int, batch: list[InferenceRequest], now: float) -> tuple[BatchRequest, Sequence[Bytes]]:
     first = batch[0]
     left_s = max(map(_DEADLINE, batch)) - now
     content = first.content
@@ -264,17 +264,17 @@ def _question(number: int, batch: list[Prediction], now: float) -> tuple[Questio
     tensors = not first.values
     if isinstance(content, Body):
         files = list(map(_FILE, batch))
-        return AskBody(number, content.kind, list(map(len, files)), tensors, left_s, True), files
+        return BodyRequest(number, content.kind, list(map(len, files)), tensors, left_s, True), files
     if len(batch) == 1:
-        return Ask(
+        return RowsRequest(
             number, content.digest, [content.rows], list(map(len, content.inputs)), tensors, left_s
         ), content.inputs
     columns = list(zip(*map(_INPUTS, batch), strict=True))
     sizes = [sum(map(len, column)) for column in columns]
-    return Ask(number, content.digest, list(map(_ROWS, batch)), sizes, tensors, left_s, True), sum(columns, ())
+    return RowsRequest(number, content.digest, list(map(_ROWS, batch)), sizes, tensors, left_s, True), sum(columns, ())
 
 
-def _outputs(answered: Answered, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:
+def _outputs(answered: BatchResponse, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:
     """The outcome for each of `count` predictions. Raises ValueError, LookupError for an answer
     that does not fit."""
     rows = answered.rows
@@ -307,7 +307,7 @@ def _outputs(answered: Answered, data: bytes, count: int, version: int) -> list[
     return found
 
 
-def _apart(answered: Answered, data: bytes, version: int) -> Iterator[Outputs]:
+def _apart(answered: BatchResponse, data: bytes, version: int) -> Iterator[Outputs]:
     """For each request its own outputs. Raises ValueError, LookupError."""
     refused = {refusal.request for refusal in answered.refused}
     each = len(answered.outputs) // max(1, len(answered.rows) - len(refused))

@@ -13,10 +13,10 @@ from typing import Final
 
 from idunno.base.os_errors import reason
 from idunno.gateway.channels.links import End, Holds, Link, Message, Ping, Ticket
-from idunno.gateway.channels.node_link import take_question
+from idunno.gateway.channels.node_link import accept_batch
 from idunno.gateway.control.messages import Invitation, Predict
 from idunno.gateway.http.tls import own_context
-from idunno.gateway.inference.core.request import Prediction
+from idunno.gateway.inference.core.request import InferenceRequest
 
 log = logging.getLogger("idunno.gateway")
 
@@ -26,10 +26,10 @@ STRANGERS_MAX: Final = 256
 """Connections that have shown no ticket yet. All nodes of the largest cluster may come at once."""
 
 
-class _Guest:
+class _InboundPeer:
     """Implements links.Listener."""
 
-    def __init__(self, node: str, submit: Callable[[Prediction], None], until: float) -> None:
+    def __init__(self, node: str, submit: Callable[[InferenceRequest], None], until: float) -> None:
         self.node, self.until, self.ticket = node, until, secrets.token_bytes(32)
         self.ends: dict[bool, End] = {}  # by whether it is for what is large
         self.link: Link | None = None
@@ -39,7 +39,7 @@ class _Guest:
         if self.link is None:
             self.close()
         elif isinstance(message, Predict):
-            take_question(message, bytes(data), self._now(), self, self.link.send, self._submit)
+            accept_batch(message, bytes(data), self._now(), self, self.link.send, self._submit)
         elif isinstance(message, Ping):
             end.send(message)
 
@@ -52,13 +52,13 @@ class _Guest:
             end.close()
 
 
-class Guests:
+class InboundPeers:
     """Implements links.Listener for connections without a ticket. `place`: host and port."""
 
-    def __init__(self, submit: Callable[[Prediction], None]) -> None:
+    def __init__(self, submit: Callable[[InferenceRequest], None]) -> None:
         self.place = "127.0.0.1", 0
         self._submit = submit
-        self._guests: dict[str, _Guest] = {}  # by their nodes
+        self._guests: dict[str, _InboundPeer] = {}  # by their nodes
         self._strangers: dict[End, asyncio.TimerHandle] = {}
         self._holds = Holds([])
         self._server: asyncio.Server | None = None
@@ -75,7 +75,7 @@ class Guests:
             return Invitation()
         if node in self._guests:
             self._guests[node].close()
-        guest = self._guests[node] = _Guest(node, self._submit, asyncio.get_running_loop().time() + TICKET_S)
+        guest = self._guests[node] = _InboundPeer(node, self._submit, asyncio.get_running_loop().time() + TICKET_S)
         return Invitation(port=port, fingerprint=self._fingerprint, ticket=guest.ticket)
 
     def tell(self, holds: Holds) -> None:
@@ -120,7 +120,7 @@ class Guests:
             self._strangers.pop(end).cancel()
         end.close()
 
-    def _invited(self, shown: Ticket) -> _Guest | None:
+    def _invited(self, shown: Ticket) -> _InboundPeer | None:
         now = asyncio.get_running_loop().time()
         waited_for = (one for one in self._guests.values() if now < one.until and shown.is_large not in one.ends)
         return next((one for one in waited_for if secrets.compare_digest(one.ticket, shown.ticket)), None)

@@ -16,16 +16,15 @@ from typing import Final, Protocol, TypeAlias
 
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, from_code
 from idunno.gateway.access.core.keys import Key
-from idunno.gateway.channels.channel import Owner, RelayedPrediction, Way
+from idunno.gateway.channels.channel import Channel, ChannelOwner, RelayedRequest
 from idunno.gateway.control import rpc_requests
 from idunno.gateway.control.messages import (
-    AskApplication,
     Called,
+    ChannelCloses,
+    ChannelFree,
+    ChannelOpened,
     Connect,
     Demands,
-    DoorCloses,
-    DoorFree,
-    DoorOpened,
     Drain,
     FromGateway,
     FromNode,
@@ -38,6 +37,7 @@ from idunno.gateway.control.messages import (
     Predict,
     Predicted,
     Routes,
+    RpcRequest,
     Said,
     Seen,
     ValidKeys,
@@ -45,10 +45,10 @@ from idunno.gateway.control.messages import (
     from_node,
 )
 from idunno.gateway.control.node_calls import NodeCalls
-from idunno.gateway.control.outbox import Answers
+from idunno.gateway.control.outbox import Outbox
 from idunno.gateway.inference.core.history import NodeRequest
-from idunno.gateway.inference.core.request import DEADLINE_MAX_S, Prediction, Relayed
-from idunno.ipc.inference import Question, decode_answer, decode_question
+from idunno.gateway.inference.core.request import DEADLINE_MAX_S, InferenceRequest, Relayed
+from idunno.ipc.inference import BatchRequest, decode_request, decode_response
 from idunno.ipc.inference import encode as encode_question
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, close_all
 from idunno.scheduler.core.common.messages import Demand
@@ -56,7 +56,7 @@ from idunno.wire.rpc import Connection, connect_socket
 
 log = logging.getLogger("idunno.gateway")
 
-QUESTIONS: Final = (Predict, Predicted, AskApplication, Called, Look, NodeRequest)
+QUESTIONS: Final = (Predict, Predicted, RpcRequest, Called, Look, NodeRequest)
 """Messages that concern one request. A bug in handling one must not end the others."""
 AT_ONCE: Final = 16
 """Messages read in one turn of the loop, because requests wait meanwhile."""
@@ -70,14 +70,14 @@ class Gateway(Protocol):
     def change_routes(self, routes: Routes) -> None: ...
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None: ...
     def withdraw(self, number: int) -> None: ...
-    def submit(self, prediction: Prediction) -> None: ...
+    def submit(self, prediction: InferenceRequest) -> None: ...
     def drain(self, grace_s: float) -> None: ...
     def look(self, look: Look) -> Seen: ...
 
     def count(self, ended: NodeRequest) -> None: ...
     def invite(self, invite: Invite) -> None: ...
     def invited(self, node: str, invitation: Invitation) -> None: ...
-    def ask_application(self, asked: AskApplication, data: bytes, reply: rpc_requests.Reply) -> None: ...
+    def ask_application(self, asked: RpcRequest, data: bytes, reply: rpc_requests.Reply) -> None: ...
     def has_no_node(self) -> None: ...
     def fail(self, name: str, error: BaseException) -> None: ...
 
@@ -89,9 +89,9 @@ class NodeLink:
         self._packets, self._now = packets, now
         # The node may still answer what an earlier gateway asked: nobody here may have its number.
         self._numbers = itertools.count(random.getrandbits(48))
-        self._passed: dict[int, Passage] = {}
+        self._passed: dict[int, RelayChannel] = {}
         self.calls = NodeCalls(self._tell, self._numbers)
-        self._answers: Answers[FromGateway] = Answers(self._tell)
+        self._answers: Outbox[FromGateway] = Outbox(self._tell)
         self.gateway: Gateway | None = None
 
     def fileno(self) -> int:
@@ -124,8 +124,8 @@ class NodeLink:
                 raise Exhausted("the node takes no more calls now: try again")
         return await connect_socket(here, "this node", timeout_s)
 
-    def door_is_free(self, number: int) -> None:
-        self._tell(DoorFree(number))
+    def channel_is_free(self, number: int) -> None:
+        self._tell(ChannelFree(number))
 
     def meet(self, node: str) -> None:
         self._tell(Meet(node))
@@ -136,7 +136,7 @@ class NodeLink:
     def tell_demands(self, demands: list[Demand]) -> None:
         self._tell(Demands(demands))
 
-    def pass_on(self, passage: Passage, question: Question, data: Sequence[Bytes]) -> None:
+    def pass_on(self, passage: RelayChannel, question: BatchRequest, data: Sequence[Bytes]) -> None:
         """Have another node answer. Raises Exhausted."""
         number = next(self._numbers)
         model, version = passage.key
@@ -168,11 +168,11 @@ class NodeLink:
                     self.calls.answered(called)
                 case Routes() as routes:
                     gateway.change_routes(routes)
-                case DoorOpened() as door:
+                case ChannelOpened() as channel:
                     packets = Packets(socket.socket(fileno=descriptors.pop(0)))
-                    gateway.open(door.number, (door.model, door.version), packets)
-                case DoorCloses() as door:
-                    gateway.withdraw(door.number)
+                    gateway.open(channel.number, (channel.model, channel.version), packets)
+                case ChannelCloses() as channel:
+                    gateway.withdraw(channel.number)
                 case Drain() as drain:
                     gateway.drain(drain.grace_s)
                 case Look() as look:
@@ -183,10 +183,10 @@ class NodeLink:
                     gateway.invite(invite)
                 case Met() as met:
                     gateway.invited(met.node, met.invitation)
-                case AskApplication() as question:
+                case RpcRequest() as question:
                     gateway.ask_application(question, bytes(packet.data), self._answers.put)
                 case Predict() as asked:
-                    take_question(asked, bytes(packet.data), self._now(), self, self._answers.put, gateway.submit)
+                    accept_batch(asked, bytes(packet.data), self._now(), self, self._answers.put, gateway.submit)
                 case Predicted() as answer:
                     passage = self._passed.pop(answer.id, None)
                     if passage is not None:
@@ -202,19 +202,19 @@ class NodeLink:
 Reply: TypeAlias = Callable[[Predicted, Sequence[Bytes]], None]
 
 
-def take_question(
-    asked: Predict, data: bytes, now: float, client: Hashable, reply: Reply, submit: Callable[[Prediction], None]
+def accept_batch(
+    asked: Predict, data: bytes, now: float, client: Hashable, reply: Reply, submit: Callable[[InferenceRequest], None]
 ) -> None:
     """Have a process here answer what another node, or a client of this one, asks."""
     try:
-        question = decode_question(asked.question)
+        question = decode_request(asked.question)
     except DecodeError as error:
         reply(Predicted(asked.id, code=error.code, text=str(error)), ())
         return
-    submit(FromElsewhere(asked, Relayed(question, data), client, now + min(question.left_s, DEADLINE_MAX_S), reply))
+    submit(InboundRequest(asked, Relayed(question, data), client, now + min(question.left_s, DEADLINE_MAX_S), reply))
 
 
-class FromElsewhere(RelayedPrediction):
+class InboundRequest(RelayedRequest):
     __slots__ = ("_number", "_reply")
 
     def __init__(self, asked: Predict, content: Relayed, client: Hashable, deadline: float, reply: Reply) -> None:
@@ -232,7 +232,7 @@ class FromElsewhere(RelayedPrediction):
         self._reply(Predicted(self._number, died=True, text=how), ())
 
 
-class FarWay(Way):
+class RemoteChannel(Channel):
     """To a process of another node."""
 
     def came(self, answer: Predicted, data: bytes | memoryview) -> None:
@@ -247,19 +247,19 @@ class FarWay(Way):
             self._fail(from_code(answer.code, answer.text))
         else:
             try:
-                self._answered(decode_answer(answer.answer), answer.answer, data)
+                self._answered(decode_response(answer.answer), answer.answer, data)
             except DecodeError as error:
                 self._fail(error)
 
 
-class Passage(FarWay):
+class RelayChannel(RemoteChannel):
     """Through this node to another one that holds the model."""
 
-    def __init__(self, key: tuple[str, int], owner: Owner, link: NodeLink) -> None:
+    def __init__(self, key: tuple[str, int], owner: ChannelOwner, link: NodeLink) -> None:
         super().__init__(key, owner)
         self._link = link
 
-    def _send(self, question: Question, data: Sequence[Bytes]) -> None:
+    def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
         self._trip.worker = ""  # until one has answered
         try:
             self._link.pass_on(self, question, data)

@@ -18,12 +18,12 @@ from typing import Final
 from idunno.base.errors import Exhausted, NotFound, NotReady, Unavailable
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
-from idunno.gateway.channels.channel import Owner
+from idunno.gateway.channels.channel import ChannelOwner
 from idunno.gateway.channels.links import End, Holds, Link, Message, Ping, Ticket
-from idunno.gateway.channels.node_link import FarWay
+from idunno.gateway.channels.node_link import RemoteChannel
 from idunno.gateway.control.messages import Invitation, Predict, Predicted
 from idunno.gateway.inference.core.routing import Pace
-from idunno.ipc.inference import Question, encode
+from idunno.ipc.inference import BatchRequest, encode
 from idunno.ipc.packets import Bytes
 from idunno.wire.certificates import client_context, fingerprint
 
@@ -50,19 +50,19 @@ class Replica(Pace):
 
     __slots__ = ("avoided_until", "neighbour")
 
-    def __init__(self, neighbour: Neighbour) -> None:
+    def __init__(self, neighbour: OutboundPeer) -> None:
         super().__init__()
         self.neighbour, self.avoided_until = neighbour, 0.0
 
 
-class Bridge(FarWay):
+class PeerChannel(RemoteChannel):
     """Straight to the gateway of another node, for one question."""
 
-    def __init__(self, key: Key, owner: Owner, replica: Replica) -> None:
+    def __init__(self, key: Key, owner: ChannelOwner, replica: Replica) -> None:
         super().__init__(key, owner, replica)
         self._replica = replica
 
-    def _send(self, question: Question, data: Sequence[Bytes]) -> None:
+    def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
         self._trip.worker = self._replica.neighbour.node
         self._replica.neighbour.ask(self, question, data)
 
@@ -72,7 +72,7 @@ class Bridge(FarWay):
         super().came(Predicted(answer.id, again=True) if answer.code in NOT_HERE else answer, data)
 
 
-class Neighbour:
+class OutboundPeer:
     """Implements links.Listener. `changed` hears of the versions whose replicas came, went or work
     again."""
 
@@ -83,7 +83,7 @@ class Neighbour:
         self._small, self._large = End(self), End(self)
         self._link = Link(self._small, self._large)
         self._numbers = itertools.count()
-        self._asked: dict[int, Bridge] = {}
+        self._asked: dict[int, PeerChannel] = {}
         self._unanswered = 0  # pings
         self._timer: asyncio.TimerHandle | None = None
 
@@ -98,7 +98,7 @@ class Neighbour:
             end.trust()
             end.send(Ticket(invitation.ticket, end is self._large))
 
-    def ask(self, bridge: Bridge, question: Question, data: Sequence[Bytes]) -> None:
+    def ask(self, bridge: PeerChannel, question: BatchRequest, data: Sequence[Bytes]) -> None:
         number = next(self._numbers)
         self._asked[number] = bridge
         self._link.send(Predict(number, *bridge.key, encode(question)), data)
@@ -152,13 +152,13 @@ class Neighbour:
         self._timer = asyncio.get_running_loop().call_later(SILENT_S / PINGS, self._ping)
 
 
-class Neighbours:
+class OutboundPeers:
     """`meet` asks this node for an invitation of another one. `changed` hears of each version whose
     replicas came or went."""
 
     def __init__(self, meet: Callable[[str], None], changed: Callable[[Key], None]) -> None:
         self._meet, self._changed = meet, changed
-        self._neighbours: dict[str, Neighbour] = {}
+        self._neighbours: dict[str, OutboundPeer] = {}
         self._replicas: dict[Key, list[Replica]] = {}
         self._tried: dict[str, float] = {}  # when a node was asked for an invitation
         self._tasks = Tasks()
@@ -178,7 +178,7 @@ class Neighbours:
     def invited(self, node: str, invitation: Invitation) -> None:
         if node in self._neighbours:
             self._neighbours[node].close()
-        neighbour = self._neighbours[node] = Neighbour(node, self._count)
+        neighbour = self._neighbours[node] = OutboundPeer(node, self._count)
         self._tasks.begin(self._connect(neighbour, invitation), "link to another gateway")
 
     def keep(self, nodes: Collection[str]) -> None:
@@ -189,7 +189,7 @@ class Neighbours:
         self._tasks.cancel()
         self.keep(())
 
-    async def _connect(self, neighbour: Neighbour, invitation: Invitation) -> None:
+    async def _connect(self, neighbour: OutboundPeer, invitation: Invitation) -> None:
         try:
             async with asyncio.timeout(CONNECT_S):
                 await neighbour.connect(invitation)

@@ -13,7 +13,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.gateway.access.core.keys import Key
 from idunno.gateway.inference.core.history import KEPT, NodeRequest, PastRequest
-from idunno.gateway.inference.core.request import Route
+from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
 from idunno.scheduler.api.applications import Application, ApplicationFigures
 from idunno.scheduler.api.calls import Prediction
@@ -69,7 +69,7 @@ class Called(msgspec.Struct, frozen=True, tag="called"):
 class Routes(msgspec.Struct, frozen=True, tag="routes"):
     """Models that are new or have changed, and names of those that are gone."""
 
-    changed: list[Route]
+    changed: list[ModelRoute]
     gone: list[str]
     are_all: bool
     """Whether the node has heard of all models there are, now that this is told."""
@@ -82,7 +82,7 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
     """All aliases that hide a name of another owner, each with that name."""
 
 
-class AskApplication(msgspec.Struct, frozen=True, tag="ask-application"):
+class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):
     """A client of the node wants the figures of an application, or its answer to the data."""
 
     id: int
@@ -93,7 +93,7 @@ class AskApplication(msgspec.Struct, frozen=True, tag="ask-application"):
     left_s: float = 0.0
 
 
-class DoorOpened(msgspec.Struct, frozen=True, tag="door"):
+class ChannelOpened(msgspec.Struct, frozen=True, tag="door"):
     """The descriptor beside it is the door."""
 
     number: int
@@ -101,7 +101,7 @@ class DoorOpened(msgspec.Struct, frozen=True, tag="door"):
     version: int
 
 
-class DoorCloses(msgspec.Struct, frozen=True, tag="closes"):
+class ChannelCloses(msgspec.Struct, frozen=True, tag="closes"):
     """Use the door no more, and say when nothing is under way there (DoorFree)."""
 
     number: int
@@ -150,7 +150,7 @@ class Met(msgspec.Struct, frozen=True, tag="met"):
 # -- from the gateway ------------------------------------------------------------------------------
 
 
-class DoorFree(msgspec.Struct, frozen=True, tag="free"):
+class ChannelFree(msgspec.Struct, frozen=True, tag="free"):
     number: int
 
 
@@ -195,7 +195,7 @@ class Connect(msgspec.Struct, frozen=True, tag="connect"):
     """Empty for a reader without a name."""
 
 
-class ApplicationAnswered(msgspec.Struct, frozen=True, tag="application-answered"):
+class ApplicationResult(msgspec.Struct, frozen=True, tag="application-answered"):
     """The data has a line of JSON for each row."""
 
     id: int
@@ -249,19 +249,19 @@ FromNode: TypeAlias = (
     | ValidKeys
     | Called
     | Routes
-    | DoorOpened
-    | DoorCloses
+    | ChannelOpened
+    | ChannelCloses
     | Drain
     | Look
     | NodeRequest
-    | AskApplication
+    | RpcRequest
     | Invite
     | Met
     | Predict
     | Predicted
 )
 FromGateway: TypeAlias = (
-    DoorFree | Call | Connect | ApplicationAnswered | Said | Seen | Meet | Demands | Predict | Predicted
+    ChannelFree | Call | Connect | ApplicationResult | Said | Seen | Meet | Demands | Predict | Predicted
 )
 
 encode = msgspec.msgpack.Encoder().encode

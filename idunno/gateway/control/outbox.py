@@ -15,7 +15,7 @@ WAITING_MAX: Final = 1_000
 Message = TypeVar("Message")
 
 
-class Answers(Generic[Message]):
+class Outbox(Generic[Message]):
     """`send` returns False if there is no room now."""
 
     def __init__(self, send: Callable[[Message, Sequence[Bytes]], bool]) -> None:

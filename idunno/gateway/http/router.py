@@ -19,7 +19,7 @@ Action: TypeAlias = Callable[..., None]
 """Takes the request, and the parts of its path that have a name."""
 
 
-class Route(NamedTuple):
+class HttpRoute(NamedTuple):
     method: str
     path: str
     """Parts in braces have any value: /models/{model}"""
@@ -30,15 +30,15 @@ class Route(NamedTuple):
     """It also answers before the node has caught up (starting.py)."""
 
 
-def liveness(path: str, action: Action) -> Route:
+def liveness(path: str, action: Action) -> HttpRoute:
     """A route that says only that this process answers."""
-    return Route("GET", path, action, Role.ANYONE, early=True)
+    return HttpRoute("GET", path, action, Role.ANYONE, early=True)
 
 
 class Router:
     """Called with each request whose head has come. Raises IdunnoError to refuse it."""
 
-    def __init__(self, routes: Iterable[Route], guard: Guard) -> None:
+    def __init__(self, routes: Iterable[HttpRoute], guard: Guard) -> None:
         self._guard = guard
         self._known: dict[tuple[bytes, bytes, bytes | None], Handler] = {}
         self._actions: dict[tuple[str, ...], dict[str, Action]] = {}

@@ -17,24 +17,24 @@ from collections.abc import Iterable
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady
-from idunno.gateway.channels.channel import Door, RelayedPrediction, Way, end
-from idunno.gateway.channels.inbound import Guests
+from idunno.gateway.channels.channel import Channel, LocalChannel, RelayedRequest, end
+from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import Holds
-from idunno.gateway.channels.node_link import NodeLink, Passage
-from idunno.gateway.channels.outbound import Neighbours
+from idunno.gateway.channels.node_link import NodeLink, RelayChannel
+from idunno.gateway.channels.outbound import OutboundPeers
 from idunno.gateway.inference.core.demand import Meter
 from idunno.gateway.inference.core.parts import Part
-from idunno.gateway.inference.core.request import Load, Prediction, Relayed, Route, Trip, digest
+from idunno.gateway.inference.core.request import InferenceRequest, Load, ModelRoute, Relayed, Trip, digest
 from idunno.gateway.inference.core.routing import Slowest
-from idunno.gateway.inference.pool import LONE, Served
+from idunno.gateway.inference.pool import LONE, ReplicaPool
 from idunno.ipc.packets import Packets
 from idunno.models.timeouts import TIMED_OUT
 from idunno.scheduler.state.printed_lines import as_told_over_http
 
 log = logging.getLogger("idunno.gateway")
 
-DEADLY_S: Final = 600.0
-DEADLY_MAX: Final = 1_000
+POISON_S: Final = 600.0
+POISON_MAX: Final = 1_000
 LOOK_S: Final = 0.5
 """How late a prediction may fail after its deadline."""
 DEMAND_S: Final = 1.0
@@ -48,22 +48,22 @@ class Dispatcher:
         self.node = ""
         self.knows_all = False
         self._loop, self._link = loop, link
-        self.routes: dict[str, Route] = {}
-        self._served: dict[tuple[str, int], Served] = {}
-        self._leaving: dict[int, Door] = {}  # doors that close when their question is answered
+        self.routes: dict[str, ModelRoute] = {}
+        self._served: dict[tuple[str, int], ReplicaPool] = {}
+        self._leaving: dict[int, LocalChannel] = {}  # doors that close when their question is answered
         self._batches: dict[str, int] = {}  # by model, of versions that nobody asks for any more
         self._slowest: defaultdict[tuple[str, int], Slowest] = defaultdict(Slowest)
-        self._deadly: dict[bytes, tuple[float, str]] = {}  # contents that killed two processes: refused until, how
+        self._poison: dict[bytes, tuple[float, str]] = {}  # contents that killed two processes: refused until, how
         self._timer: asyncio.TimerHandle | None = None  # set while anything waits for an answer
         self._meter, self._demand_due = Meter(), 0.0
-        self.guests = Guests(self.submit)
-        self.neighbours = Neighbours(link.meet, self._replicas_changed)
+        self.guests = InboundPeers(self.submit)
+        self.neighbours = OutboundPeers(link.meet, self._replicas_changed)
 
     # -- what the routes use -----------------------------------------------------------------------
 
-    def submit(self, prediction: Prediction) -> None:
+    def submit(self, prediction: InferenceRequest) -> None:
         try:
-            if self._deadly:
+            if self._poison:
                 self._check(prediction)
             served = self._find(prediction)
             is_asked = served.lone >= LONE and served.ask_at_once(prediction, self._loop.time())
@@ -78,7 +78,7 @@ class Dispatcher:
             served.planned = True
             self._loop.call_soon(self._flush_planned, served)  # after all that is read in this turn of the loop
 
-    def cancel(self, prediction: Prediction) -> None:
+    def cancel(self, prediction: InferenceRequest) -> None:
         prediction.over = True
 
     def load(self, model: str) -> Load:
@@ -88,7 +88,7 @@ class Dispatcher:
 
     # -- what the node tells -----------------------------------------------------------------------
 
-    def change_routes(self, changed: Iterable[Route], gone: Iterable[str], *, are_all: bool = True) -> None:
+    def change_routes(self, changed: Iterable[ModelRoute], gone: Iterable[str], *, are_all: bool = True) -> None:
         self.knows_all = are_all
         for route in changed:
             self.routes[route.model] = route
@@ -103,34 +103,34 @@ class Dispatcher:
 
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         served = self._ways(key)
-        if number in served.doors or number in self._leaving:
+        if number in served.channels or number in self._leaving:
             # The node tells it again when the contract has changed. Of two readers of one socket
             # each would take answers that are for the other.
             packets.close()
             return
-        door = Door(number, key, packets, self)
-        served.doors[number] = door
-        self._loop.add_reader(door.fileno(), door.readable)
+        channel = LocalChannel(number, key, packets, self)
+        served.channels[number] = channel
+        self._loop.add_reader(channel.fileno(), channel.readable)
         self._tell_guests()
-        self.is_idle(door)
+        self.is_idle(channel)
 
     def withdraw(self, number: int) -> None:
         """Ask nothing more at this door. The node hears when nothing is under way there."""
-        door = next((served.doors[number] for served in self._served.values() if number in served.doors), None)
-        if door is not None:
-            self._remove(door)
-            self._leaving[number] = door
-            if not door.asked:
-                self.is_idle(door)
+        channel = next((served.channels[number] for served in self._served.values() if number in served.channels), None)
+        if channel is not None:
+            self._remove(channel)
+            self._leaving[number] = channel
+            if not channel.asked:
+                self.is_idle(channel)
         elif number not in self._leaving:
-            self._link.door_is_free(number)
+            self._link.channel_is_free(number)
 
     def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        doors = [door for served in self._served.values() for door in served.doors.values()]
-        for door in (*self._leaving.values(), *doors):
-            self._close(door)
+        channels = [channel for served in self._served.values() for channel in served.channels.values()]
+        for channel in (*self._leaving.values(), *channels):
+            self._close(channel)
         self._served.clear()
         self._leaving.clear()
         self.guests.close()
@@ -138,14 +138,14 @@ class Dispatcher:
 
     # -- what the ways tell ------------------------------------------------------------------------
 
-    def is_idle(self, way: Way) -> None:
+    def is_idle(self, way: Channel) -> None:
         served = self._ways(way.key)
-        if not isinstance(way, Door):
+        if not isinstance(way, LocalChannel):
             served.is_back(way)
         elif way.number in self._leaving:
             del self._leaving[way.number]
             self._close(way)
-            self._link.door_is_free(way.number)
+            self._link.channel_is_free(way.number)
             return
         else:
             served.idle.append(way)
@@ -154,19 +154,19 @@ class Dispatcher:
         if served.queue:
             self._flush(served, has_waited=True)
 
-    def has_computed(self, door: Door, rows: int, took_s: float) -> None:
-        self._meter.computed(door.key, rows, took_s)
+    def has_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None:
+        self._meter.computed(channel.key, rows, took_s)
 
-    def has_answered(self, way: Way, trip: Trip) -> None:
+    def has_answered(self, way: Channel, trip: Trip) -> None:
         self._slowest[way.key].took(trip.compute_s, trip.back)
 
-    def has_died(self, way: Way, asked: list[Prediction]) -> None:
+    def has_died(self, way: Channel, asked: list[InferenceRequest]) -> None:
         self._drop(way)
         for prediction in asked:
             if prediction.over:
                 continue
             prediction.deaths += 1
-            if isinstance(prediction, RelayedPrediction):
+            if isinstance(prediction, RelayedRequest):
                 prediction.over = True
                 prediction.died(way.death)
             elif prediction.deaths == len(asked) == 1 and way.death.startswith(TIMED_OUT):  # it would again
@@ -182,7 +182,7 @@ class Dispatcher:
                 said = f"a process of model {way.key[0]} died of this request, and a second one, too"
                 end(prediction, ModelFailed(said + how))
 
-    def is_to_ask(self, way: Way, asked: list[Prediction]) -> None:
+    def is_to_ask(self, way: Channel, asked: list[InferenceRequest]) -> None:
         self._drop(way)
         for prediction in asked:
             if not prediction.over:
@@ -190,12 +190,12 @@ class Dispatcher:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _find(self, prediction: Prediction) -> Served:
+    def _find(self, prediction: InferenceRequest) -> ReplicaPool:
         """Where the prediction waits. Raises NotFound, NotReady."""
         model, version = prediction.model, prediction.version
         route = self.routes.get(model)
         served = self._served.get((model, version or (route.version if route is not None else 0)))
-        if served is not None and served.doors and not (route is not None and route.is_unloaded):
+        if served is not None and served.channels and not (route is not None and route.is_unloaded):
             return served
         if route is None:
             raise NotFound(f"there is no model {model[:80]!r}; see `idunno models`")
@@ -209,24 +209,24 @@ class Dispatcher:
                 raise NotReady(f"model {model} is {one.state}: {one.reason}; see `idunno models`")
         return served or self._ways((model, asked.version))
 
-    def _ways(self, key: tuple[str, int]) -> Served:
+    def _ways(self, key: tuple[str, int]) -> ReplicaPool:
         served = self._served.get(key)
         if served is None:
-            served = self._served[key] = Served(key, self, self._link, self.neighbours)
+            served = self._served[key] = ReplicaPool(key, self, self._link, self.neighbours)
             self._update(served)
         return served
 
-    def _update(self, served: Served) -> None:
+    def _update(self, served: ReplicaPool) -> None:
         """Tell it what its route says now."""
         route = self.routes.get(served.key[0])
         asked = None if route is None else route.of(served.key[1])
-        served.holders, served.queue.contract = ((), None) if asked is None else (asked.holders, asked.contract)
+        served.holders, served.queue.signature = ((), None) if asked is None else (asked.holders, asked.signature)
 
-    def _flush_planned(self, served: Served) -> None:
+    def _flush_planned(self, served: ReplicaPool) -> None:
         served.planned = False
         self._flush(served)
 
-    def _flush(self, served: Served, *, has_waited: bool = False) -> None:
+    def _flush(self, served: ReplicaPool, *, has_waited: bool = False) -> None:
         if passed := served.flush(self._loop.time(), has_waited=has_waited):
             self._meter.passed(served.key, passed)
         self._meter.waiting(served.key, served.queue.rows, time.monotonic())
@@ -237,43 +237,43 @@ class Dispatcher:
 
     def _tell_guests(self) -> None:
         for served in self._served.values():
-            served.said_stuck = served.stuck_doors()
-        held = [(*key, len(one.doors), one.said_stuck) for key, one in self._served.items() if one.doors]
+            served.said_stuck = served.stuck_channels()
+        held = [(*key, len(one.channels), one.said_stuck) for key, one in self._served.items() if one.channels]
         self.guests.tell(Holds(held))
 
-    def _drop(self, way: Way) -> None:
+    def _drop(self, way: Channel) -> None:
         """This way is over: its process has ended, or there is a shorter one."""
-        if isinstance(way, Door):
+        if isinstance(way, LocalChannel):
             self._remove(way)
             if self._leaving.pop(way.number, None) is not None:
-                self._link.door_is_free(way.number)
+                self._link.channel_is_free(way.number)
             self._close(way)
         else:
             served = self._ways(way.key)
             served.is_back(way)
             self._loop.call_soon(self._flush, served)
 
-    def _remove(self, door: Door) -> None:
+    def _remove(self, channel: LocalChannel) -> None:
         """The door takes no more questions. If it was the last one, others are asked from now
         on."""
-        served = self._ways(door.key)
-        if served.doors.pop(door.number, None) is not None and door in served.idle:
-            served.idle.remove(door)
+        served = self._ways(channel.key)
+        if served.channels.pop(channel.number, None) is not None and channel in served.idle:
+            served.idle.remove(channel)
         self._tell_guests()
-        if not served.doors:
+        if not served.channels:
             for prediction in served.queue.clear():
                 self.submit(prediction)
 
-    def _close(self, door: Door) -> None:
-        self._loop.remove_reader(door.fileno())  # first: a copy of the socket keeps a closed one registered
-        door.close()
+    def _close(self, channel: LocalChannel) -> None:
+        self._loop.remove_reader(channel.fileno())  # first: a copy of the socket keeps a closed one registered
+        channel.close()
 
     def _look(self) -> None:
         """Fail what is late, forget versions that nobody asks for any more, and tell the demand."""
         now, waits = self._loop.time(), False
         for key, served in list(self._served.items()):
             # Only the nodes know whether it is being loaded, and their word may come too late.
-            is_far = any(isinstance(way, Passage) for way in served.busy_ways())
+            is_far = any(isinstance(way, RelayChannel) for way in served.busy_ways())
             why = f"; it may still be loading: see `idunno explain {key[0]}`" if is_far else ""
             for prediction in served.queue.late(now):
                 end(prediction, DeadlineExceeded(f"model {key[0]} was busy with others until the time was over{why}"))
@@ -285,7 +285,7 @@ class Dispatcher:
                 end(prediction, DeadlineExceeded(f"model {key[0]} had not answered when the time was over{why}"))
             if served.queue or busy:
                 waits = True
-            elif not served.doors:
+            elif not served.channels:
                 del self._served[key]
                 self._batches[key[0]] = self._batches.get(key[0], 0) + served.batches
         if now < self._demand_due:
@@ -295,32 +295,32 @@ class Dispatcher:
             self._demand_due = now + DEMAND_S - LOOK_S / 2
         self._timer = self._loop.call_later(LOOK_S, self._look) if waits else None
 
-    def _relieve(self, served: Served) -> None:
+    def _relieve(self, served: ReplicaPool) -> None:
         """Give a second try to what is stuck. The nodes do that for what goes through them."""
         slowest, now = self._slowest[served.key], time.monotonic()
-        contract = served.queue.contract
+        signature = served.queue.signature
         # A call that model.toml allows is not stuck, and a second one would block another process.
-        allowed_s = 0.0 if contract is None else contract.timeout_s
+        allowed_s = 0.0 if signature is None else signature.timeout_s
         for way in list(served.busy_ways()):
-            if not isinstance(way, Passage) and way.is_overdue(slowest, now - allowed_s):
+            if not isinstance(way, RelayChannel) and way.is_overdue(slowest, now - allowed_s):
                 for prediction in way.stick():
                     prediction.deaths += 1
                     self.submit(prediction)
-        if served.stuck_doors() != served.said_stuck:
+        if served.stuck_channels() != served.said_stuck:
             self._tell_guests()
 
-    def _remember(self, prediction: Prediction, version: int, how: str) -> None:
+    def _remember(self, prediction: InferenceRequest, version: int, how: str) -> None:
         log.warning("request refused from now on: it killed two processes", extra={"model": prediction.model})
-        while len(self._deadly) >= DEADLY_MAX:
-            del self._deadly[next(iter(self._deadly))]
+        while len(self._poison) >= POISON_MAX:
+            del self._poison[next(iter(self._poison))]
         request = prediction.of if isinstance(prediction, Part) else prediction  # it comes again as a whole
-        self._deadly[digest(request, version)] = self._loop.time() + DEADLY_S, how
+        self._poison[digest(request, version)] = self._loop.time() + POISON_S, how
 
-    def _check(self, prediction: Prediction) -> None:
+    def _check(self, prediction: InferenceRequest) -> None:
         """Raises ModelFailed for a request that killed two processes of this version."""
         route = self.routes.get(prediction.model)
         version = prediction.version or (route.version if route is not None else 0)
-        until_s, how = self._deadly.get(digest(prediction, version), (0.0, ""))
+        until_s, how = self._poison.get(digest(prediction, version), (0.0, ""))
         if until_s > self._loop.time():
-            refused = f"this request is refused for {DEADLY_S / 60:g} minutes"
+            refused = f"this request is refused for {POISON_S / 60:g} minutes"
             raise ModelFailed(f"{refused}, since it killed two processes of model {prediction.model}{how}")

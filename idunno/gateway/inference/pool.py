@@ -13,12 +13,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded
-from idunno.gateway.channels.channel import Door, Owner, Way, end
-from idunno.gateway.channels.node_link import NodeLink, Passage
-from idunno.gateway.channels.outbound import Bridge, Neighbours, Replica
+from idunno.gateway.channels.channel import Channel, ChannelOwner, LocalChannel, end
+from idunno.gateway.channels.node_link import NodeLink, RelayChannel
+from idunno.gateway.channels.outbound import OutboundPeers, PeerChannel, Replica
 from idunno.gateway.inference.core import routing
 from idunno.gateway.inference.core.queue import Queue
-from idunno.gateway.inference.core.request import Packed, Prediction
+from idunno.gateway.inference.core.request import InferenceRequest, PackedRows
 
 PASSAGES: Final = 2
 """Questions about one model that go through the nodes at once. Each holds a whole batch."""
@@ -31,44 +31,44 @@ LONE: Final = 8
 _RNG: Final = random.Random()
 
 
-class Served:
-    def __init__(self, key: tuple[str, int], owner: Owner, link: NodeLink, neighbours: Neighbours) -> None:
+class ReplicaPool:
+    def __init__(self, key: tuple[str, int], owner: ChannelOwner, link: NodeLink, neighbours: OutboundPeers) -> None:
         self.key, self._owner, self._neighbours = key, owner, neighbours
         self.queue = Queue()
-        self.doors: dict[int, Door] = {}
-        self.idle: list[Door] = []
+        self.channels: dict[int, LocalChannel] = {}
+        self.idle: list[LocalChannel] = []
         self.holders: tuple[str, ...] = ()  # other nodes that may have it
         self.planned = False  # a flush comes in this turn of the loop
         self.said_stuck = 0  # of the doors, as other gateways have heard
         self.batches = 0
         self.lone = 0  # batches in a row of one request that did not wait
-        self._passages = [Passage(key, owner, link) for _ in range(PASSAGES)]  # those that are idle
-        self._away: set[Way] = set()  # ways to other nodes that have a question
+        self._passages = [RelayChannel(key, owner, link) for _ in range(PASSAGES)]  # those that are idle
+        self._away: set[Channel] = set()  # ways to other nodes that have a question
         self._is_flushing = False
         self._meet_due = 0.0
 
-    def busy_ways(self) -> Iterator[Way]:
-        yield from (door for door in self.doors.values() if door.asked)
+    def busy_ways(self) -> Iterator[Channel]:
+        yield from (channel for channel in self.channels.values() if channel.asked)
         yield from self._away
 
-    def stuck_doors(self) -> int:
-        return sum(door.is_stuck for door in self.doors.values())
+    def stuck_channels(self) -> int:
+        return sum(channel.is_stuck for channel in self.channels.values())
 
-    def is_back(self, way: Way) -> None:
+    def is_back(self, way: Channel) -> None:
         """A way to another node has no question any more."""
         self._away.discard(way)
-        if isinstance(way, Passage):
+        if isinstance(way, RelayChannel):
             self._passages.append(way)
 
-    def ask_at_once(self, prediction: Prediction, now: float) -> bool:
+    def ask_at_once(self, prediction: InferenceRequest, now: float) -> bool:
         """Returns whether a process has it. That saves a turn of the loop."""
         content = prediction.content
-        if not self.idle or self.queue.rows or type(content) is not Packed or content.rows > 1:
+        if not self.idle or self.queue.rows or type(content) is not PackedRows or content.rows > 1:
             return False
-        door = self._idle_door()
-        self.idle.remove(door)
+        channel = self._idle_channel()
+        self.idle.remove(channel)
         self.batches += 1
-        door.ask([prediction], None, now)
+        channel.ask([prediction], None, now)
         return True
 
     def flush(self, now: float, *, has_waited: bool = False) -> int:
@@ -78,7 +78,7 @@ class Served:
             return 0
         self._is_flushing, passed = True, 0
         try:
-            while self.queue and (way := self._idle_door() if self.idle else self._far_way()) is not None:
+            while self.queue and (way := self._idle_channel() if self.idle else self._far_way()) is not None:
                 batch, line = self.queue.take(len(self.idle) or 1, is_for_others=not self.idle)
                 if not batch:
                     break
@@ -94,45 +94,45 @@ class Served:
             self._is_flushing = False
         return passed
 
-    def _take(self, way: Way) -> bool:
+    def _take(self, way: Channel) -> bool:
         """The way is busy from now on. Returns whether it leads to a process here."""
-        if isinstance(way, Door):
+        if isinstance(way, LocalChannel):
             self.idle.remove(way)
             return True
-        if isinstance(way, Passage):
+        if isinstance(way, RelayChannel):
             self._passages.remove(way)
         self._away.add(way)
         return False
 
-    def _idle_door(self) -> Door:
+    def _idle_channel(self) -> LocalChannel:
         """Of several the one that is not busy with a job."""
         if len(self.idle) == 1:
             return self.idle[0]
         now = time.monotonic()
-        return min(self.idle, key=lambda door: door.pace.answer_s(now))
+        return min(self.idle, key=lambda channel: channel.pace.answer_s(now))
 
-    def _far_way(self) -> Way | None:
+    def _far_way(self) -> Channel | None:
         """None: it is better to wait."""
-        if not self.doors:
+        if not self.channels:
             return self._way_out(time.monotonic())
         if not self.holders:
             return None
         now = time.monotonic()
-        here_s = routing.last_answer_s([door.pace for door in self.doors.values()], self.queue.rows, now)
+        here_s = routing.last_answer_s([channel.pace for channel in self.channels.values()], self.queue.rows, now)
         if here_s < routing.GAIN_S:
             return None
         replica = routing.better_of_two(self._replicas(now), now, _RNG)
         if replica is None or here_s < replica.answer_s(now) + routing.GAIN_S:
             return None
-        return Bridge(self.key, self._owner, replica)
+        return PeerChannel(self.key, self._owner, replica)
 
-    def _way_out(self, now: float) -> Way | None:
+    def _way_out(self, now: float) -> Channel | None:
         """For a model without a process here."""
         replicas = self._replicas(now)
         if not replicas:
             return self._passages[-1] if self._passages else None
         replica = routing.better_of_two(replicas, now, _RNG)
-        return None if replica is None else Bridge(self.key, self._owner, replica)
+        return None if replica is None else PeerChannel(self.key, self._owner, replica)
 
     def _replicas(self, now: float) -> list[Replica]:
         if now >= self._meet_due:
@@ -140,7 +140,7 @@ class Served:
             self._neighbours.meet(self.holders, now)
         return self._neighbours.replicas(self.key, now)
 
-    def _in_time(self, batch: list[Prediction], answered: float) -> list[Prediction]:
+    def _in_time(self, batch: list[InferenceRequest], answered: float) -> list[InferenceRequest]:
         for prediction in batch:
             if prediction.deadline < answered:
                 end(prediction, DeadlineExceeded(f"model {self.key[0]} was busy with others until it was too late"))

@@ -6,7 +6,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 
-DIALECTS: Final[dict[str, str]] = {
+PROTOCOLS: Final[dict[str, str]] = {
     "boat": "idunno.gateway.protocols.boat.routes",
     "clipper": "idunno.gateway.protocols.clipper.routes",
     "hydro": "idunno.gateway.protocols.hydro.routes",
@@ -16,8 +16,8 @@ DIALECTS: Final[dict[str, str]] = {
 """The module of each."""
 
 
-def check_dialect(name: str) -> None:
+def check_protocol(name: str) -> None:
     """Raises InvalidArgument."""
-    if name not in DIALECTS:
-        known = ", ".join(sorted(DIALECTS))
+    if name not in PROTOCOLS:
+        known = ", ".join(sorted(PROTOCOLS))
         raise InvalidArgument(f"idunno does not know the system {name[:40]!r}, as which to answer; it knows {known}")

@@ -20,7 +20,7 @@ from idunno.inputs.common.shapes import fitted, is_one
 from idunno.inputs.common.wanted_columns import plain
 from idunno.inputs.tables.objects import Objects
 from idunno.models.columns import listed
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 
 _ERRORS: Final = (
     *(ValueError, OSError, EOFError, SyntaxError, TypeError, OverflowError, RecursionError, KeyError, MemoryError),
@@ -32,32 +32,32 @@ _ERRORS: Final = (
 class Arrays:
     """Queries along the first axis of one array, or of one for each input."""
 
-    def __init__(self, arrays: dict[str, Array], contract: Contract) -> None:
+    def __init__(self, arrays: dict[str, Array], signature: Signature) -> None:
         self.note = ""
         self._objects: Objects | None = None
         for name, array in arrays.items():
             _check(name, array)
-        if len(contract.inputs) == len(arrays) > 1:
-            arrays = _queries_first(arrays, contract.inputs)
-        elif len(contract.inputs) == 1:
-            port = contract.inputs[0]
+        if len(signature.inputs) == len(arrays) > 1:
+            arrays = _queries_first(arrays, signature.inputs)
+        elif len(signature.inputs) == 1:
+            spec = signature.inputs[0]
             (array,) = arrays.values()
-            if array.dtype.names is None and is_one(array.shape, port.row_shape):
+            if array.dtype.names is None and is_one(array.shape, spec.row_shape):
                 arrays = {"": array[np.newaxis]}
             elif not array.ndim:
-                raise InvalidArgument(f"the array has a single value, the model's input is {port}")
+                raise InvalidArgument(f"the array has a single value, the model's input is {spec}")
             else:
-                arrays = _queries_first(arrays, contract.inputs)
-                if port.batch_axis and arrays[""] is array and is_one(array.shape, port.shape):
-                    self.note = f"the first axis of the array was taken for the queries, the model's input is {port}"
+                arrays = _queries_first(arrays, signature.inputs)
+                if spec.batch_axis and arrays[""] is array and is_one(array.shape, spec.shape):
+                    self.note = f"the first axis of the array was taken for the queries, the model's input is {spec}"
             # Rows of a table are told one by one that they do not fit, as for any other model.
-            are_pictures = port.meaning == "picture" and array.ndim > 2
-            if are_pictures and fitted(arrays[""].shape[1:], port.row_shape) is None:
+            are_images = spec.meaning == "picture" and array.ndim > 2
+            if are_images and fitted(arrays[""].shape[1:], spec.row_shape) is None:
                 raise InvalidArgument(
-                    f"the array has shape {list(array.shape)}, the model's input is {port}: arrays are taken as they are, so "
+                    f"the array has shape {list(array.shape)}, the model's input is {spec}: arrays are taken as they are, so "
                     "give the pictures themselves"
                 )
-            if array.dtype.kind in "iu" and port.type.startswith("float") and port.meaning == "picture":
+            if array.dtype.kind in "iu" and spec.type.startswith("float") and spec.meaning == "picture":
                 self.note = "the array's whole numbers were given to the model as they are, not divided by 255"
         lengths = _lengths(arrays)
         if len(set(lengths.values())) > 1:
@@ -67,7 +67,7 @@ class Arrays:
             raise InvalidArgument(f"the array has {self._count} rows: 1 to {ROWS_MAX} are read")
         names = next(iter(arrays.values())).dtype.names
         if names is not None:
-            self._objects = Objects(_records(next(iter(arrays.values()))[:1]), contract)
+            self._objects = Objects(_records(next(iter(arrays.values()))[:1]), signature)
             self.note = self._objects.note
 
     def count(self) -> int:
@@ -93,26 +93,26 @@ def _lengths(arrays: Mapping[str, Array]) -> dict[str, int]:
     return {name: len(array) if array.ndim else 0 for name, array in arrays.items()}
 
 
-def _queries_first(arrays: dict[str, Array], ports: Sequence[Port]) -> dict[str, Array]:
+def _queries_first(arrays: dict[str, Array], specs: Sequence[TensorSpec]) -> dict[str, Array]:
     """The arrays with the queries on their first axis. A model may have them on another one, and
     programs save what they give to it. Raises InvalidArgument if it could be either."""
     moved = dict(arrays)
-    for port, (name, array) in zip(ports, arrays.items(), strict=True):
-        if port.batch_axis and array.ndim == len(port.shape):
-            moved[name] = np.moveaxis(array, port.batch_axis, 0)
+    for spec, (name, array) in zip(specs, arrays.items(), strict=True):
+        if spec.batch_axis and array.ndim == len(spec.shape):
+            moved[name] = np.moveaxis(array, spec.batch_axis, 0)
 
     def fit(some: Mapping[str, Array]) -> bool:
-        rows = (fitted(array.shape[1:], port.row_shape) for port, array in zip(ports, some.values(), strict=True))
+        rows = (fitted(array.shape[1:], spec.row_shape) for spec, array in zip(specs, some.values(), strict=True))
         return len(set(_lengths(some).values())) == 1 and None not in rows
 
     if all(moved[name] is array for name, array in arrays.items()) or not fit(moved):
         return arrays
     if not fit(arrays):
         return moved
-    if len(ports) > 1:
+    if len(specs) > 1:
         raise InvalidArgument(
             f"the queries may be on the first axis of each array, or where the model has them: "
-            f"{', '.join(map(str, ports))}. Write one object a query, as .jsonl"
+            f"{', '.join(map(str, specs))}. Write one object a query, as .jsonl"
         )
     return arrays
 
@@ -138,7 +138,7 @@ def _records(array: Array) -> list[object]:
     return [dict(zip(names, row, strict=True)) for row in array.reshape(-1).tolist()]
 
 
-def npy(path: str | None, file: IO[bytes], contract: Contract) -> Arrays:
+def npy(path: str | None, file: IO[bytes], signature: Signature) -> Arrays:
     """`path`: the array lies in a file of its own, and only what is read gets into memory."""
     try:
         if path is None:
@@ -149,10 +149,10 @@ def npy(path: str | None, file: IO[bytes], contract: Contract) -> Arrays:
         raise InvalidArgument(f"the input is no .npy array that can be read: {_reason(error)}") from error
     finally:
         file.close()
-    return Arrays({"": array}, contract)
+    return Arrays({"": array}, signature)
 
 
-def npz(file: IO[bytes], contract: Contract) -> Arrays:
+def npz(file: IO[bytes], signature: Signature) -> Arrays:
     try:
         with zipfile.ZipFile(file) as archive:
             if sum(member.file_size for member in archive.infolist()) > DOCUMENT_BYTES_MAX:
@@ -162,7 +162,7 @@ def npz(file: IO[bytes], contract: Contract) -> Arrays:
             found = {name: content[name] for name in content.files}
         if not all(isinstance(array, np.ndarray) for array in found.values()):
             raise InvalidArgument("the .npz file holds something else than arrays")
-        return Arrays(_chosen(found, contract), contract)
+        return Arrays(_chosen(found, signature), signature)
     except _ERRORS as error:
         if isinstance(error, InvalidArgument):
             raise
@@ -177,9 +177,9 @@ def _reason(error: Exception) -> str:
     return str(error)
 
 
-def _chosen(arrays: dict[str, Array], contract: Contract) -> dict[str, Array]:
+def _chosen(arrays: dict[str, Array], signature: Signature) -> dict[str, Array]:
     """The arrays by the inputs' names, or the only one."""
-    names = [port.name for port in contract.inputs]
+    names = [spec.name for spec in signature.inputs]
     if len(names) == len(arrays) == 1:
         return {"": next(iter(arrays.values()))}
     alike = {plain(name): name for name in arrays}

@@ -31,7 +31,7 @@ QueryId: TypeAlias = str | int
 
 
 @dataclass(frozen=True, slots=True)
-class Picture:
+class EncodedImage:
     """An image file's bytes, not yet decoded."""
 
     content: bytes
@@ -81,7 +81,7 @@ class Budget:
             )
 
 
-class Source(Protocol):
+class Reader(Protocol):
     """An open input. `note` says what the user must know of how it is read."""
 
     note: str

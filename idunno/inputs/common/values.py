@@ -17,7 +17,7 @@ import numpy as np
 from idunno.inputs.common.cells import number
 from idunno.inputs.common.rows import Array
 from idunno.inputs.common.shapes import fitted
-from idunno.models.signature import BYTES, JSON, TEXT, Port
+from idunno.models.signature import BYTES, JSON, TEXT, TensorSpec
 
 _EXACT: Final = 2**53
 """Above it a float no longer tells one whole number from the next."""
@@ -27,43 +27,43 @@ class RowError(Exception):
     """This row cannot be used; the others can."""
 
 
-def type_of(port: Port) -> np.dtype[Any]:
+def type_of(spec: TensorSpec) -> np.dtype[Any]:
     """The type of the arrays for an input."""
-    return np.dtype(object if port.type in (TEXT, JSON, BYTES) else port.type)
+    return np.dtype(object if spec.type in (TEXT, JSON, BYTES) else spec.type)
 
 
-def fit(shape: tuple[int, ...], port: Port) -> tuple[int, ...]:
+def fit(shape: tuple[int, ...], spec: TensorSpec) -> tuple[int, ...]:
     """The shape that a query's part of `shape` takes in the input. Raises RowError."""
-    found = fitted(shape, port.row_shape)
-    if found is None and port.loose:
+    found = fitted(shape, spec.row_shape)
+    if found is None and spec.loose:
         return shape
     if found is None:
-        raise RowError(f"has shape {list(shape)}, the model's input is {port}")
+        raise RowError(f"has shape {list(shape)}, the model's input is {spec}")
     return found
 
 
-def row(value: object, port: Port) -> Array:
+def row(value: object, spec: TensorSpec) -> Array:
     """One query's part of an input. Raises RowError."""
-    array = read(value, port)
-    return array.reshape(fit(array.shape, port))
+    array = read(value, spec)
+    return array.reshape(fit(array.shape, spec))
 
 
-def read(value: object, port: Port) -> Array:
+def read(value: object, spec: TensorSpec) -> Array:
     """`value` (an array, lists, numbers, text) in the input's type. Raises RowError."""
     try:
         array: Array = np.asarray(value)
-        if array.dtype.kind in "biuf" and port.type != TEXT:
-            done = cast(array, type_of(port))
+        if array.dtype.kind in "biuf" and spec.type != TEXT:
+            done = cast(array, type_of(spec))
             if done is not None:
                 return done
         array = np.asarray(value, dtype=object)
     except (ValueError, TypeError, OverflowError):
         raise RowError("is a list whose parts have different lengths") from None
     items = array.reshape(-1).tolist()
-    if port.type != TEXT:
-        return _numbers(items, port).reshape(array.shape)
+    if spec.type != TEXT:
+        return _numbers(items, spec).reshape(array.shape)
     texts = np.empty(len(items), object)
-    texts[:] = [_text(item, port) for item in items]
+    texts[:] = [_text(item, spec) for item in items]
     return texts.reshape(array.shape)
 
 
@@ -87,12 +87,12 @@ def cast(array: Array, target: np.dtype[Any]) -> Array | None:
     return array.astype(target) if low <= array.min().item() and array.max().item() <= high else None
 
 
-def table(rows: Sequence[Sequence[object]], port: Port, *, written: bool) -> Array | None:
+def table(rows: Sequence[Sequence[object]], spec: TensorSpec, *, written: bool) -> Array | None:
     """Rows of one length as an array of two axes; None if it takes a look at each value.
 
     `written`: all cells are text.
     """
-    target, width = type_of(port), len(rows[0])
+    target, width = type_of(spec), len(rows[0])
     if target.kind == "O":
         if not written and not all(type(cell) is str for cell in chain.from_iterable(rows)):
             return None
@@ -113,25 +113,25 @@ def table(rows: Sequence[Sequence[object]], port: Port, *, written: bool) -> Arr
     return cast(array.reshape(-1, width), target)
 
 
-def _text(item: object, port: Port) -> str:
+def _text(item: object, spec: TensorSpec) -> str:
     """A value as text. Numbers are written as JSON writes them."""
     if isinstance(item, str):
         return str(item)  # numpy's own strings are a subclass
     if item is None:
         return ""
-    if port.truths and isinstance(item, bool):
-        return port.truths[item]
+    if spec.truths and isinstance(item, bool):
+        return spec.truths[item]
     if isinstance(item, int) and not isinstance(item, bool):
         return str(item)
-    if port.numbers and isinstance(item, float) and item.is_integer():
+    if spec.numbers and isinstance(item, float) and item.is_integer():
         return str(int(item))
-    raise RowError(f"holds {_what(item)}, the model's input is {port}")
+    raise RowError(f"holds {_what(item)}, the model's input is {spec}")
 
 
-def _numbers(items: list[object], port: Port) -> Array:
+def _numbers(items: list[object], spec: TensorSpec) -> Array:
     """Values of any kind as numbers that the input's type can hold."""
-    target = type_of(port)
-    found = [_number(item, port) for item in items]
+    target = type_of(spec)
+    found = [_number(item, spec) for item in items]
     if target.kind != "f":
         found = [int(n) if isinstance(n, float) and n.is_integer() and abs(n) <= _EXACT else n for n in found]
     done = _exactly(found, target)
@@ -140,7 +140,7 @@ def _numbers(items: list[object], port: Port) -> Array:
     for one in found:
         if _exactly([one], target) is None:
             what = "an empty value" if one != one else str(one)[:40]
-            raise RowError(f"holds {what}, which {port.type} cannot hold: the model's input is {port}")
+            raise RowError(f"holds {what}, which {spec.type} cannot hold: the model's input is {spec}")
     raise AssertionError("each value fits, and all together do not")
 
 
@@ -157,13 +157,13 @@ def _exactly(numbers: list[int | float], target: np.dtype[Any]) -> Array | None:
     return cast(array, target) if array.dtype.kind in "biuf" else None
 
 
-def _number(item: object, port: Port) -> int | float:
+def _number(item: object, spec: TensorSpec) -> int | float:
     found = number(item) if isinstance(item, str) else math.nan if item is None else item
     if isinstance(found, int | float):
         return found
-    if port.meaning == "picture" and isinstance(item, str):
+    if spec.meaning == "picture" and isinstance(item, str):
         raise RowError(f"holds {_what(item)}, the model takes pictures: give the pictures, not their names")
-    raise RowError(f"holds {_what(item)}, the model's input is {port}")
+    raise RowError(f"holds {_what(item)}, the model's input is {spec}")
 
 
 def _what(item: object) -> str:

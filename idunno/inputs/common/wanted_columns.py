@@ -11,7 +11,7 @@ from unicodedata import normalize
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.cells import is_number
 from idunno.models.columns import by_place, listed
-from idunno.models.signature import TEXT, TOKENS, Contract, row_size
+from idunno.models.signature import TEXT, TOKENS, Signature, row_size
 
 USUAL: Final = frozenset(
     (
@@ -45,20 +45,20 @@ class Wanted:
         return self.texts[0] if len(self.texts) == 1 else self.texts[place]
 
 
-def wanted(contract: Contract) -> Wanted:
-    ports = contract.inputs
-    sizes = [row_size(port) for port in ports]
+def wanted(signature: Signature) -> Wanted:
+    specs = signature.inputs
+    sizes = [row_size(spec) for spec in specs]
     width = None if None in sizes else sum(size or 0 for size in sizes)
-    kinds = {port.type == TEXT for port in ports}
+    kinds = {spec.type == TEXT for spec in specs}
     texts = tuple(kinds)
     if len(kinds) > 1:
-        texts = tuple(port.type == TEXT for port, size in zip(ports, sizes, strict=True) for _ in range(size or 1))
+        texts = tuple(spec.type == TEXT for spec, size in zip(specs, sizes, strict=True) for _ in range(size or 1))
     names: tuple[str, ...] = ()
-    if all(port.columns or (size == 1 and len(ports) > 1) for port, size in zip(ports, sizes, strict=True)):
-        names = tuple(name for port in ports for name in port.columns or (port.name,))
-    model = ", ".join(map(str, ports))
-    unclear = sizes.count(None) > 1 or any(None in port.row_shape and len(port.row_shape) > 1 for port in ports)
-    return Wanted(model, tuple(port.name for port in ports), width, texts, names, unclear)
+    if all(spec.columns or (size == 1 and len(specs) > 1) for spec, size in zip(specs, sizes, strict=True)):
+        names = tuple(name for spec in specs for name in spec.columns or (spec.name,))
+    model = ", ".join(map(str, specs))
+    unclear = sizes.count(None) > 1 or any(None in spec.row_shape and len(spec.row_shape) > 1 for spec in specs)
+    return Wanted(model, tuple(spec.name for spec in specs), width, texts, names, unclear)
 
 
 @dataclass(frozen=True, slots=True)

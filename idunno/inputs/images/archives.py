@@ -16,7 +16,7 @@ from typing import IO, Final, cast
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.archive_names import NUMBERED, PATHS_IN_COMMENTS, wanted
-from idunno.inputs.common.rows import MEMBER_BYTES_MAX, Bad, Budget, Chunk, Picture, QueryId
+from idunno.inputs.common.rows import MEMBER_BYTES_MAX, Bad, Budget, Chunk, EncodedImage, QueryId
 from idunno.inputs.images.members import choose, from_tar, from_zip, is_meant, is_table, valid
 
 MEMBERS_MAX: Final = 1_000_000
@@ -30,7 +30,7 @@ _UTF8: Final = 0x800  # the flag of a zip member whose name is UTF-8
 _METHODS: Final = {9: "deflate64", 12: "bzip2", 14: "LZMA", 93: "zstd", 95: "XZ"}
 
 
-class OnePicture:
+class OneImage:
     """kind "image": one file, one query."""
 
     note = ""
@@ -46,7 +46,7 @@ class OnePicture:
             content = file.read(MEMBER_BYTES_MAX + 1)
         if len(content) > MEMBER_BYTES_MAX:
             return Chunk([0], [Bad(f"has more than {MEMBER_BYTES_MAX} bytes")])
-        return Chunk([0], [Picture(content)])
+        return Chunk([0], [EncodedImage(content)])
 
     def close(self) -> None:
         return
@@ -156,7 +156,7 @@ class ZipArchive:
         members = self._members[first:last]
         return Chunk([name for name, _ in members], (self._one(member, budget) for _, member in members))
 
-    def _one(self, member: zipfile.ZipInfo, budget: Budget) -> Picture | Bad:
+    def _one(self, member: zipfile.ZipInfo, budget: Budget) -> EncodedImage | Bad:
         if why := _obstacle(member):
             return Bad(why)
         if member.file_size > MEMBER_BYTES_MAX:
@@ -165,7 +165,7 @@ class ZipArchive:
         try:
             with self._zip.open(member) as content:
                 # Read no more than the index says, even if the compressed bytes give more.
-                return Picture(content.read(member.file_size))
+                return EncodedImage(content.read(member.file_size))
         except (zipfile.BadZipFile, zlib.error, EOFError, OSError, NotImplementedError, ValueError) as error:
             return Bad(f"cannot be read from the archive: {error}")
 
@@ -232,7 +232,7 @@ class TarArchive:
         members = self._members[first:last]
         return Chunk([m.name for m in members], (self._one(m, budget) for m in members))
 
-    def _one(self, member: _TarMember, budget: Budget) -> Picture | Bad:
+    def _one(self, member: _TarMember, budget: Budget) -> EncodedImage | Bad:
         if member.size > MEMBER_BYTES_MAX:
             return Bad(f"has {member.size} bytes or is sparse: at most {MEMBER_BYTES_MAX} are read")
         if self._packed:
@@ -242,7 +242,7 @@ class TarArchive:
             content = self._file.read(member.size)
         except (BadGzipFile, zlib.error, EOFError, OSError) as error:
             return Bad(f"cannot be read from the archive: {error}")
-        return Picture(content) if len(content) == member.size else Bad("is cut off")
+        return EncodedImage(content) if len(content) == member.size else Bad("is cut off")
 
     def close(self) -> None:
         self._file.close()

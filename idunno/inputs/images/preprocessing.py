@@ -1,5 +1,5 @@
 # A picture -> the row of a model's input, by the contract's
-# PictureRule.
+# ImagePreprocessing.
 #
 # Rule 1: the steps are those of the usual image processors (torchvision, Hugging Face), with the
 #         same rounding: a model sees what it was trained on.
@@ -21,7 +21,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import Array
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.decoding import PIXELS_MAX, decode
-from idunno.models.signature import RESAMPLES, PictureRule, Port
+from idunno.models.signature import RESAMPLES, ImagePreprocessing, TensorSpec
 
 CHANNELS: Final = {"RGB": 3, "BGR": 3, "L": 1}
 SIDE_MIN: Final = 8
@@ -34,36 +34,36 @@ _Shape: TypeAlias = tuple[str, int | None, int | None, int | None]
 """How a picture lies in an input: layout, channels, height and width. None: any number."""
 
 
-def default_rule(port: Port) -> PictureRule | None:
+def default_rule(spec: TensorSpec) -> ImagePreprocessing | None:
     """How pictures are prepared for `port` if nothing else is said. None: it takes none."""
-    if _shape(port) is None or port.type == "int8":  # 255 does not fit into int8: only a user knows how
+    if _shape(spec) is None or spec.type == "int8":  # 255 does not fit into int8: only a user knows how
         return None
-    return settle(PictureRule(scale=1 / 255 if port.type.startswith("float") else 1.0), port)
+    return settle(ImagePreprocessing(scale=1 / 255 if spec.type.startswith("float") else 1.0), spec)
 
 
-def settle(rule: PictureRule, port: Port) -> PictureRule:
+def settle(rule: ImagePreprocessing, spec: TensorSpec) -> ImagePreprocessing:
     """`rule` with what it leaves open said by the input's shape.
 
     Raises InvalidArgument if pictures that are prepared so cannot fit the input.
     """
-    shape = _shape(port, rule.layout)
+    shape = _shape(spec, rule.layout)
     if shape is None:
-        raise InvalidArgument(f"pictures do not fit the model's input {port}")
+        raise InvalidArgument(f"pictures do not fit the model's input {spec}")
     layout, count, height, width = shape
     channels = rule.channels or ("L" if count == 1 else "RGB")
     _check_values(rule, channels)
     if count not in (None, CHANNELS[channels]):
-        raise InvalidArgument(f"pictures have the channels {channels}, the model's input is {port}")
+        raise InvalidArgument(f"pictures have the channels {channels}, the model's input is {spec}")
     size = rule.size
     if (rule.shortest_edge or rule.longest_edge or size or rule.letterbox or rule.crop) is None and (height or width):
         size = (height or 0, width or 0)
     settled = msgspec.structs.replace(rule, channels=channels, layout=layout, size=size)
-    _check_size(settled, height, width, port)
-    _factors(settled, port)
+    _check_size(settled, height, width, spec)
+    _factors(settled, spec)
     return settled
 
 
-def _check_values(rule: PictureRule, channels: str) -> None:
+def _check_values(rule: ImagePreprocessing, channels: str) -> None:
     """Raises InvalidArgument for a rule that makes no sense for any input."""
     if channels not in CHANNELS or rule.resample not in RESAMPLES:
         known = f"channels are {', '.join(CHANNELS)}, and resample is {', '.join(RESAMPLES)}"
@@ -80,23 +80,23 @@ def _check_values(rule: PictureRule, channels: str) -> None:
         raise InvalidArgument(f"a picture's sides are 1 to {SIDE_MAX} pixels long, not {rule}")
 
 
-def _check_size(rule: PictureRule, height: int | None, width: int | None, port: Port) -> None:
+def _check_size(rule: ImagePreprocessing, height: int | None, width: int | None, spec: TensorSpec) -> None:
     """Raises InvalidArgument if no picture, or only one of a certain shape, has the input's
     size."""
     made = rule.crop or rule.letterbox or rule.size or (0, 0)  # 0: it depends on the picture
     if any(wanted not in (None, side) for wanted, side in zip((height, width), made, strict=True)):
         sides = " x ".join(str(side) if side else "any" for side in made)
         raise InvalidArgument(
-            f"pictures become {sides} pixels (height x width), the model's input is {port}: "
+            f"pictures become {sides} pixels (height x width), the model's input is {spec}: "
             f"say size or crop in [picture] of its model.toml"
         )
 
 
-def _shape(port: Port, layout: str = "") -> _Shape | None:
+def _shape(spec: TensorSpec, layout: str = "") -> _Shape | None:
     """How a picture lies in the input, which is `layout` if one is given; None: it does not fit."""
-    if not port.type.startswith(("float", "int", "uint")):
+    if not spec.type.startswith(("float", "int", "uint")):
         return None
-    shape = port.row_shape
+    shape = spec.row_shape
     while len(shape) > 3 and shape[0] == 1:  # a batch of one that is a single query
         shape = shape[1:]
     match shape:
@@ -126,12 +126,12 @@ def _side(pixels: int) -> int:
     return side if side * side == pixels else 0
 
 
-def picture(content: bytes, port: Port, rule: PictureRule) -> Array:
+def preprocess(content: bytes, spec: TensorSpec, rule: ImagePreprocessing) -> Array:
     """The picture file `content` as one row of `port`.
 
     Raises RowError, and InvalidArgument for a rule that cannot fit the input.
     """
-    rule = _settled(rule, port)
+    rule = _settled(rule, spec)
     image = decode(content, "L" if rule.channels == "L" else "RGB", partial(_resized, rule))
     size = _resized(rule, image.width, image.height)
     if size[0] * size[1] > PIXELS_MAX:
@@ -142,10 +142,10 @@ def picture(content: bytes, port: Port, rule: PictureRule) -> Array:
         image = _middle(image, rule.letterbox, rule.fill)
     if rule.crop is not None:
         image = _middle(image, rule.crop, 0, down=rule.crop_down)
-    return _row(np.asarray(image), port, rule)
+    return _row(np.asarray(image), spec, rule)
 
 
-def _resized(rule: PictureRule, width: int, height: int) -> tuple[int, int]:
+def _resized(rule: ImagePreprocessing, width: int, height: int) -> tuple[int, int]:
     """The (width, height) of a picture after the rule's first step."""
     if rule.size is not None:
         high, wide = rule.size
@@ -185,34 +185,34 @@ def _start(rest: int, *, down: bool) -> int:
     return round(rest / 2) if rest >= 0 else -(-rest // 2)
 
 
-def _row(pixels: Array, port: Port, rule: PictureRule) -> Array:
+def _row(pixels: Array, spec: TensorSpec, rule: ImagePreprocessing) -> Array:
     """The pixels in the input's type, values and layout."""
     planes = pixels[np.newaxis] if pixels.ndim == 2 else pixels.transpose(2, 0, 1)
     if rule.channels == "BGR":
         planes = planes[::-1]
-    factor, offset = _factors(rule, port)
+    factor, offset = _factors(rule, spec)
     if rule.layout == "HWC":
         planes, factor, offset = planes.transpose(1, 2, 0), factor.reshape(-1), offset.reshape(-1)
     made = planes.astype(factor.dtype, order="C")
     made *= factor
     if rule.mean:
         made += offset
-    row: Array = made.astype(port.type, copy=False)
-    wanted = port.row_shape
+    row: Array = made.astype(spec.type, copy=False)
+    wanted = spec.row_shape
     row = row.reshape(-1) if rule.layout == "flat" else row[0] if rule.layout == "HW" else row
     row = row.reshape((1,) * (len(wanted) - row.ndim) + row.shape)
     if any(n not in (None, m) for n, m in zip(wanted, row.shape, strict=True)):
-        raise RowError(f"is a picture that becomes {list(row.shape)}, the model's input is {port}")
+        raise RowError(f"is a picture that becomes {list(row.shape)}, the model's input is {spec}")
     return row
 
 
 @lru_cache(maxsize=64)
-def _settled(rule: PictureRule, port: Port) -> PictureRule:
-    return settle(rule, port)
+def _settled(rule: ImagePreprocessing, spec: TensorSpec) -> ImagePreprocessing:
+    return settle(rule, spec)
 
 
 @lru_cache(maxsize=64)
-def _factors(rule: PictureRule, port: Port) -> tuple[Array, Array]:
+def _factors(rule: ImagePreprocessing, spec: TensorSpec) -> tuple[Array, Array]:
     """Scale, mean and deviation as one factor and one summand a channel, for planes [C, H, W].
 
     Raises InvalidArgument if an integer input cannot hold the values.
@@ -220,15 +220,15 @@ def _factors(rule: PictureRule, port: Port) -> tuple[Array, Array]:
     deviation = np.asarray(rule.deviation or 1.0, np.float64)
     factor = np.broadcast_to(rule.scale / deviation, CHANNELS[rule.channels])
     offset = np.broadcast_to(-np.asarray(rule.mean or 0.0, np.float64) / deviation, CHANNELS[rule.channels])
-    if port.type.startswith("float"):
-        kind = "float64" if port.type == "float64" else "float32"
+    if spec.type.startswith("float"):
+        kind = "float64" if spec.type == "float64" else "float32"
     else:
         kind = "int32"
-        ends, limits = np.stack([offset, 255 * factor + offset]), np.iinfo(port.type)
+        ends, limits = np.stack([offset, 255 * factor + offset]), np.iinfo(spec.type)
         whole = np.array_equal(factor, factor.round()) and np.array_equal(offset, offset.round())
         if not whole or ends.min() < limits.min or ends.max() > limits.max:
             raise InvalidArgument(
-                f"a picture's values, 0 to 255, are scaled to what {port} cannot hold: leave scale, mean and "
+                f"a picture's values, 0 to 255, are scaled to what {spec} cannot hold: leave scale, mean and "
                 "deviation out of [picture] in its model.toml"
             )
     return factor.astype(kind).reshape(-1, 1, 1), offset.astype(kind).reshape(-1, 1, 1)

@@ -14,17 +14,17 @@ from idunno.inputs.common.rows import Array, Bad, Chunk, Table
 from idunno.inputs.common.values import RowError, type_of
 from idunno.inputs.legacy.tensors import Input, cast, fit, row
 from idunno.inputs.tensors.feeds import Group
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 
 
-def fits(contract: Contract) -> bool:
+def fits(signature: Signature) -> bool:
     """Whether the first release fed this model as it means."""
-    return all(port.batch_axis == 0 for port in contract.inputs)
+    return all(spec.batch_axis == 0 for spec in signature.inputs)
 
 
-def feeds(chunk: Chunk, contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
+def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     """The queries of `chunk` as arrays, and by their places those that cannot be used."""
-    inputs = [Input(port.name, type_of(port), port.row_shape) for port in contract.inputs]
+    inputs = [Input(spec.name, type_of(spec), spec.row_shape) for spec in signature.inputs]
     assert not isinstance(chunk.rows, Table), "the first release has no tables"
     if isinstance(chunk.rows, np.ndarray):
         return _array(chunk.rows, inputs)

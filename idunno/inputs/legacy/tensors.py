@@ -18,7 +18,7 @@ from typing import Any, Final
 import numpy as np
 from PIL import Image, UnidentifiedImageError
 
-from idunno.inputs.common.rows import Array, Bad, Picture
+from idunno.inputs.common.rows import Array, Bad, EncodedImage
 from idunno.inputs.common.values import RowError
 
 PIXELS_MAX: Final = 64 * 1024 * 1024
@@ -78,7 +78,7 @@ def row(value: object, wanted: Input) -> Array:
     """`value` as one row of `wanted`. Raises RowError."""
     if isinstance(value, Bad):
         raise RowError(value.error)
-    if isinstance(value, Picture):
+    if isinstance(value, EncodedImage):
         return _image(value.content, wanted)
     return _numbers(value, wanted)
 

@@ -15,7 +15,7 @@ from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.inputs.common.detection import ARROW_STREAM
 from idunno.inputs.common.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, HEAD_ROWS, Budget, Chunk
 from idunno.inputs.tables.objects import Objects
-from idunno.models.signature import TEXT, Contract
+from idunno.models.signature import TEXT, Signature
 
 BATCH_ROWS: Final = 4096
 """So many rows are Python values at a time."""
@@ -26,7 +26,7 @@ UNFIT: Final = "the worker's pyarrow does not fit the model's packages: name one
 class Columnar:
     """A file of columns. `parts` are its row groups or record batches."""
 
-    def __init__(self, file: IO[bytes], contract: Contract) -> None:
+    def __init__(self, file: IO[bytes], signature: Signature) -> None:
         try:
             import pyarrow
             import pyarrow.ipc
@@ -65,10 +65,10 @@ class Columnar:
             index = _index(schema)
             self._columns = [name for name in schema.names if name not in index]
             head = list(islice(self._rows(0), HEAD_ROWS))
-        self._objects = Objects(head, contract)
+        self._objects = Objects(head, signature)
         self.note = self._objects.note
         whole = {name for name in self._columns if all(_is_whole(row[name]) for row in head)}
-        self._whole = whole if any(port.type == TEXT for port in contract.inputs) else set()
+        self._whole = whole if any(spec.type == TEXT for spec in signature.inputs) else set()
 
     @contextmanager
     def _readable(self) -> Iterator[None]:

@@ -14,7 +14,7 @@ from idunno.inputs.common.decompression import whole
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, Bad, Budget, Chunk
 from idunno.inputs.tables.objects import Objects, rows
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 
 HEAD_BYTES: Final = 1024 * 1024
 AT_ONCE_BYTES: Final = 16 * 1024 * 1024
@@ -34,7 +34,7 @@ class NotJson(InvalidArgument):
 class JsonLines(RecordFile):
     """One value a line. Empty lines are passed by."""
 
-    def __init__(self, file: IO[bytes], contract: Contract) -> None:
+    def __init__(self, file: IO[bytes], signature: Signature) -> None:
         super().__init__(file, file.tell())
         head: list[object] = []
         size = 0
@@ -46,7 +46,7 @@ class JsonLines(RecordFile):
                     break
         if not head:
             raise InvalidArgument("the input has no rows")
-        self._objects = Objects(head, contract)
+        self._objects = Objects(head, signature)
         self.note = self._objects.note
 
     def _records(self, lines: Iterator[bytes]) -> Iterator[bool]:
@@ -78,13 +78,13 @@ class JsonDocument:
 
     note = ""
 
-    def __init__(self, file: IO[bytes], contract: Contract) -> None:
+    def __init__(self, file: IO[bytes], signature: Signature) -> None:
         content = whole(file, "JSON document", "save it with one row a line, as .jsonl")
         values = _values(content)
-        found = rows(values[0], contract) if len(values) == 1 else values
+        found = rows(values[0], signature) if len(values) == 1 else values
         if not found:
             raise InvalidArgument("the input has no rows")
-        objects = Objects(found[:HEAD_ROWS], contract)
+        objects = Objects(found[:HEAD_ROWS], signature)
         self.note = objects.note
         self._rows = [objects.query(value) for value in found]
         file.close()

@@ -14,7 +14,7 @@ from idunno.inputs.common.rows import Bad
 from idunno.inputs.common.shapes import is_one, shape_of
 from idunno.inputs.common.wanted_columns import Wanted, check_tokens, find, spelled, wanted
 from idunno.models.columns import listed
-from idunno.models.signature import Contract, Port, row_size, takes_whole
+from idunno.models.signature import Signature, TensorSpec, row_size, takes_whole
 
 WRAPPERS: Final = ("instances", "inputs", "data", "rows", "records", "dataframe_records", "dataframe_split")
 """Keys below which rows lie: of TensorFlow Serving, MLflow, pandas and others."""
@@ -28,11 +28,11 @@ class Objects:
     """Turns the objects of a file into queries: by the inputs' names, or with the wanted cells in
     their order."""
 
-    def __init__(self, head: Sequence[object], contract: Contract) -> None:
+    def __init__(self, head: Sequence[object], signature: Signature) -> None:
         self.note = ""
-        self._inputs = tuple(port.name for port in contract.inputs)
+        self._inputs = tuple(spec.name for spec in signature.inputs)
         self._by_input = len(self._inputs) > 1
-        self._whole = takes_whole(contract)
+        self._whole = takes_whole(signature)
         if self._whole:
             return
         names: dict[str, None] = {}
@@ -44,10 +44,10 @@ class Objects:
                 self._spelled = {spelled(name): name for name in reversed(names)}
         self._known = tuple(names)
         self._keys: tuple[str, ...] = self._inputs
-        want = wanted(contract)
+        want = wanted(signature)
         if not records:
             return
-        if len(names) == 1 and [port.meaning for port in contract.inputs] == ["picture"]:
+        if len(names) == 1 and [spec.meaning for spec in signature.inputs] == ["picture"]:
             self._keys = self._known  # as {"b64": ...}: whatever its name, it holds the picture
         elif not set(self._inputs) <= names.keys():
             if self._by_input and not want.names:
@@ -102,47 +102,47 @@ def _columns(records: Sequence[dict[str, Any]], names: Sequence[str], want: Want
     return tuple(names[place] for place in found.places), found.note
 
 
-def rows(value: object, contract: Contract) -> list[object]:
+def rows(value: object, signature: Signature) -> list[object]:
     """The rows of a JSON document. Raises InvalidArgument."""
-    if takes_whole(contract):
-        return _whole_rows(value, contract)
+    if takes_whole(signature):
+        return _whole_rows(value, signature)
     if isinstance(value, dict):
-        return _rows_of_object(value, contract)
+        return _rows_of_object(value, signature)
     if not isinstance(value, list):
         return [value]
     if any(isinstance(item, dict) for item in value):
         return value
-    if len(contract.inputs) > 1:
+    if len(signature.inputs) > 1:
         return value if not value or isinstance(value[0], list) else [value]
-    return [value] if _is_row(value, contract.inputs[0]) else value
+    return [value] if _is_row(value, signature.inputs[0]) else value
 
 
-def _whole_rows(value: object, contract: Contract) -> list[object]:
+def _whole_rows(value: object, signature: Signature) -> list[object]:
     """The same for a model that takes any value. Only one of tables knows how others wrap them."""
-    meaning = contract.inputs[0].meaning
+    meaning = signature.inputs[0].meaning
     if isinstance(value, dict) and meaning == "columns":
-        return _rows_of_object(value, contract)
+        return _rows_of_object(value, signature)
     if not isinstance(value, list):
         return [value]
     cells = {"columns": (int, float, str, type(None)), "values": ()}.get(meaning, (int, float))
     return [value] if value and all(isinstance(item, cells) for item in value) else value
 
 
-def _is_row(value: object, port: Port) -> bool:
+def _is_row(value: object, spec: TensorSpec) -> bool:
     """Whether a value is the part of one query, right or wrong."""
-    size = row_size(port)
+    size = row_size(spec)
     if size is not None and size > 1 and isinstance(value, list) and all(isinstance(one, int | float) for one in value):
         return True  # no number alone can be a row, so the error is one of the list's length
-    return is_one(shape_of(value), port.row_shape)
+    return is_one(shape_of(value), spec.row_shape)
 
 
-def _rows_of_object(value: dict[str, Any], contract: Contract) -> list[object]:
-    ports = contract.inputs
-    if all(port.name in value for port in ports) and not takes_whole(contract):
-        parts = {port.name: value[port.name] for port in ports}
+def _rows_of_object(value: dict[str, Any], signature: Signature) -> list[object]:
+    specs = signature.inputs
+    if all(spec.name in value for spec in specs) and not takes_whole(signature):
+        parts = {spec.name: value[spec.name] for spec in specs}
         if all(isinstance(part, dict) for part in value.values()):
-            return _by_index(value, contract)
-        if all(_is_row(parts[port.name], port) for port in ports):
+            return _by_index(value, signature)
+        if all(_is_row(parts[spec.name], spec) for spec in specs):
             return [parts]
         return _transposed(parts)
     for name in WRAPPERS:
@@ -158,18 +158,18 @@ def _rows_of_object(value: dict[str, Any], contract: Contract) -> list[object]:
             index = schema.get("primaryKey", []) if isinstance(schema, dict) else []
             if isinstance(inner, list) and index and all(isinstance(row, dict) for row in inner):
                 return [{name: cell for name, cell in row.items() if name not in index} for row in inner]
-            return rows(inner, contract)
+            return rows(inner, signature)
     kinds = {type(part) for part in value.values()}
-    single = len(ports) == row_size(ports[0]) == 1 and not takes_whole(contract)
+    single = len(specs) == row_size(specs[0]) == 1 and not takes_whole(signature)
     if single and len(value) > 1 and _counts(list(value)) and not kinds & {dict, list}:
         return list(value.values())  # one column of pandas, by its index
     if kinds == {dict}:
-        return _by_index(value, contract)
+        return _by_index(value, signature)
     if kinds == {list} and len({len(part) for part in value.values()}) == 1 and len(value) > 1:
         return _transposed(value)
     if kinds == {list} and len(value) == 1:
         (part,) = value.values()
-        if not is_one(shape_of(part), ports[0].row_shape):
+        if not is_one(shape_of(part), specs[0].row_shape):
             return _transposed(value)
     return [value]
 
@@ -185,10 +185,10 @@ def _transposed(columns: Mapping[str, Any]) -> list[object]:
     return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
 
 
-def _by_index(value: dict[str, Any], contract: Contract) -> list[object]:
+def _by_index(value: dict[str, Any], signature: Signature) -> list[object]:
     """pandas' objects of objects: the rows lie inside of the columns, or the columns in the
     rows."""
-    want = wanted(contract)
+    want = wanted(signature)
     inner = list(next(iter(value.values())))
     if any(not isinstance(part, dict) or part.keys() != set(inner) for part in value.values()):
         return list(value.values())  # rows by their names, each with its own fields

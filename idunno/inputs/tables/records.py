@@ -13,11 +13,11 @@ from typing import IO, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.cells import TRUTH, is_empty, is_gap, is_number, number
-from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Source, Table
+from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Reader, Table
 from idunno.inputs.common.wanted_columns import Wanted, find, is_index, names_some, wanted
 from idunno.inputs.tables.layout import Record, is_blank
 from idunno.models.columns import listed
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 
 HEAD_BYTES: Final = 1024 * 1024
 _ZERO_IN_FRONT: Final = re.compile(r"\s*0\d+\s*")
@@ -27,8 +27,8 @@ class Records:
     """`reader` opens the table, of which `head` are the first records, for the columns that it
     gets."""
 
-    def __init__(self, head: Sequence[Record], contract: Contract, reader: Callable[[Wanted], Source]) -> None:
-        self._want = _columns([record for record in head if not is_blank(record)], contract)
+    def __init__(self, head: Sequence[Record], signature: Signature, reader: Callable[[Wanted], Reader]) -> None:
+        self._want = _columns([record for record in head if not is_blank(record)], signature)
         self._source = reader(self._want)
         self.note = self._source.note
 
@@ -59,11 +59,11 @@ class Records:
         return dict(zip(want.names, cells, strict=True)) if want.names else cells
 
 
-def _columns(records: Sequence[Record], contract: Contract) -> Wanted:
+def _columns(records: Sequence[Record], signature: Signature) -> Wanted:
     """Raises InvalidArgument."""
     if not records:
         raise InvalidArgument("the input has no rows")
-    want = wanted(contract)
+    want = wanted(signature)
     width = max(map(len, records[: HEAD_ROWS // 20]), key=[len(record) for record in records].count)
     records = [record for record in records if len(record) == width]  # without titles
     top = ["" if cell is None else str(cell).strip() for cell in records[0]]

@@ -19,12 +19,12 @@ import numpy as np
 from idunno.inputs.common import values
 from idunno.inputs.common.cells import TRUTH
 from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes
-from idunno.inputs.common.rows import Array, Bad, Chunk, Picture, Table
+from idunno.inputs.common.rows import Array, Bad, Chunk, EncodedImage, Table
 from idunno.inputs.common.values import RowError
-from idunno.inputs.images.preprocessing import picture
+from idunno.inputs.images.preprocessing import preprocess
 from idunno.inputs.tensors import raw_inputs
-from idunno.models.columns import GAPS
-from idunno.models.signature import TEXT, Contract, Port, row_size, takes_whole
+from idunno.models.columns import MISSING_MARKERS
+from idunno.models.signature import TEXT, Signature, TensorSpec, row_size, takes_whole
 
 _WHOLE: Final = re.compile(r"(-?\d+)(\.0+)?")
 
@@ -38,25 +38,25 @@ class Group:
     whole: dict[str, Array]  # by input without a batch axis: the value that all places share
 
 
-def feeds(chunk: Chunk, contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
+def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     """The queries of `chunk` as arrays, and by their places those that cannot be used."""
-    if takes_whole(contract):
-        places, queries, bad = raw_inputs.read(chunk, contract)
-        return [Group(places, {contract.inputs[0].name: queries}, {})] if places else [], bad
-    groups, bad = _feeds(chunk, contract)
-    gaps = GAPS if isinstance(chunk.rows, Table) and chunk.rows.written else frozenset(("",))
-    for port in contract.inputs:
-        if port.missing is not None or port.numbers or port.truths or port.bare:
+    if takes_whole(signature):
+        places, queries, bad = raw_inputs.read(chunk, signature)
+        return [Group(places, {signature.inputs[0].name: queries}, {})] if places else [], bad
+    groups, bad = _feeds(chunk, signature)
+    gaps = MISSING_MARKERS if isinstance(chunk.rows, Table) and chunk.rows.written else frozenset(("",))
+    for spec in signature.inputs:
+        if spec.missing is not None or spec.numbers or spec.truths or spec.bare:
             for group in groups:
-                arrays = group.whole if port.batch_axis is None else group.rows
-                arrays[port.name] = _with_words(arrays[port.name], gaps, port)
+                arrays = group.whole if spec.batch_axis is None else group.rows
+                arrays[spec.name] = _with_words(arrays[spec.name], gaps, spec)
     return groups, bad
 
 
-def _with_words(texts: Array, gaps: Collection[str], port: Port) -> Array:
+def _with_words(texts: Array, gaps: Collection[str], spec: TensorSpec) -> Array:
     """The texts as the model knows them."""
     cells: list[str] = texts.reshape(-1).tolist()
-    words = {cell: _word(cell, gaps, port) for cell in set(cells)}  # mostly a few
+    words = {cell: _word(cell, gaps, spec) for cell in set(cells)}  # mostly a few
     if all(cell == word for cell, word in words.items()):
         return texts
     made: Array = np.empty(texts.size, object)
@@ -64,71 +64,73 @@ def _with_words(texts: Array, gaps: Collection[str], port: Port) -> Array:
     return made.reshape(texts.shape)
 
 
-def _word(cell: str, gaps: Collection[str], port: Port) -> str:
+def _word(cell: str, gaps: Collection[str], spec: TensorSpec) -> str:
     """A cell without what belongs to its table, and with the model's spelling of a gap, of a whole
     number (1 or 1.0) and of true and false."""
-    if port.bare:
+    if spec.bare:
         cell = normalize("NFC", cell.strip())
         if cell.startswith('="') and cell.endswith('"'):  # so that Excel keeps the zeros of 01067
             cell = cell[2:-1]
-    if port.missing is not None and cell in gaps:
-        return port.missing
-    if port.truths and cell.lower() in TRUTH:
-        return port.truths[TRUTH[cell.lower()]]
-    if port.numbers and (found := _WHOLE.fullmatch(cell)):
-        return found[1] + port.numbers.removeprefix("1")
+    if spec.missing is not None and cell in gaps:
+        return spec.missing
+    if spec.truths and cell.lower() in TRUTH:
+        return spec.truths[TRUTH[cell.lower()]]
+    if spec.numbers and (found := _WHOLE.fullmatch(cell)):
+        return found[1] + spec.numbers.removeprefix("1")
     return cell
 
 
-def _feeds(chunk: Chunk, contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
+def _feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     rows = chunk.rows
-    ports = contract.inputs
+    specs = signature.inputs
     if isinstance(rows, Table):
-        return _table(rows, contract)
+        return _table(rows, signature)
     if isinstance(rows, np.ndarray | list) and len(rows):
-        together = _together(rows, ports)
+        together = _together(rows, specs)
         if together is not None:
             return [Group(range(len(rows)), together, {})], {}
-    return _one_by_one(enumerate(rows), contract)
+    return _one_by_one(enumerate(rows), signature)
 
 
-def _table(table: Table, contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
-    ports = contract.inputs
+def _table(table: Table, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
+    specs = signature.inputs
     places = [place for place, row in enumerate(table.rows) if not isinstance(row, Bad)]
     good = [row for row in table.rows if not isinstance(row, Bad)]
     if good and len(set(map(len, good))) == 1:
-        together = _columns(good, ports, written=table.written)
+        together = _columns(good, specs, written=table.written)
         if together is not None:
             bad = {place: row for place, row in enumerate(table.rows) if isinstance(row, Bad)}
             return [Group(places, together, {})], bad
-    return _one_by_one(((place, _cells(row, ports)) for place, row in enumerate(table.rows)), contract)
+    return _one_by_one(((place, _cells(row, specs)) for place, row in enumerate(table.rows)), signature)
 
 
-def _columns(rows: Sequence[Sequence[object]], ports: Sequence[Port], *, written: bool) -> dict[str, Array] | None:
+def _columns(
+    rows: Sequence[Sequence[object]], specs: Sequence[TensorSpec], *, written: bool
+) -> dict[str, Array] | None:
     """Rows of one length for all inputs; None if each must be looked at."""
     found: dict[str, Array] = {}
     try:
-        for port, part in zip(ports, _parts_of_cells(len(rows[0]), ports), strict=True):
-            cells = rows if len(ports) == 1 else [row[part] for row in rows]
-            array = None if port.batch_axis is None else values.table(cells, port, written=written)
+        for spec, part in zip(specs, _parts_of_cells(len(rows[0]), specs), strict=True):
+            cells = rows if len(specs) == 1 else [row[part] for row in rows]
+            array = None if spec.batch_axis is None else values.table(cells, spec, written=written)
             if array is None:
                 return None
-            found[port.name] = array.reshape(len(rows), *values.fit(_shape(array.shape[1]), port))
+            found[spec.name] = array.reshape(len(rows), *values.fit(_shape(array.shape[1]), spec))
     except RowError:
         return None
     return found
 
 
-def _cells(row: Sequence[object] | Array | Bad, ports: Sequence[Port]) -> object:
+def _cells(row: Sequence[object] | Array | Bad, specs: Sequence[TensorSpec]) -> object:
     """A table's row as a query's value."""
     if isinstance(row, Bad):
         return row
     try:
-        parts = _parts_of_cells(len(row), ports)
+        parts = _parts_of_cells(len(row), specs)
     except RowError as error:
         return Bad(str(error))
     cells = [row[part] if _shape(part.stop - part.start) else row[part.start] for part in parts]
-    return {port.name: cell for port, cell in zip(ports, cells, strict=True)}
+    return {spec.name: cell for spec, cell in zip(specs, cells, strict=True)}
 
 
 def _shape(width: int) -> tuple[int, ...]:
@@ -136,12 +138,12 @@ def _shape(width: int) -> tuple[int, ...]:
     return () if width == 1 else (width,)
 
 
-def _parts_of_cells(width: int, ports: Sequence[Port]) -> list[slice]:
+def _parts_of_cells(width: int, specs: Sequence[TensorSpec]) -> list[slice]:
     """Which cells of a row belong to which input. One input may take any number."""
-    sizes = [row_size(port) for port in ports]
+    sizes = [row_size(spec) for spec in specs]
     rest = width - sum(size or 0 for size in sizes)
     if sizes.count(None) > 1 or rest < 0 or (rest and None not in sizes):
-        raise RowError(f"has {width} values, the model's inputs are {', '.join(map(str, ports))}")
+        raise RowError(f"has {width} values, the model's inputs are {', '.join(map(str, specs))}")
     parts: list[slice] = []
     at = 0
     for size in sizes:
@@ -150,31 +152,31 @@ def _parts_of_cells(width: int, ports: Sequence[Port]) -> list[slice]:
     return parts
 
 
-def _together(rows: Array | list[object], ports: Sequence[Port]) -> dict[str, Array] | None:
+def _together(rows: Array | list[object], specs: Sequence[TensorSpec]) -> dict[str, Array] | None:
     """Rows of one shape for all inputs; None if each must be looked at."""
     parts: list[Array | list[object]] = [rows]
     if isinstance(rows, list) and isinstance(rows[0], dict):
-        names = {port.name for port in ports}
+        names = {spec.name for spec in specs}
         if not all(isinstance(row, dict) and row.keys() == names for row in rows):
             return None
-        parts = [[row[port.name] for row in rows] for port in ports]  # type: ignore[index]
-    if len(parts) != len(ports):
+        parts = [[row[spec.name] for row in rows] for spec in specs]  # type: ignore[index]
+    if len(parts) != len(specs):
         return None
     found: dict[str, Array] = {}
-    for part, port in zip(parts, ports, strict=True):
-        array = None if port.batch_axis is None else _stacked(part, port)
+    for part, spec in zip(parts, specs, strict=True):
+        array = None if spec.batch_axis is None else _stacked(part, spec)
         if array is None:
             return None
         try:
-            found[port.name] = array.reshape(len(rows), *values.fit(array.shape[1:], port))
+            found[spec.name] = array.reshape(len(rows), *values.fit(array.shape[1:], spec))
         except RowError:
             return None
     return found
 
 
-def _stacked(rows: Array | list[object], port: Port) -> Array | None:
+def _stacked(rows: Array | list[object], spec: TensorSpec) -> Array | None:
     """Rows of one input as one array in its type; None if each must be looked at."""
-    if port.type == TEXT:
+    if spec.type == TEXT:
         if not isinstance(rows, list):
             return rows.astype(object) if rows.dtype.kind == "U" else None
         if not all(type(row) is str for row in rows):
@@ -186,58 +188,58 @@ def _stacked(rows: Array | list[object], port: Port) -> Array | None:
         array = np.asarray(rows)
     except (ValueError, TypeError, OverflowError):
         return None
-    return values.cast(array, values.type_of(port)) if array.dtype.kind in "biuf" else None
+    return values.cast(array, values.type_of(spec)) if array.dtype.kind in "biuf" else None
 
 
-def _one_by_one(rows: Iterable[tuple[int, object]], contract: Contract) -> tuple[list[Group], dict[int, Bad]]:
-    ports = contract.inputs
+def _one_by_one(rows: Iterable[tuple[int, object]], signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
+    specs = signature.inputs
     bad: dict[int, Bad] = {}
     groups: dict[object, tuple[list[int], list[list[Array]]]] = {}
     for place, value in rows:
         try:
-            parts = _split(value, ports)
-            arrays = [_array(part, port, contract) for part, port in zip(parts, ports, strict=True)]
+            parts = _split(value, specs)
+            arrays = [_array(part, spec, signature) for part, spec in zip(parts, specs, strict=True)]
         except RowError as error:
             bad[place] = Bad(str(error))
             continue
-        places, members = groups.setdefault(tuple(map(_alike, arrays, ports)), ([], []))
+        places, members = groups.setdefault(tuple(map(_alike, arrays, specs)), ([], []))
         places.append(place)
         members.append(arrays)
     found = []
     for places, members in groups.values():
-        columns = dict(zip(ports, zip(*members, strict=True), strict=True))
-        stacked = {port.name: np.stack(column) for port, column in columns.items() if port.batch_axis is not None}
-        whole = {port.name: column[0] for port, column in columns.items() if port.batch_axis is None}
+        columns = dict(zip(specs, zip(*members, strict=True), strict=True))
+        stacked = {spec.name: np.stack(column) for spec, column in columns.items() if spec.batch_axis is not None}
+        whole = {spec.name: column[0] for spec, column in columns.items() if spec.batch_axis is None}
         found.append(Group(places, stacked, whole))
     return found, bad
 
 
-def _alike(array: Array, port: Port) -> object:
+def _alike(array: Array, spec: TensorSpec) -> object:
     """Arrays for which this is equal may go together."""
-    if port.batch_axis is not None:
+    if spec.batch_axis is not None:
         return array.shape
     return array.shape, tuple(array.reshape(-1)) if array.dtype.kind == "O" else array.tobytes()
 
 
-def _array(value: object, port: Port, contract: Contract) -> Array:
+def _array(value: object, spec: TensorSpec, signature: Signature) -> Array:
     """One query's part of an input. Raises RowError."""
-    if port.meaning == "picture" and isinstance(value, str):
+    if spec.meaning == "picture" and isinstance(value, str):
         with suppress(RowError):  # any other text gets the error of a text
             if kind_of_bytes((content := raw_inputs.from_base64(value))[:HEAD_BYTES]) == "image":
-                value = Picture(content)
-    if not isinstance(value, Picture):
-        return values.row(value, port)
-    if contract.picture is None:
-        refused = contract.sources.get("picture", "") if port.meaning == "picture" else ""
-        raise RowError(f"is a picture, and {refused}" if refused else f"is a picture, the model's input is {port}")
-    return picture(value.content, port, contract.picture)
+                value = EncodedImage(content)
+    if not isinstance(value, EncodedImage):
+        return values.row(value, spec)
+    if signature.image is None:
+        refused = signature.sources.get("picture", "") if spec.meaning == "picture" else ""
+        raise RowError(f"is a picture, and {refused}" if refused else f"is a picture, the model's input is {spec}")
+    return preprocess(value.content, spec, signature.image)
 
 
-def _split(value: object, ports: Sequence[Port]) -> list[object]:
+def _split(value: object, specs: Sequence[TensorSpec]) -> list[object]:
     """A query's value, with one part for each input. Raises RowError."""
     if isinstance(value, Bad):
         raise RowError(value.error)
-    names = [port.name for port in ports]
+    names = [spec.name for spec in specs]
     if isinstance(value, Mapping):
         if all(name in value for name in names):
             return [value[name] for name in names]
@@ -245,6 +247,6 @@ def _split(value: object, ports: Sequence[Port]) -> list[object]:
     if len(names) == 1:
         return [value]
     if isinstance(value, list | np.ndarray) and len(value) and not isinstance(value[0], list | np.ndarray):  # a row
-        return _split(_cells(value, ports), ports)
-    what = "is a picture" if isinstance(value, Picture) else "has one value"
+        return _split(_cells(value, specs), specs)
+    what = "is a picture" if isinstance(value, EncodedImage) else "has one value"
     raise RowError(f"{what}, the model's inputs are {', '.join(names)}: use an object with these names")

@@ -15,26 +15,26 @@ import msgspec
 import numpy as np
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Array, Bad, Chunk, Picture, Table
+from idunno.inputs.common.rows import Array, Bad, Chunk, EncodedImage, Table
 from idunno.inputs.common.values import RowError
 from idunno.inputs.common.wanted_columns import Wanted, find, wanted
 from idunno.inputs.images.decoding import decode
 from idunno.models.columns import listed
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 
 PIXELS_KEPT: Final = 32_000_000
 """Of the decoded pictures of a chunk: 128 MB. Those after them stay files until the model wants
 them."""
 
 
-def read(chunk: Chunk, contract: Contract) -> tuple[list[int], Array, dict[int, Bad]]:
+def read(chunk: Chunk, signature: Signature) -> tuple[list[int], Array, dict[int, Bad]]:
     """The places of the queries that can be used, these queries, and the others by their places."""
     readers: dict[str, Callable[[object], object]] = {
-        "columns": partial(_record, wanted(contract)),
+        "columns": partial(_record, wanted(signature)),
         "file": _file,
-        "picture": _Pictures().read,
+        "picture": _Images().read,
     }
-    reader = readers.get(contract.inputs[0].meaning, _value)
+    reader = readers.get(signature.inputs[0].meaning, _value)
     good: dict[int, object] = {}
     bad: dict[int, Bad] = {}
     for place, row in enumerate(chunk.rows.rows if isinstance(chunk.rows, Table) else chunk.rows):
@@ -44,7 +44,7 @@ def read(chunk: Chunk, contract: Contract) -> tuple[list[int], Array, dict[int, 
             good[place] = reader(row.tolist() if isinstance(row, np.ndarray | np.generic) else row)
         except RowError as error:
             bad[place] = Bad(str(error))
-    rows = _with_all_columns(list(good.values())) if contract.inputs[0].meaning == "columns" else good.values()
+    rows = _with_all_columns(list(good.values())) if signature.inputs[0].meaning == "columns" else good.values()
     return list(good), np.fromiter(rows, object, len(good)), bad
 
 
@@ -59,7 +59,7 @@ def _with_all_columns(rows: list[object]) -> list[object]:
 
 
 def _value(row: object) -> object:
-    if isinstance(row, Picture):
+    if isinstance(row, EncodedImage):
         raise RowError("is a file or a picture, and the model takes JSON values or the rows of a table")
     return row
 
@@ -88,7 +88,7 @@ def _places(names: tuple[str, ...], want: Wanted) -> tuple[int, ...]:
 
 
 def _file(row: object) -> bytes:
-    if isinstance(row, Picture):
+    if isinstance(row, EncodedImage):
         return row.content
     if isinstance(row, bytes):
         return row
@@ -108,14 +108,14 @@ def from_base64(text: str) -> bytes:
     return _file({"b64": text.rpartition("base64,")[2]})
 
 
-class _Pictures:
+class _Images:
     def __init__(self) -> None:
         self._pixels = 0
 
     def read(self, row: object) -> object:
         if isinstance(row, str):
             row = from_base64(row)
-        if not isinstance(row, Picture | bytes | dict):
+        if not isinstance(row, EncodedImage | bytes | dict):
             raise RowError("holds numbers, the model takes pictures: give the pictures' files")
         content = _file(row)
         image = decode(content, "RGB")

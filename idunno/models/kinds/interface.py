@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 
 Form: TypeAlias = Literal["array", "arrays", "frame", "texts", "pictures", "bytes", "values"]
 """What a batch is: a numpy array, a dict of them by input, a pandas DataFrame, or a list of texts,
@@ -52,11 +52,15 @@ class Setup:
     entry: Path
     api: str = ""
     threads: int = 1
-    contract: Contract | None = None
+    contract: Signature | None = None
     """What an earlier load has settled. A Predictor need not look at it, nor at `prove`."""
     prove: bool = True
     watchdog: Callable[[], AbstractContextManager[None]] = nullcontext
     """Around each call with synthetic inputs. It ends the process if the call takes too long."""
+
+    @property
+    def signature(self) -> Signature | None:
+        return self.contract
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +71,7 @@ class Predictor:
     """Takes a batch, and returns an answer for each query: an array, a list, a DataFrame, or a dict
     or tuple of these."""
     form: Form = "array"
-    inputs: Sequence[Port] = ()
+    inputs: Sequence[TensorSpec] = ()
     """(): model.toml says them, or any are taken. A frame has one for each column, or one whose
     `columns` name them."""
     labels: Sequence[str] = ()

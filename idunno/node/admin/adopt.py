@@ -22,7 +22,7 @@ from blake3 import blake3
 
 from idunno.base.times import iso_time
 from idunno.consensus.storage.log import Log
-from idunno.coordinator.api import EnrollAnswer
+from idunno.coordinator.api import EnrollResponse
 from idunno.node.admin import identity_switch
 from idunno.node.admin.init_and_join import Newcomer, enroll
 from idunno.node.admin.new_cluster import now_ms
@@ -119,7 +119,7 @@ def _config(directory: Path, listen: str | None, name: str | None, advertise: st
     )
 
 
-def _fill(place: Path, config: NodeConfig, newcomer: Newcomer, ca_pem: bytes, answer: EnrollAnswer) -> None:
+def _fill(place: Path, config: NodeConfig, newcomer: Newcomer, ca_pem: bytes, answer: EnrollResponse) -> None:
     files = {
         "ca.pem": ca_pem,
         "node.pem": answer.certificate_pem,

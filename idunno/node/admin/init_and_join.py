@@ -23,9 +23,9 @@ from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Unauthen
 from idunno.base.ids import NodeId, check_label
 from idunno.base.version import VERSION
 from idunno.consensus.storage.log import Log
-from idunno.coordinator.api import ENROLL, HELLO, Enroll, EnrollAnswer, Hello, MemberAddress
+from idunno.coordinator.api import ENROLL, HELLO, Enroll, EnrollResponse, Hello, MemberAddress
 from idunno.coordinator.state_machine.schema.commands import FORMAT, Entry, Genesis, encode_entry
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, NodeRecord, TokenRecord
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, NodeRecord, TokenRecord
 from idunno.coordinator.state_machine.voter_policy import voters_of
 from idunno.node.directory.config import NodeConfig, parse_address
 from idunno.node.directory.identity import (
@@ -93,7 +93,7 @@ def make_cluster(directories: list[Path], configs: list[NodeConfig]) -> dict[str
         created_by="init",
     )
     genesis = Genesis(
-        cluster=cluster, nodes=records, cluster_key=cluster_key, tokens=(token,), machine_version=MACHINE_VERSION
+        cluster=cluster, nodes=records, cluster_key=cluster_key, tokens=(token,), machine_version=STATE_MACHINE_VERSION
     )
     entry = Entry(format=FORMAT, stamp_ms=now_ms, actor="init", role="node", request="", command=genesis)
     payload = encode_entry(entry)
@@ -203,7 +203,7 @@ async def _join(address: str, token: str, directory: Path, config: NodeConfig) -
 
 async def enroll(
     address: str, token: str, directory: Path, config: NodeConfig, *, before: str = ""
-) -> tuple[Newcomer, bytes, EnrollAnswer]:
+) -> tuple[Newcomer, bytes, EnrollResponse]:
     """Enrol a new node. Returns the node, the cluster's CA, and the cluster's answer.
 
     `before` is the cluster that the directory belonged to. It must be another one (Conflict).
@@ -220,7 +220,7 @@ async def enroll(
 
 async def _enroll(
     address: str, token: str, directory: Path, config: NodeConfig, before: str
-) -> tuple[Newcomer, bytes, EnrollAnswer]:
+) -> tuple[Newcomer, bytes, EnrollResponse]:
     parsed = parse_token(token)
     host, port = parse_address(address)
     # The first answer is not trusted. It only brings the CA, which must have the fingerprint that

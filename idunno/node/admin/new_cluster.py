@@ -28,7 +28,7 @@ from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import MemberAddress, Succession
 from idunno.coordinator.refounding import Founding, found_anew
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
 from idunno.coordinator.state_machine.voter_policy import voters_of
 from idunno.node.admin import identity_switch
@@ -93,7 +93,7 @@ def now_ms() -> int:
 
 
 def conceive(
-    what: str, founders: Sequence[Founder], machine: Machine, authority: Authority | None, *, go_on: bool
+    what: str, founders: Sequence[Founder], machine: ClusterStateMachine, authority: Authority | None, *, go_on: bool
 ) -> New:
     """Make the identity of the new cluster. This changes `machine` into its first state."""
     chosen = authority if authority is not None else Authority(*make_ca())
@@ -127,7 +127,7 @@ def conceive(
 
 
 def prepare(
-    founders: Sequence[Founder], new: New, machine: Machine, term: int, step: identity_switch.Step
+    founders: Sequence[Founder], new: New, machine: ClusterStateMachine, term: int, step: identity_switch.Step
 ) -> list[identity_switch.Plan]:
     """Make `recovered.new/` in every directory."""
     plans = []
@@ -157,7 +157,7 @@ def prepare(
 
 
 def _filler(
-    new: New, record: NodeRecord, machine: Machine, term: int, config: NodeConfig | None
+    new: New, record: NodeRecord, machine: ClusterStateMachine, term: int, config: NodeConfig | None
 ) -> Callable[[Path], None]:
     def fill(place: Path) -> None:
         certificate, key_pem = new.keys[record.node]

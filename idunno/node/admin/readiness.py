@@ -17,8 +17,8 @@ import msgspec
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Unavailable
 from idunno.base.ids import NodeId
-from idunno.coordinator.api import MEMBERS, STATUS, UPGRADE, Member, Members, Status, StatusAnswer, Upgrade
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.api import MEMBERS, STATUS, UPGRADE, Member, Members, Status, StatusResponse, Upgrade
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.node.admin.background import last_words
 from idunno.node.directory.identity import load_identity
 from idunno.node.members.self_fencing import has_left
@@ -38,7 +38,7 @@ class Looked(msgspec.Struct, frozen=True):
     """What a node says about its cluster."""
 
     members: list[Member]
-    status: StatusAnswer
+    status: StatusResponse
 
 
 async def until_ready(
@@ -102,7 +102,7 @@ async def raise_version(node: Path) -> tuple[int, str]:
     if isinstance(looked, IdunnoError):
         return 0, str(looked)
     version = looked.status.machine_version
-    if version >= MACHINE_VERSION:
+    if version >= STATE_MACHINE_VERSION:
         return version, ""
     connection: Connection | None = None
     try:

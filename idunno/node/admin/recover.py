@@ -21,8 +21,8 @@ from idunno.base.errors import Conflict, IdunnoError, InvalidArgument
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.times import iso_time
 from idunno.consensus.core.quorum import majority
-from idunno.coordinator.api import HELLO, Hello, HelloAnswer, Succession
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.api import HELLO, Hello, HelloResponse, Succession
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord, VersionRecord
 from idunno.node.admin import identity_switch, new_cluster
 from idunno.node.admin.new_cluster import Founder
@@ -85,7 +85,7 @@ class Report(msgspec.Struct, frozen=True):
 class Survey:
     report: Report
     survivors: list[Survivor]
-    machine: Machine
+    machine: ClusterStateMachine
     smalls: dict[BlockId, bytes]
     term: int  # the highest that any survivor knows
 
@@ -173,7 +173,7 @@ async def examine(directories: Sequence[Path]) -> Survey:
 
 
 async def _report(
-    survivors: Sequence[Survivor], best: Survivor, machine: Machine, smalls: dict[BlockId, bytes]
+    survivors: Sequence[Survivor], best: Survivor, machine: ClusterStateMachine, smalls: dict[BlockId, bytes]
 ) -> Report:
     seen = {survivor.identity.node for survivor in survivors if survivor.use_log and not survivor.is_old}
     given = {survivor.identity.node for survivor in survivors}
@@ -252,7 +252,7 @@ def _dropped(found: Survivor, best: Survivor) -> int:
     return last - agreed if found is not best else 0
 
 
-def lost_versions(machine: Machine, held: set[BlockId], lost_smalls: set[BlockId]) -> Iterator[LostVersion]:
+def lost_versions(machine: ClusterStateMachine, held: set[BlockId], lost_smalls: set[BlockId]) -> Iterator[LostVersion]:
     def missing(record: VersionRecord) -> int:
         if record.small:
             return sum(block.block in lost_smalls for block in record.blocks)
@@ -275,7 +275,7 @@ async def check_gone(survey: Survey) -> None:
     slots = asyncio.Semaphore(CALLS_AT_ONCE)
     context = client_context(None, None, None)
 
-    async def ask(node: NodeRecord) -> HelloAnswer | None:
+    async def ask(node: NodeRecord) -> HelloResponse | None:
         host, port = parse_address(node.address)
         try:
             async with slots:

@@ -24,7 +24,7 @@ from idunno.base.version import VERSION
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.refounding import what_is_there
 from idunno.coordinator.state_machine import snapshot as snapshots
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.node.admin import identity_switch, new_cluster
 from idunno.node.admin.new_cluster import Authority, Founder
@@ -40,7 +40,7 @@ class Backup:
     """The content of a backup file that was read to its end."""
 
     head: b.Head
-    machine: Machine
+    machine: ClusterStateMachine
     authority: Authority | None
     smalls: set[BlockId] = field(default_factory=set)
 
@@ -68,7 +68,7 @@ def read_backup(path: Path, passphrase: str | None) -> Backup:
                 elif passphrase is not None and head is not None:
                     keys = b.open_keys(payload, passphrase, head, what)
                     authority = Authority(keys.ca_pem, keys.ca_key_pem, tuple(keys.users), tuple(keys.tokens))
-        machine = Machine.restored(reader)
+        machine = ClusterStateMachine.restored(reader)
         _check_names(machine)
     except (DecodeError, LookupError, ValueError) as error:
         if isinstance(error, IdunnoError) and not isinstance(error, DecodeError):
@@ -81,7 +81,7 @@ def read_backup(path: Path, passphrase: str | None) -> Backup:
     return Backup(head, machine, authority, smalls)
 
 
-def _check_names(machine: Machine) -> None:
+def _check_names(machine: ClusterStateMachine) -> None:
     """Check all names, because some of them become paths. Raises DecodeError.
 
     Normally the commands check them, but a backup did not come through commands.

@@ -22,7 +22,7 @@ from idunno.consensus.storage import snapshot_file as files
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.machine_snapshots import small_blocks
 from idunno.coordinator.state_machine import snapshot as snapshots
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import KeepSmall
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.node.admin.read_only_disk import LookingDisk
@@ -126,7 +126,7 @@ def is_block_path(path: Path) -> bool:
     return len(path.name) == 64 and path.name[:2] == path.parent.name and set(path.name) <= set("0123456789abcdef")
 
 
-async def replay(survivor: Survivor) -> tuple[Machine, dict[BlockId, bytes]]:
+async def replay(survivor: Survivor) -> tuple[ClusterStateMachine, dict[BlockId, bytes]]:
     """The machine at the end of this survivor's log, and the small contents in its entries.
 
     Raises Corrupt (nothing can be used here), Incompatible (another version wrote it).
@@ -150,7 +150,7 @@ async def replay(survivor: Survivor) -> tuple[Machine, dict[BlockId, bytes]]:
     return machine, smalls
 
 
-def _apply(machine: Machine, index: Index, payload: bytes, smalls: dict[BlockId, bytes]) -> None:
+def _apply(machine: ClusterStateMachine, index: Index, payload: bytes, smalls: dict[BlockId, bytes]) -> None:
     try:
         applied = machine.apply(index, payload)
     except DecodeError as error:
@@ -167,21 +167,21 @@ async def _place(disk: LookingDisk) -> tuple[Index, Term] | None:
     return reader.head.index, reader.head.term
 
 
-async def _from_snapshot(disk: LookingDisk) -> Machine:
+async def _from_snapshot(disk: LookingDisk) -> ClusterStateMachine:
     try:
         reader = await files.Reader.open(disk, files.PATH)
     except NotFound:
-        return Machine()
+        return ClusterStateMachine()
     try:
         content = snapshots.Reader()
         async for piece in reader.content():
             content.feed(piece)
-        return Machine.restored(content)
+        return ClusterStateMachine.restored(content)
     finally:
         await reader.close()
 
 
-async def newest(survivors: Iterable[Survivor]) -> tuple[Survivor, Machine, dict[BlockId, bytes]]:
+async def newest(survivors: Iterable[Survivor]) -> tuple[Survivor, ClusterStateMachine, dict[BlockId, bytes]]:
     """The survivor whose log goes furthest, its machine, and the small contents in its log.
 
     If that log turns out to be damaged, the next one is used. Raises Corrupt if none is left.
@@ -205,7 +205,7 @@ async def newest(survivors: Iterable[Survivor]) -> tuple[Survivor, Machine, dict
 # -- small contents --------------------------------------------------------------------------------
 
 
-def small_wanted(machine: Machine) -> dict[BlockId, None]:
+def small_wanted(machine: ClusterStateMachine) -> dict[BlockId, None]:
     """The small contents that the machine refers to."""
     wanted: dict[BlockId, None] = {}
 

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.gateway.control.messages import GRPC
-from idunno.gateway.protocols.registry import check_dialect
+from idunno.gateway.protocols.registry import check_protocol
 from idunno.node.system.disk import replace_file
 
 HTTP_ADDRESSES_MAX: Final = 64
@@ -174,7 +174,7 @@ def http_addresses(text: str) -> list[HttpAddress]:
     for one in listed:
         name, at, address = one.strip().rpartition("@")
         if at and name != GRPC:
-            check_dialect(name)
+            check_protocol(name)
         host, port = parse_address(address.removesuffix("+"))
         found.append(HttpAddress(host, port, address.endswith("+"), name))
     return found

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives import serialization
 from idunno.base.open_files import shortage
 from idunno.base.os_errors import reason
 from idunno.base.version import VERSION
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.features.doctor.core.findings import Facts
 from idunno.node.directory.config import NodeConfig
 
@@ -38,7 +38,7 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
     facts = Facts(
         node=config.name,
         software=VERSION,
-        machine_version=MACHINE_VERSION,
+        machine_version=STATE_MACHINE_VERSION,
         free_bytes=space.f_bavail * space.f_frsize,
         total_bytes=space.f_blocks * space.f_frsize,
         reserve_bytes=config.disk_reserve_bytes,

@@ -11,8 +11,8 @@ import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, Unavailable, from_code
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import Machine
-from idunno.gateway.control.messages import ApplicationAnswered, AskApplication
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.gateway.control.messages import ApplicationResult, RpcRequest
 from idunno.scheduler.api.applications import (
     APPLICATION_FIGURES,
     ApplicationFigures,
@@ -28,12 +28,12 @@ FIGURES_S: Final = 2.0
 _COUNTS: Final = ("answered", "failed", "seconds", "compared", "different", "deviating", "skipped")
 
 
-class ApplicationQuestions:
+class RpcApplications:
     """`tell` sends to the gateway, and returns False if none runs or it has no room."""
 
-    def __init__(self, machine: Machine, tell: Callable[[AskApplication, Sequence[bytes]], bool]) -> None:
+    def __init__(self, machine: ClusterStateMachine, tell: Callable[[RpcRequest, Sequence[bytes]], bool]) -> None:
         self._machine, self._tell, self._numbers = machine, tell, itertools.count()
-        self._waiting: dict[int, asyncio.Future[tuple[ApplicationAnswered, bytes]]] = {}
+        self._waiting: dict[int, asyncio.Future[tuple[ApplicationResult, bytes]]] = {}
 
     def takes(self, request: PredictFile) -> bool:
         """Whether the request is for an application, or a model with a trial."""
@@ -42,7 +42,7 @@ class ApplicationQuestions:
 
     async def predict(self, request: PredictFile, content: bytes, timeout_s: float) -> tuple[Prediction, bytes]:
         is_trial = self._machine.applications.find(request.model) is None
-        asked = AskApplication(next(self._numbers), request.model, is_trial, kind=request.kind, left_s=timeout_s)
+        asked = RpcRequest(next(self._numbers), request.model, is_trial, kind=request.kind, left_s=timeout_s)
         answer, data = await self._ask(asked, content)
         if answer.prediction is None:
             raise from_code(answer.code, answer.text)
@@ -51,10 +51,10 @@ class ApplicationQuestions:
     async def figures(self, call: Call[ByApplication]) -> ApplicationFigures:
         """Of this node."""
         name, trial = call.request.name, call.request.trial
-        answer, _ = await self._ask(AskApplication(next(self._numbers), name, trial, True, left_s=left_s(call)), b"")
+        answer, _ = await self._ask(RpcRequest(next(self._numbers), name, trial, True, left_s=left_s(call)), b"")
         return answer.figures or ApplicationFigures()
 
-    def answered(self, answer: ApplicationAnswered, data: bytes) -> None:
+    def answered(self, answer: ApplicationResult, data: bytes) -> None:
         waiting = self._waiting.get(answer.id)
         if waiting is not None and not waiting.done():
             waiting.set_result((answer, data))
@@ -62,9 +62,9 @@ class ApplicationQuestions:
     def lost(self) -> None:
         """The gateway has ended."""
         for number in self._waiting:
-            self.answered(ApplicationAnswered(number, code=Unavailable.code, text="the gateway has just ended"), b"")
+            self.answered(ApplicationResult(number, code=Unavailable.code, text="the gateway has just ended"), b"")
 
-    async def _ask(self, asked: AskApplication, content: bytes) -> tuple[ApplicationAnswered, bytes]:
+    async def _ask(self, asked: RpcRequest, content: bytes) -> tuple[ApplicationResult, bytes]:
         if not self._tell(asked, [content]):
             raise Unavailable("the gateway of this node is starting, or takes no more now: try again")
         self._waiting[asked.id] = asyncio.get_running_loop().create_future()
@@ -77,10 +77,10 @@ class ApplicationQuestions:
             del self._waiting[asked.id]
 
 
-class AllFigures:
+class AllStats:
     """Adds up what each present node has counted."""
 
-    def __init__(self, machine: Machine, here: ApplicationQuestions, peers: Peers, server: Registrar) -> None:
+    def __init__(self, machine: ClusterStateMachine, here: RpcApplications, peers: Peers, server: Registrar) -> None:
         self._machine, self._peers = machine, peers
         server.register(OWN_FIGURES, here.figures)
         server.register(APPLICATION_FIGURES, self._figures)

@@ -33,16 +33,16 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.coordinator.state_machine.state.registry import reason_of
 from idunno.gateway.control.messages import Predict, Predicted
 from idunno.gateway.inference.core.history import NodeRequest
-from idunno.gateway.inference.core.request import BYTES_MAX, DEADLINE_MAX_S, DEADLINE_S, WAITED, Route, deadline_s
-from idunno.ipc.inference import AskBody, decode_answer, decode_question, encode
+from idunno.gateway.inference.core.request import BYTES_MAX, DEADLINE_MAX_S, DEADLINE_S, WAITED, ModelRoute, deadline_s
+from idunno.ipc.inference import BodyRequest, decode_request, decode_response, encode
 from idunno.models.timeouts import TIMED_OUT
-from idunno.node.gateway.applications import ApplicationQuestions
+from idunno.node.gateway.applications import RpcApplications
 from idunno.node.gateway.request_records import RequestRecord
 from idunno.scheduler.api.calls import PREDICT, PredictFile, Prediction
 from idunno.scheduler.state.printed_lines import as_told_to
@@ -81,7 +81,7 @@ class Here(Protocol):
         """Whether a process of this node can answer."""
         ...
 
-    def route(self, model: str) -> Route | None: ...
+    def route(self, model: str) -> ModelRoute | None: ...
 
     async def ask(
         self, model: str, version: int, question: bytes, data: bytes, timeout_s: float
@@ -92,13 +92,13 @@ class Here(Protocol):
     def answer(self, answer: Predicted, data: bytes) -> None: ...
 
 
-class ModelQuestions:
+class RpcPredictions:
     """`wake` loads a model that this node holds, within so many seconds. It raises NotReady."""
 
     def __init__(
         self,
         me: NodeId,
-        machine: Machine,
+        machine: ClusterStateMachine,
         here: Here,
         peers: Peers,
         server: Registrar,
@@ -107,7 +107,7 @@ class ModelQuestions:
         rng: random.Random,
     ) -> None:
         self._wake = wake
-        self.applications: ApplicationQuestions | None = None
+        self.applications: RpcApplications | None = None
         self.ended: Callable[[NodeRequest], None] = _nowhere
         """Hears of each prediction that a person has asked of this node."""
         self._me, self._machine, self._here, self._peers, self._rng = me, machine, here, peers, rng
@@ -134,7 +134,7 @@ class ModelQuestions:
 
     async def _pass_on(self, asked: Predict, data: bytes) -> None:
         try:
-            question = decode_question(asked.question)
+            question = decode_request(asked.question)
             ends_s = asyncio.get_running_loop().time() + question.left_s
 
             def changed(record: ModelRecord) -> bool:
@@ -191,7 +191,7 @@ class ModelQuestions:
             return False
 
         for last_try in (False, True):
-            question = AskBody(0, request.kind, [len(content)], False, ends_s - asyncio.get_running_loop().time())
+            question = BodyRequest(0, request.kind, [len(content)], False, ends_s - asyncio.get_running_loop().time())
             asked = Predict(0, request.model, request.version, encode(question))
             answer, data = await self._anywhere(asked, content, ends_s, serves)
             if not answer.died or last_try or answer.text.startswith(TIMED_OUT):
@@ -204,7 +204,7 @@ class ModelQuestions:
             )
         if answer.code:
             raise from_code(answer.code, answer.text)
-        answered = decode_answer(answer.answer)
+        answered = decode_response(answer.answer)
         times.computed(answer.worker, answered.took_s)
         for refusal in answered.refused:
             raise from_code(refusal.code, refusal.text)
@@ -316,7 +316,7 @@ def _with_wait(answer: Predicted, took_s: float) -> Predicted:
     """The answer of a model that had to be loaded, with a note of that for each request."""
     if not answer.answer or took_s < TOLD_S:
         return answer
-    answered = decode_answer(answer.answer)
+    answered = decode_response(answer.answer)
     if took_s - answered.took_s < TOLD_S:
         return answer
     said = WAITED.format(took_s - answered.took_s)

@@ -12,7 +12,7 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s
 
@@ -21,13 +21,13 @@ log = logging.getLogger("idunno.gateway")
 HEAR_NEWS: Final = Method("routes.hear", Empty, Empty, Role.NODE, provisional=True)
 
 
-class RouteNews:
+class RouteUpdates:
     """`read` waits until this node's machine has all that was acknowledged. `tell_gateway` passes
     on what has changed there."""
 
     def __init__(
         self,
-        read: Callable[[float], Awaitable[Machine]],
+        read: Callable[[float], Awaitable[ClusterStateMachine]],
         tell_gateway: Callable[[], None],
         peers: Peers,
         server: Registrar,

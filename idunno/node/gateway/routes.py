@@ -14,13 +14,13 @@ import msgspec
 
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.coordinator.state_machine.state.registry import reason_of
-from idunno.gateway.inference.core.request import Route
-from idunno.models.signature import Contract, rules_of
-from idunno.worker.hosting.channels import Doors
-from idunno.worker.storage.signatures import Store, StoredContract
+from idunno.gateway.inference.core.request import ModelRoute
+from idunno.models.signature import Signature, rules_of
+from idunno.worker.hosting.channels import ProcessChannels
+from idunno.worker.storage.signatures import Store, StoredSignature
 
 log = logging.getLogger("idunno.gateway")
 
@@ -34,7 +34,7 @@ READS_MAX: Final = 4
 class _Version:
     def __init__(self, record: ModelRecord) -> None:
         self.record = record
-        self.contract: Contract | None = None
+        self.signature: Signature | None = None
         self.reading: asyncio.Task[None] | None = None
         self.was_tried = False
 
@@ -43,13 +43,18 @@ class GatewayRoutes:
     """`changed` hears of a model whose route is another one now."""
 
     def __init__(
-        self, name: str, machine: Machine, doors: Doors, store: Store | None, changed: Callable[[str], None]
+        self,
+        name: str,
+        machine: ClusterStateMachine,
+        channels: ProcessChannels,
+        store: Store | None,
+        changed: Callable[[str], None],
     ) -> None:
-        self._name, self._machine, self._doors, self._store, self._changed = name, machine, doors, store, changed
+        self._name, self._machine, self._channels, self._store, self._changed = name, machine, channels, store, changed
         self._versions: dict[str, dict[int, _Version]] = {}  # by model and number
         self._reads, self._tasks = asyncio.Semaphore(READS_MAX), Tasks()
 
-    def of(self, model: str) -> Route | None:
+    def of(self, model: str) -> ModelRoute | None:
         """None: the model is gone."""
         registry, before = self._machine.registry, self._versions.pop(model, {})
         serving = registry.find(model)
@@ -75,39 +80,39 @@ class GatewayRoutes:
     async def stop(self) -> None:
         await self._tasks.end()
 
-    def _route(self, version: _Version) -> Route:
+    def _route(self, version: _Version) -> ModelRoute:
         record = version.record
-        for door in self._doors:
-            if (door.model, door.version) == (record.model, record.version):
-                version.contract = door.contract
+        for channel in self._channels:
+            if (channel.model, channel.version) == (record.model, record.version):
+                version.signature = channel.signature
         ready = [self._machine.roster.name(worker.node) for worker in record.workers if worker.state == "ready"]
-        if version.contract is None and version.reading is None and ready and self._store is not None:
+        if version.signature is None and version.reading is None and ready and self._store is not None:
             version.reading = self._tasks.begin(self._read(self._store, version), "contract for the gateway")
-        contract = version.contract
-        return Route(
+        signature = version.signature
+        return ModelRoute(
             model=record.model,
             version=record.version,
             state=record.state,
             reason=reason_of(record),
             is_unloaded=bool(record.unloaded_by),
             # The gateway needs no labels, and there may be 20,000.
-            contract=None if contract is None else msgspec.structs.replace(contract, labels=()),
-            digest="" if contract is None else rules_of(contract),
-            contract_comes=contract is None and version.reading is not None and not version.was_tried,
+            signature=None if signature is None else msgspec.structs.replace(signature, labels=()),
+            digest="" if signature is None else rules_of(signature),
+            signature_comes=signature is None and version.reading is not None and not version.was_tried,
             holders=tuple(name for name in ready if name != self._name),
         )
 
     async def _read(self, store: Store, version: _Version) -> None:
         record = version.record
-        while version.contract is None:
+        while version.signature is None:
             try:
                 async with asyncio.timeout(READ_S), self._reads:
-                    found = await StoredContract(store, record.model, record.version, record.files).read(READ_S)
-                version.contract = version.contract or found
+                    found = await StoredSignature(store, record.model, record.version, record.files).read(READ_S)
+                version.signature = version.signature or found
             except (IdunnoError, TimeoutError) as error:
                 log.debug("contract not read", extra={"model": record.model, "error": str(error)})
-            if version.contract is not None or not version.was_tried:
+            if version.signature is not None or not version.was_tried:
                 version.was_tried = True
                 self._changed(record.model)
-            if version.contract is None:
+            if version.signature is None:
                 await asyncio.sleep(READ_AGAIN_S)

@@ -12,26 +12,26 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged, RosterChanged
 from idunno.gateway.control.messages import GRPC, Address, Listen
 from idunno.gateway.http.tls import http_context
 from idunno.ipc.spawn import Spawn
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
 from idunno.node.gateway.addresses import HttpAddresses
-from idunno.node.gateway.applications import AllFigures
+from idunno.node.gateway.applications import AllStats
 from idunno.node.gateway.invitations import GatewayInvitations
-from idunno.node.gateway.predictions import ModelQuestions
+from idunno.node.gateway.predictions import RpcPredictions
 from idunno.node.gateway.probes import why_silent
-from idunno.node.gateway.route_updates import RouteNews
+from idunno.node.gateway.route_updates import RouteUpdates
 from idunno.node.gateway.sockets import addresses, is_open, listen
-from idunno.node.gateway.supervisor import GatewayProcess
-from idunno.node.gateway.user_calls import PeopleCalls
+from idunno.node.gateway.supervisor import GatewaySupervisor
+from idunno.node.gateway.user_calls import UserCalls
 from idunno.scheduler.core.common.messages import Demand
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Peers
 from idunno.wire.server import Server
-from idunno.worker.hosting.channels import Doors
+from idunno.worker.hosting.channels import ProcessChannels
 
 GRACE_S: Final = 1.0
 """For the requests that are under way when the node stops. Most take milliseconds."""
@@ -44,13 +44,13 @@ class Serving:
         self,
         me: NodeId,
         config: NodeConfig,
-        machine: Machine,
+        machine: ClusterStateMachine,
         applier: Applier,
         peers: Peers,
         server: Server,
         *,
-        read: Callable[[float], Awaitable[Machine]],
-        doors: Doors,
+        read: Callable[[float], Awaitable[ClusterStateMachine]],
+        channels: ProcessChannels,
         spawn: Spawn,
         wake: Callable[[str, int, float], Awaitable[None]],
         rng: random.Random,
@@ -63,24 +63,24 @@ class Serving:
         """Where browsers reach this node, as http://HOST:PORT or https://HOST:PORT."""
         self._bound: dict[str, tuple[str, int, Address]] = {}  # by HOST:PORT
         self.http = HttpAddresses(me, lambda: self._addresses, peers, server)
-        self._gateway = GatewayProcess(
+        self._gateway = GatewaySupervisor(
             config.name,
             machine,
-            doors,
+            channels,
             spawn,
             asked=lambda asked, data: self._questions.pass_on(asked, data),
-            people=PeopleCalls(peers.to(me), lambda: machine.roster, server.serve_socket),
+            people=UserCalls(peers.to(me), lambda: machine.roster, server.serve_socket),
             meet=lambda node: invitations.of(node),
             heard=heard,
             store=store,
         )
         self.looks = self._gateway.looks
         invitations = GatewayInvitations(lambda: machine.roster, self.looks.invitation, peers, server)
-        self._questions = ModelQuestions(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
+        self._questions = RpcPredictions(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
         self._questions.ended = self.looks.count
         self._questions.applications = self._gateway.applications
-        AllFigures(machine, self._gateway.applications, peers, server)
-        RouteNews(read, self._gateway.tell_now, peers, server)
+        AllStats(machine, self._gateway.applications, peers, server)
+        RouteUpdates(read, self._gateway.tell_now, peers, server)
         applier.subscribe(self._gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
 
     def start(self) -> None:

@@ -15,7 +15,7 @@ LOOK_S: Final = 2.0
 """A gateway that is silent for so long has ended or hangs."""
 
 
-class GatewayLooks:
+class GatewayStats:
     """`tell` sends to the gateway, and returns False if none runs or it has no room. Then, and if
     it does not answer, there is nothing to see."""
 

@@ -26,17 +26,16 @@ from idunno.base.ids import Index
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine.alias_owners import clashes
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, Effect, ModelChanged, RosterChanged
 from idunno.gateway.control.messages import (
-    ApplicationAnswered,
-    AskApplication,
+    ApplicationResult,
     Call,
+    ChannelCloses,
+    ChannelFree,
+    ChannelOpened,
     Connect,
     Demands,
-    DoorCloses,
-    DoorFree,
-    DoorOpened,
     Drain,
     FromNode,
     Invitation,
@@ -46,22 +45,23 @@ from idunno.gateway.control.messages import (
     Predict,
     Predicted,
     Routes,
+    RpcRequest,
     Said,
     Seen,
     encode,
     from_gateway,
 )
-from idunno.gateway.control.outbox import Answers
-from idunno.gateway.inference.core.request import Route
+from idunno.gateway.control.outbox import Outbox
+from idunno.gateway.inference.core.request import ModelRoute
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, close_all, pair
 from idunno.ipc.spawn import Spawn
-from idunno.node.gateway.applications import ApplicationQuestions
+from idunno.node.gateway.applications import RpcApplications
 from idunno.node.gateway.routes import GatewayRoutes
-from idunno.node.gateway.stats import GatewayLooks
-from idunno.node.gateway.user_calls import PeopleCalls
+from idunno.node.gateway.stats import GatewayStats
+from idunno.node.gateway.user_calls import UserCalls
 from idunno.scheduler.core.common.application_records import application_of
 from idunno.scheduler.core.common.messages import Demand
-from idunno.worker.hosting.channels import Door, Doors
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.storage.signatures import Store
 
 log = logging.getLogger("idunno.gateway")
@@ -79,7 +79,7 @@ AT_ONCE: Final = 16
 """Messages read in one turn of the loop."""
 
 
-class GatewayProcess:
+class GatewaySupervisor:
     """The gateway of this node. Implements doors.Listener.
 
     `asked` gets the questions that are for other nodes. `meet` gets the invitation of another
@@ -89,31 +89,31 @@ class GatewayProcess:
     def __init__(
         self,
         name: str,
-        machine: Machine,
-        doors: Doors,
+        machine: ClusterStateMachine,
+        channels: ProcessChannels,
         spawn: Spawn,
         asked: Callable[[Predict, bytes], None],
-        people: PeopleCalls | None = None,
+        people: UserCalls | None = None,
         *,
         meet: Callable[[str], Awaitable[Invitation]] | None = None,
         heard: Callable[[list[Demand]], None] | None = None,
         store: Store | None = None,
     ) -> None:
-        self._name, self._machine, self._doors, self._spawn = name, machine, doors, spawn
+        self._name, self._machine, self._channels, self._spawn = name, machine, channels, spawn
         self._sockets: Sequence[socket.socket] = ()
         self._listen = Listen(name, [])
         self._asked, self._people, self._meet, self._heard = asked, people, meet, heard
-        self._models = GatewayRoutes(name, machine, doors, store, self._route_changed)
+        self._models = GatewayRoutes(name, machine, channels, store, self._route_changed)
         self._keys_due = people is not None  # the gateway does not know the present ones
         self._packets: Packets | None = None
-        self._answers: Answers[FromNode] = Answers(self._tell)
-        self.looks = GatewayLooks(self._tell)
-        self.applications = ApplicationQuestions(machine, self._ask_application)
+        self._answers: Outbox[FromNode] = Outbox(self._tell)
+        self.looks = GatewayStats(self._tell)
+        self.applications = RpcApplications(machine, self._ask_application)
         self._tasks = Tasks()
         self._untold: dict[str, None] = {}  # models
         self._untold_applications: dict[str, None] = {}
         self._routes_due = False  # even if there are no models
-        self._unopened: dict[int, Door] = {}
+        self._unopened: dict[int, ProcessChannel] = {}
         self._telling: asyncio.TimerHandle | None = None
         self._closing: dict[int, asyncio.Event] = {}
         # The answers to questions to the gateway, by their numbers.
@@ -129,7 +129,7 @@ class GatewayProcess:
         """`sockets`: where people may ask. They are closed by `stop`. `listen`: what the gateway is
         told of them."""
         self._sockets, self._listen = sockets, listen or self._listen
-        self._doors.listener = self
+        self._channels.listener = self
         if self._machine.registry.models() or self._machine.applications.each():
             self._wanted.set()
         self._tasks.begin(self._keep_running(), "gateway")
@@ -154,7 +154,7 @@ class GatewayProcess:
             await self._tasks.ended()
 
     async def stop(self) -> None:
-        self._doors.listener = None
+        self._channels.listener = None
         await self._tasks.end()
         await self._models.stop()
         self._close_sockets()
@@ -173,9 +173,11 @@ class GatewayProcess:
 
     def has(self, model: str, version: int) -> bool:
         """Whether a process of this node can answer."""
-        return self._packets is not None and any((door.model, door.version) == (model, version) for door in self._doors)
+        return self._packets is not None and any(
+            (channel.model, channel.version) == (model, version) for channel in self._channels
+        )
 
-    def route(self, model: str) -> Route | None:
+    def route(self, model: str) -> ModelRoute | None:
         return self._models.of(model)
 
     async def ask(
@@ -207,7 +209,7 @@ class GatewayProcess:
         if self._packets is not None:
             self._answers.put(answer, [data])
 
-    def _ask_application(self, asked: AskApplication, data: Sequence[Bytes]) -> bool:
+    def _ask_application(self, asked: RpcRequest, data: Sequence[Bytes]) -> bool:
         self.tell_now()  # the gateway must know the application
         return self._tell(asked, data)
 
@@ -219,25 +221,25 @@ class GatewayProcess:
 
     # -- what the doors tell -----------------------------------------------------------------------
 
-    def door_opened(self, door: Door) -> None:
+    def channel_opened(self, channel: ProcessChannel) -> None:
         self._wanted.set()
-        self._unopened[door.number] = door
-        self._route_changed(door.model)
+        self._unopened[channel.number] = channel
+        self._route_changed(channel.model)
 
-    async def door_closes(self, door: Door) -> None:
-        self._unopened.pop(door.number, None)
-        free = self._closing[door.number] = asyncio.Event()
+    async def channel_closes(self, channel: ProcessChannel) -> None:
+        self._unopened.pop(channel.number, None)
+        free = self._closing[channel.number] = asyncio.Event()
         try:
-            if self._tell(DoorCloses(door.number)):
+            if self._tell(ChannelCloses(channel.number)):
                 async with asyncio.timeout(CLOSES_S):
                     await free.wait()
         except TimeoutError:
-            log.info("model ends with a request under way", extra={"model": door.model})
+            log.info("model ends with a request under way", extra={"model": channel.model})
         finally:
-            del self._closing[door.number]
+            del self._closing[channel.number]
 
-    def door_closed(self, door: Door) -> None:
-        self._unopened.pop(door.number, None)
+    def channel_closed(self, channel: ProcessChannel) -> None:
+        self._unopened.pop(channel.number, None)
 
     # -- the process -------------------------------------------------------------------------------
 
@@ -275,7 +277,7 @@ class GatewayProcess:
             self._keys_due = self._people is not None
             if not self._tell(self._listen, (), [listener.fileno() for listener in self._sockets]):
                 return "its sockets could not be handed over"
-            self._unopened = {door.number: door for door in self._doors}
+            self._unopened = {channel.number: channel for channel in self._channels}
             self._untold = dict.fromkeys(record.model for record in self._machine.registry.models())
             self._untold_applications = dict.fromkeys(record.name for record in self._machine.applications.each())
             self._routes_due = True
@@ -326,9 +328,9 @@ class GatewayProcess:
         # Keys go first: with its first routes the gateway begins to call keys unknown.
         if not self._keys_due and (self._untold or self._routes_due) and self._tell(self._routes()):
             self._untold, self._untold_applications, self._routes_due = {}, {}, False
-        for number, door in list(self._unopened.items()):
+        for number, channel in list(self._unopened.items()):
             if self._untold or not self._tell(
-                DoorOpened(number, door.model, door.version), (), [door.gateways.fileno()]
+                ChannelOpened(number, channel.model, channel.version), (), [channel.gateways.fileno()]
             ):
                 break
             del self._unopened[number]
@@ -366,7 +368,7 @@ class GatewayProcess:
 
     def _take(self, packet: Packet) -> None:
         match from_gateway(packet.head):
-            case DoorFree(number=number):
+            case ChannelFree(number=number):
                 if (free := self._closing.get(number)) is not None:
                     free.set()
             case Said() as said:
@@ -382,7 +384,7 @@ class GatewayProcess:
             case Connect(person=person) if self._people is not None and packet.descriptors:
                 connection = socket.socket(fileno=os.dup(packet.descriptors[0]))
                 self._tasks.begin(self._people.serve(connection, person), "connection of a person")
-            case ApplicationAnswered() as answered:
+            case ApplicationResult() as answered:
                 self.applications.answered(answered, bytes(packet.data))
             case Predict() as asked:
                 self._asked(asked, bytes(packet.data))
@@ -398,7 +400,7 @@ class GatewayProcess:
         if invitation.port:
             self._tell(Met(node, invitation))
 
-    async def _carry_out(self, people: PeopleCalls, call: Call) -> None:
+    async def _carry_out(self, people: UserCalls, call: Call) -> None:
         called = await people.carry_out(call)
         self.tell_now()  # the next request may rely on what has changed
         if self._packets is not None:

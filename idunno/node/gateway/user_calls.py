@@ -28,7 +28,7 @@ Serve = Callable[[socket.socket, Callable[[], Peer]], Awaitable[None]]
 """wire.server.Server.serve_socket"""
 
 
-class PeopleCalls:
+class UserCalls:
     """`here`: calls this node's own handlers."""
 
     def __init__(self, here: Caller, roster: Callable[[], Roster], serve: Serve) -> None:

@@ -33,7 +33,7 @@ OLD_KEYS_MAX: Final = 8
 each of them."""
 
 
-class Keys:
+class ClusterKeys:
     def __init__(self, held: Secrets, sealer: Sealer, opener: Opener, disk: Disk, registrar: Registrar) -> None:
         self.ca_key_pem = held.ca_key_pem
         self._ca_pem, self._key = held.ca_pem, held.cluster_key

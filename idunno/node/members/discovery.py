@@ -22,7 +22,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.api import MEMBERS, MemberAddress, Members
 from idunno.coordinator.messages import KNOWN_MEMBERS
 from idunno.node.directory.config import parse_address
-from idunno.node.members.known_members import Known
+from idunno.node.members.known_members import MemberDirectory
 from idunno.wire.calls import Empty, Peers
 from idunno.wire.rpc import connect_tcp
 
@@ -36,7 +36,7 @@ AGAIN_S: Final = 1.0
 
 
 async def ask_until_answered(
-    seed: str, client_tls: SSLContext | None, known: Known, learned: Callable[[], None]
+    seed: str, client_tls: SSLContext | None, known: MemberDirectory, learned: Callable[[], None]
 ) -> None:
     """Repeat `ask_seed` until the seed is no longer needed, or answers; then call `learned`."""
     while not known.is_caught_up:
@@ -49,7 +49,7 @@ async def ask_until_answered(
 async def meet_newcomers(
     me: NodeId,
     peers: Peers,
-    known: Known,
+    known: MemberDirectory,
     *,
     has_leader: Callable[[], bool],
     follows: Callable[[], Awaitable[bool]],
@@ -86,7 +86,7 @@ async def meet_newcomers(
                 learned()
 
 
-async def ask_seed(seed: str, client_tls: SSLContext | None, known: Known) -> bool:
+async def ask_seed(seed: str, client_tls: SSLContext | None, known: MemberDirectory) -> bool:
     """Learn the addresses of the members from the seed.
 
     Returns False when the seed does not answer. The log says so, and the node starts all the same.

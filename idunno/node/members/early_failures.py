@@ -33,7 +33,7 @@ class _Word(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Vacant:
+class EarlyFailureDetector:
     """Adds early failures to the members that the detector's `view` returns."""
 
     def __init__(self, view: Callable[[], list[MemberView]], now_s: Callable[[], float]) -> None:

@@ -29,7 +29,7 @@ from idunno.wire.peers import Endpoint
 log = logging.getLogger("idunno.node")
 
 
-class Known:
+class MemberDirectory:
     def __init__(self, roster: Callable[[], Roster], remembered: KnownPeers, disk: Disk) -> None:
         self._roster, self._disk = roster, disk
         self._remembered = {member.node: member for member in remembered.members}

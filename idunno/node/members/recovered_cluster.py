@@ -71,7 +71,7 @@ def encode_succession(past: tuple[Succession, ...]) -> bytes:
     return msgspec.json.format(msgspec.json.encode(past[-SUCCESSIONS_MAX:]))
 
 
-class Lineage:
+class RecoveredCluster:
     """`tls` shows no certificate of ours, because the asked node may not know it. None: nobody is
     asked."""
 

@@ -54,7 +54,7 @@ def farewell(name: str, cluster: str, directory: str | Path) -> str:
     )
 
 
-class Outcast:
+class SelfFencing:
     """`leader` is the one that this node knows, and `refuse` ends its part in the consensus. `fail`
     ends the process with an error; `end` ends it without one, and says whether another one must
     replace it."""

@@ -34,7 +34,7 @@ class _Seen(msgspec.Struct):
     wanted: Index  # the entry that it has to sync before it counts as back; 0 when it has done so
 
 
-class Standstill:
+class StalledFollowers:
     """Marks stalled members as failed. Call `view` twice a second."""
 
     def __init__(

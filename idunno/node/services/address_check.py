@@ -17,7 +17,7 @@ from typing import Final, cast
 
 from idunno.base.errors import InvalidArgument, Unauthenticated, Unavailable
 from idunno.base.os_errors import reason
-from idunno.coordinator.messages import CHECK_ADDRESS, CheckAddress, CheckAddressAnswer
+from idunno.coordinator.messages import CHECK_ADDRESS, CheckAddress, CheckAddressResponse
 from idunno.coordinator.state_machine.schema.records import TokenRecord
 from idunno.node.directory.config import parse_address
 from idunno.wire.calls import Call, Caller, Registrar, Role
@@ -139,7 +139,7 @@ async def check_reachable(cluster: Caller, *, token: str, listen: str, address: 
             )
 
 
-class Reach:
+class AddressCheck:
     """The handler on every node. `check_token` returns the token's record, or raises if the token
     is not valid."""
 
@@ -147,7 +147,7 @@ class Reach:
         self._check_token = check_token
         registrar.register(CHECK_ADDRESS, self._check)
 
-    async def _check(self, call: Call[CheckAddress]) -> CheckAddressAnswer:
+    async def _check(self, call: Call[CheckAddress]) -> CheckAddressResponse:
         request = call.request
         token = await self._check_token(request.token, call.remaining_s())
         if token.role != Role.NODE.value:
@@ -158,7 +158,7 @@ class Reach:
         tcp, udp = await asyncio.gather(
             _why_not(_try_tcp(host, port, request.nonce)), _why_not(_try_udp(host, port, request.nonce))
         )
-        return CheckAddressAnswer(tcp, udp)
+        return CheckAddressResponse(tcp, udp)
 
 
 async def _why_not(attempt: Awaitable[bool]) -> str:

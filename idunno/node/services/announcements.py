@@ -15,7 +15,7 @@ from idunno.base.errors import WHEN_LOST
 from idunno.base.ids import NodeId
 from idunno.consensus.driver import RaftDriver
 from idunno.membership.detector import Membership
-from idunno.node.members.known_members import Known
+from idunno.node.members.known_members import MemberDirectory
 
 LOOK_S: Final = 0.5
 LASTS_S: Final = 3.0
@@ -53,7 +53,7 @@ def stopped(name: str) -> str:
     return f"node {name} has stopped; its data and its membership are kept"
 
 
-def waits_for(me: NodeId, driver: RaftDriver, known: Known, membership: Membership) -> str:
+def waits_for(me: NodeId, driver: RaftDriver, known: MemberDirectory, membership: Membership) -> str:
     """The reason why this node cannot serve clients yet; "" when it can."""
     if driver.problem:
         return f"it takes no part in the consensus: {driver.problem}"
@@ -69,7 +69,7 @@ def waits_for(me: NodeId, driver: RaftDriver, known: Known, membership: Membersh
     return f"{len(voters) // 2 + 1} of {len(voters)} voters are needed, and {shown} cannot be reached; {WHEN_LOST}"
 
 
-class News:
+class Announcements:
     """Decides which of a node's states are told."""
 
     def __init__(self) -> None:
@@ -91,7 +91,7 @@ async def announce(name: str, address: str, cluster: str, waits: Callable[[], st
     if say is silent:
         return
     say(f"node {name} is running at {address}, member of cluster {cluster[:8]}; Ctrl-C stops it")
-    news, loop = News(), asyncio.get_running_loop()
+    news, loop = Announcements(), asyncio.get_running_loop()
     while True:
         if text := news.heard(waits(), loop.time()):
             say(f"node {name} {text}")

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusAnswer
+from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
 
 OF_A_KIND_MAX: Final = 5
 NO_WORKER_S: Final = 30.0
@@ -31,7 +31,7 @@ class UnreadyModel(NamedTuple):
 
 
 def attention(
-    status: StatusAnswer,
+    status: StatusResponse,
     members: Sequence[Member],
     models: Sequence[UnreadyModel],
     *,
@@ -61,7 +61,7 @@ def attention(
     return sorted(found, key=lambda entry: entry.level != "now")
 
 
-def _of_the_cluster(status: StatusAnswer, members: Sequence[Member], clock_problem: str) -> Iterator[Attention]:
+def _of_the_cluster(status: StatusResponse, members: Sequence[Member], clock_problem: str) -> Iterator[Attention]:
     voters = len(status.voters)
     active = sum(member.state == "active" and member.name in status.voters for member in members)
     if status.scheduler is None and voters and active <= voters // 2:
@@ -80,7 +80,7 @@ def _of_the_cluster(status: StatusAnswer, members: Sequence[Member], clock_probl
         yield Attention("soon", "The cluster's time is wrong", _sentence(clock_problem), "idunno clock")
 
 
-def _failed(status: StatusAnswer, member: Member, since: float) -> Attention:
+def _failed(status: StatusResponse, member: Member, since: float) -> Attention:
     why = f"Start the node at {member.address} again."
     if status.scheduler is not None:  # without one, nothing is copied and nobody can be removed
         why = f"The others have taken over its work. {_start_or_remove(member)}"
@@ -109,7 +109,7 @@ def _unready(model: UnreadyModel) -> Attention:
     return Attention(level, title, why, command, model=name, since=model.since)
 
 
-def _ailments(status: StatusAnswer, members: Sequence[Member], shortage: str) -> Iterator[Attention]:
+def _ailments(status: StatusResponse, members: Sequence[Member], shortage: str) -> Iterator[Attention]:
     """What is wrong with machines that answer."""
     for node, problem in sorted(status.disk_problems.items()):
         yield Attention("now", f"{node} stores nothing more", _sentence(problem), "idunno repair", node=node)

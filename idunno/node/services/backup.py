@@ -22,7 +22,7 @@ from idunno.coordinator import backup_file as b
 from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.machine_snapshots import Fetch, holders, small_blocks
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.sdfs.small.store import SmallStore
 from idunno.wire.calls import Call, Lane, Peers, Registrar
 
@@ -99,7 +99,7 @@ class Backups:
             await call.send(keys[at : at + b.BYTES_MAX[b.MACHINE]], b.KEYS)
         return BackupTaken(head.cluster, head.index, files, missing)
 
-    def _keys(self, machine: Machine) -> bytes:
+    def _keys(self, machine: ClusterStateMachine) -> bytes:
         ca_key_pem = self._ca_key_pem()
         assert ca_key_pem is not None
         keys = b.Keys(self._ca_pem, ca_key_pem, machine.roster.users(), machine.roster.tokens())
@@ -129,7 +129,7 @@ class Backups:
                 await self._fetch_small(blocks, holders(self._coordinator.machine))
 
 
-def _pages(machine: Machine, mentioned: list[BlockId]) -> Iterator[bytes]:
+def _pages(machine: ClusterStateMachine, mentioned: list[BlockId]) -> Iterator[bytes]:
     def note(kind: str, record: Any) -> None:
         mentioned.extend(block.block for block in small_blocks(kind, record))
 

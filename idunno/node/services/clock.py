@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable
 
 from idunno.base.times import iso_time
-from idunno.coordinator.api import CLOCK, SET_CLOCK, ClockAnswer, NodeClock, SetClock
+from idunno.coordinator.api import CLOCK, SET_CLOCK, ClockResponse, NodeClock, SetClock
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.commands import SetTimeBack
 from idunno.membership.core.clocks import SKEW_TO_TELL_MS
@@ -32,15 +32,15 @@ class ClockCalls:
         registrar.register(CLOCK, self._tell)
         registrar.register(SET_CLOCK, self._set_back)
 
-    async def _tell(self, call: Call[Empty]) -> ClockAnswer:
-        async def here(timeout_s: float) -> ClockAnswer:
+    async def _tell(self, call: Call[Empty]) -> ClockResponse:
+        async def here(timeout_s: float) -> ClockResponse:
             await self._coordinator.read(timeout_s)
             return self._answer(set_back=False)
 
         return await self._coordinator.answer_at_leader(CLOCK, call, here)
 
-    async def _set_back(self, call: Call[SetClock]) -> ClockAnswer:
-        async def here(timeout_s: float) -> ClockAnswer:
+    async def _set_back(self, call: Call[SetClock]) -> ClockResponse:
+        async def here(timeout_s: float) -> ClockResponse:
             shown_ms = self._clocks.shown_ms()
             if shown_ms is None or self._clocks.ahead_ms() <= SKEW_TO_TELL_MS:  # or a first attempt has done it already
                 return self._answer(set_back=False)
@@ -52,7 +52,7 @@ class ClockCalls:
 
         return await self._coordinator.answer_at_leader(SET_CLOCK, call, here)
 
-    def _answer(self, *, set_back: bool) -> ClockAnswer:
+    def _answer(self, *, set_back: bool) -> ClockResponse:
         skew = self._membership.skew()
         own_ms, shown_ms = self._wall_ms(), self._clocks.shown_ms()
         problems = {member.node: member.problem for member in self._membership.view()}
@@ -65,7 +65,7 @@ class ClockCalls:
             why = self._clocks.problem() or "the others' clocks are not known yet: ask again in 10 s"
         else:
             why = self._clocks.problem() or "the cluster's time is what the nodes' clocks show: there is nothing to do"
-        return ClockAnswer(
+        return ClockResponse(
             iso_time(self._clocks.now_ms()),
             iso_time(shown_ms) if shown_ms is not None else "",
             max(0, self._clocks.ahead_ms()) / 1000,

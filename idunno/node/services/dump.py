@@ -26,8 +26,8 @@ from idunno.base.version import VERSION
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator import backup_file
 from idunno.coordinator.api import DUMP, Dump, Dumped, DumpPart
-from idunno.coordinator.state_machine.machine import Machine
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.membership.detector import Membership
 from idunno.scheduler.service import SchedulerService
@@ -56,14 +56,14 @@ _TOKEN: Final = re.compile(rb"idunno(-|_http_)[a-z2-7]{16,}", re.IGNORECASE)
 Parts = dict[str, bytes]
 
 
-class Dumping:
+class DumpService:
     """`others` are the ids and names of the other members. `sources` are the parts that this node
     can tell, by name."""
 
     def __init__(
         self,
         name: str,
-        machine: Machine,
+        machine: ClusterStateMachine,
         disk: Disk,
         peers: Peers,
         registrar: Registrar,
@@ -190,7 +190,7 @@ def software(node: NodeId, boot: int, now_ms: int) -> dict[str, Any]:
     """What runs here, and which run of it this is."""
     return {
         "idunno": VERSION,
-        "machine_version": MACHINE_VERSION,
+        "machine_version": STATE_MACHINE_VERSION,
         "python": interpreter.python_version(),
         "system": interpreter.platform(),
         "node": node,

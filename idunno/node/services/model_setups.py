@@ -8,7 +8,7 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.scheduler.api.setup import SETUP, AskSetup, Setup
 from idunno.wire.calls import Call, Peers, Registrar
 
@@ -20,7 +20,12 @@ class ModelSetups:
     """`progress`: what this node does for a version of a model."""
 
     def __init__(
-        self, name: str, machine: Machine, peers: Peers, server: Registrar, progress: Callable[[str, int], str]
+        self,
+        name: str,
+        machine: ClusterStateMachine,
+        peers: Peers,
+        server: Registrar,
+        progress: Callable[[str, int], str],
     ) -> None:
         self._name, self._machine, self._peers, self._progress = name, machine, peers, progress
         server.register(SETUP, self._setup)

@@ -18,14 +18,14 @@ from idunno.coordinator.api import (
     MemberEvent,
     MemberEvents,
     Members,
-    MembersAnswer,
+    MembersResponse,
     Status,
-    StatusAnswer,
+    StatusResponse,
 )
 from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.membership.detector import Membership
-from idunno.node.members.known_members import Known
+from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.attention import UnreadyModel
 from idunno.node.services.status_report import BLOCKS_TOLD_MAX, LeaderView, Seen, members, state_since_ms, status
 from idunno.scheduler.service import SchedulerService
@@ -40,17 +40,17 @@ LEADER_S: Final = 1.0
 leader is frozen."""
 
 
-class Seat:
+class StatusService:
     """`now_ms`: machine time. `shortage`, `clock_problem` and `loop_late` tell what is wrong with
     this machine. `http` adds the nodes' addresses for HTTP."""
 
     def __init__(
         self,
         name: str,
-        machine: Machine,
+        machine: ClusterStateMachine,
         driver: RaftDriver,
         membership: Membership,
-        known: Known,
+        known: MemberDirectory,
         peers: Peers,
         registrar: Registrar,
         *,
@@ -72,14 +72,14 @@ class Seat:
         registrar.register(STATUS, self._status)
         registrar.register(KNOWN_MEMBERS, self._known_members)
 
-    def own_status(self) -> StatusAnswer:
+    def own_status(self) -> StatusResponse:
         """The status from what this node knows without asking others."""
         return status(self._seen(self._leader_view(errors=True) if self._driver.is_leader else None))
 
-    def own_members(self) -> MembersAnswer:
+    def own_members(self) -> MembersResponse:
         view = {member.node: member for member in self._membership.view()}
         roster, driver = self._machine.roster.nodes(), self._driver
-        return MembersAnswer(members(roster, view, driver.me, driver.leader, self._now_ms()))
+        return MembersResponse(members(roster, view, driver.me, driver.leader, self._now_ms()))
 
     def job_rates(self) -> dict[str, float]:
         """Those of the status also count requests, where this node is the scheduler."""
@@ -90,14 +90,14 @@ class Seat:
         view = {member.node: member for member in self._membership.view()}
         return {one.name: state_since_ms(one, view.get(one.node)) / 1000 for one in self._machine.roster.nodes()}
 
-    async def _members(self, call: Call[Members]) -> MembersAnswer:
+    async def _members(self, call: Call[Members]) -> MembersResponse:
         answer = self.own_members()
         if not answer.members:  # not even this node: a user would believe an empty table
             raise Unavailable(
                 f"node {self._name} has not heard from the cluster since its start, "
                 "so it does not know the members; ask another node, or see `idunno status`"
             )
-        return answer if self._http is None else MembersAnswer(await self._http(answer.members))
+        return answer if self._http is None else MembersResponse(await self._http(answer.members))
 
     async def _known_members(self, call: Call[Empty]) -> KnownMembers:
         return KnownMembers(self._known.members())
@@ -113,7 +113,7 @@ class Seat:
             ]
         )
 
-    async def _status(self, call: Call[Status]) -> StatusAnswer:
+    async def _status(self, call: Call[Status]) -> StatusResponse:
         leader_view = None
         if self._driver.is_leader:
             leader_view = self._leader_view(errors=call.actor.may(Role.ADMIN))
@@ -193,7 +193,7 @@ class Seat:
         )
 
 
-def unready_models(machine: Machine) -> Iterator[UnreadyModel]:
+def unready_models(machine: ClusterStateMachine) -> Iterator[UnreadyModel]:
     for serving in machine.registry.models():
         trial = machine.registry.trial(serving.model)
         tried = machine.registry.version(serving.model, trial.version) if trial is not None else None

@@ -15,7 +15,7 @@ import msgspec
 from idunno.base.errors import WHEN_LOST
 from idunno.base.ids import NodeId
 from idunno.base.version import VERSION
-from idunno.coordinator.api import Member, StatusAnswer
+from idunno.coordinator.api import Member, StatusResponse
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord
 from idunno.coordinator.views import paused
 from idunno.membership.core.messages import MemberView
@@ -104,7 +104,7 @@ def _natural(name: str) -> tuple[str, int, str]:
     return head, int(digits) if digits else -1, name
 
 
-def status(seen: Seen) -> StatusAnswer:
+def status(seen: Seen) -> StatusResponse:
     rows = members(seen.roster, seen.view, seen.me, seen.leader, seen.now_ms)
     name: Callable[[NodeId], str] = {record.node: record.name for record in seen.roster}.__getitem__
     known = {record.node for record in seen.roster}
@@ -118,7 +118,7 @@ def status(seen: Seen) -> StatusAnswer:
     if extra is not None:
         tasks["waiting"] = extra.waiting
         tasks["ready"] = max(0, tasks.get("ready", 0) - extra.waiting)
-    answer = StatusAnswer(
+    answer = StatusResponse(
         healthy=not why,
         why="; ".join(why),
         cluster=seen.cluster,

@@ -20,7 +20,7 @@ from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.training_names import TRAININGS
 from idunno.wire.calls import Peers, Registrar
 from idunno.worker.environments.environments import Environments
-from idunno.worker.hosting.model_code import CodeOfModels
+from idunno.worker.hosting.model_code import ModelCode
 
 MEMORY_PERCENT: Final = 80
 """Of what the node may use, for one process: a model that is tried alone must leave the node
@@ -56,7 +56,7 @@ class UserCode:
     ) -> None:
         machine = cluster.machine
         self._config, self._cluster = config, cluster
-        self.of_models = CodeOfModels()
+        self.of_models = ModelCode()
         self._trainer: Trainer | None = None
         if sandboxes is not None:
             bytes_max = parse_size("environments_disk", config.environments_disk)

@@ -11,7 +11,7 @@ from typing import Final
 
 from idunno.base.times import iso_time
 from idunno.coordinator.clock import NEVER_SET_MS, ClusterClock
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.membership.core.clocks import SKEW_TO_TELL_MS, how_long
 from idunno.membership.detector import Membership
 
@@ -32,7 +32,7 @@ class Clocks:
 
     def __init__(
         self,
-        machine: Machine,
+        machine: ClusterStateMachine,
         membership: Membership,
         *,
         members: Callable[[], int],

@@ -31,7 +31,7 @@ from idunno.base.descriptors import (
 from idunno.base.disk import Also, Buffer, Entry, File, Space
 from idunno.base.errors import Corrupt, DiskFailed, IdunnoError, NotFound
 from idunno.base.os_errors import naming, reason
-from idunno.node.system.sync_latency import BYTES_MAX, Promptness
+from idunno.node.system.sync_latency import BYTES_MAX, SyncLatency
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -79,7 +79,7 @@ class RealFile:
         offload: ThreadOffload,
         descriptor: int,
         path: str,
-        promptness: Promptness | None = None,
+        promptness: SyncLatency | None = None,
         *,
         direct: bool = False,
     ) -> None:
@@ -212,7 +212,7 @@ class RealDisk:
     long as the disk is prompt.
     """
 
-    def __init__(self, root: str, offload: ThreadOffload, promptness: Promptness | None = None) -> None:
+    def __init__(self, root: str, offload: ThreadOffload, promptness: SyncLatency | None = None) -> None:
         self._root, self._offload, self._promptness = os.path.abspath(root), offload, promptness
 
     def local_path(self, path: str) -> str:

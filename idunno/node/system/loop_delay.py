@@ -26,7 +26,7 @@ IDLE_S: Final = 0.25
 cost nothing."""
 
 
-class Lateness:
+class LoopDelay:
     """Counts samples by how late they were."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ def percentile_ms(counts: dict[str, int], share: float) -> float:
     return math.inf
 
 
-async def watch(lateness: Lateness, pause_s: Callable[[], float]) -> None:
+async def watch(lateness: LoopDelay, pause_s: Callable[[], float]) -> None:
     """Take samples until cancelled. `pause_s` returns the current pause before the next one."""
     loop = asyncio.get_running_loop()
     while True:

@@ -27,7 +27,7 @@ BYTES_MAX: Final = 256 * 1024
 """The most that the loop writes with one sync. More than this takes long on any disk."""
 
 
-class Promptness:
+class SyncLatency:
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self.clock_s = clock_s
         self._took = deque[float](maxlen=LOOK_BACK)

@@ -26,11 +26,19 @@ from idunno.inputs.common.rows import Array, Bad
 from idunno.inputs.common.values import type_of
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.model_toml import FILE_BYTES_MAX
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 from idunno.runner.batching import invariance, missing_values, rejections
 from idunno.runner.batching.comparison import Baseline
 from idunno.runner.interface import outputs
-from idunno.runner.interface.model import CHUNK_BYTES, DECIDING, Answered, BatchRejected, Watcher, named_outputs, spread
+from idunno.runner.interface.model import (
+    CHUNK_BYTES,
+    DECIDING,
+    BatchRejected,
+    RowOutput,
+    Watcher,
+    named_outputs,
+    spread,
+)
 
 ROWS_MAX: Final = 4_096
 """In one run, however small the rows are: their answers are Python values for a moment, about 1 KB
@@ -51,7 +59,7 @@ Output: TypeAlias = Callable[[T, int], list[Any]]
 class BatchedModel(ABC):
     """The part of runtimes.Model that is the same for every library."""
 
-    contract: Contract
+    signature: Signature
     watcher: Watcher | None = None
     before_call: Callable[[], None] | None = None
     _rows_max: int
@@ -67,39 +75,39 @@ class BatchedModel(ABC):
     def _answers(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
         """The same as a JSON value for each query."""
 
-    def settle(self, contract: Contract) -> None:
-        self.contract = contract if contract.merged is not None else self._with_merging(contract)
+    def settle(self, signature: Signature) -> None:
+        self.signature = signature if signature.merged is not None else self._with_merging(signature)
 
-    def _with_merging(self, contract: Contract) -> Contract:
+    def _with_merging(self, signature: Signature) -> Signature:
         """The contract with whether requests may share a call. As it is, this is for a graph."""
-        return replace(contract, merged=contract.batched is not False)
+        return replace(signature, merged=signature.batched is not False)
 
     @property
     def rows_max(self) -> int:
         return self._rows_max
 
     @property
-    def signature(self) -> str:
-        batch = self.contract.batch
+    def summary(self) -> str:
+        batch = self.signature.batch
         rows = f" ({batch} rows a run)" if batch else ""
-        names = ", ".join(port.name for port in self.contract.outputs)
-        return f"{', '.join(map(str, self.contract.inputs))} -> {names}{rows}"
+        names = ", ".join(spec.name for spec in self.signature.outputs)
+        return f"{', '.join(map(str, self.signature.inputs))} -> {names}{rows}"
 
-    def answer(self, group: Group, *, is_request: bool = True) -> list[Answered | Bad]:
+    def answer(self, group: Group, *, is_request: bool = True) -> list[RowOutput | Bad]:
         """The answers to a group's queries."""
 
         def answer(first: int, last: int) -> list[object]:
             rows = {name: array[first:last] for name, array in group.rows.items()}
             return self._answers(rows, group.whole, last - first)
 
-        def output(answers: list[Answered | Bad], at: int) -> list[object]:
-            return [one.output] if isinstance(one := answers[at], Answered) else []
+        def output(answers: list[RowOutput | Bad], at: int) -> list[object]:
+            return [one.output] if isinstance(one := answers[at], RowOutput) else []
 
-        in_calls = self._whole if is_request and self.contract.whole else self._in_calls
+        in_calls = self._whole if is_request and self.signature.whole else self._in_calls
         calls = in_calls(group, lambda first, last: rejections.each(answer, first, last), output)
         answers = calls[0] if len(calls) == 1 else [one for call in calls for one in call]
         if self.watcher is not None:
-            self.watcher(self.contract, group, lambda row: named_outputs(self.contract, answers[row]))
+            self.watcher(self.signature, group, lambda row: named_outputs(self.signature, answers[row]))
         return answers
 
     def tensors(self, group: Group) -> list[Array | list[Any]]:
@@ -109,28 +117,28 @@ class BatchedModel(ABC):
             rows, size = group.rows, last - first
             if size < count:
                 rows = {name: array[first:last] for name, array in rows.items()}
-            results, ran = self._run(rows, group.whole, size), self.contract.batch or size
-            ports = self.contract.outputs
-            return [outputs.by_row(one, port, ran)[:size] for one, port in zip(results, ports, strict=True)]
+            results, ran = self._run(rows, group.whole, size), self.signature.batch or size
+            specs = self.signature.outputs
+            return [outputs.by_row(one, spec, ran)[:size] for one, spec in zip(results, specs, strict=True)]
 
-        in_calls = self._whole if self.contract.whole else self._in_calls
+        in_calls = self._whole if self.signature.whole else self._in_calls
         parts = in_calls(group, call, lambda columns, at: [column[at] for column in columns])
         columns = parts[0]
         if len(parts) > 1:
             columns = [[value for part in column for value in part] for column in zip(*parts, strict=True)]
         if self.watcher is not None:
             self.watcher(
-                self.contract,
+                self.signature,
                 group,
-                lambda row: {port.name: one[row] for port, one in zip(self.contract.outputs, columns, strict=True)},
+                lambda row: {spec.name: one[row] for spec, one in zip(self.signature.outputs, columns, strict=True)},
             )
         return columns
 
-    def _in_places(self, groups: Sequence[Group], bad: Mapping[int, Bad], count: int) -> list[Answered | Bad]:
+    def _in_places(self, groups: Sequence[Group], bad: Mapping[int, Bad], count: int) -> list[RowOutput | Bad]:
         """The answers to a chunk of `count` queries, in its order."""
         if groups and groups[0].places == range(count):  # the usual case, in less time
             return self.answer(groups[0], is_request=False)
-        answers: list[Answered | Bad] = [Bad("was not answered")] * count
+        answers: list[RowOutput | Bad] = [Bad("was not answered")] * count
         for place, error in bad.items():
             answers[place] = Bad(one_line(error.error))
         for group in groups:
@@ -143,28 +151,28 @@ class BatchedModel(ABC):
         if self.before_call is not None:
             self.before_call()
         given = {}
-        for port in self.contract.inputs:
-            if port.batch_axis is None:
-                given[port.name] = whole[port.name]
+        for spec in self.signature.inputs:
+            if spec.batch_axis is None:
+                given[spec.name] = whole[spec.name]
                 continue
-            array = rows[port.name]
-            if count < self.contract.batch:
-                array = np.concatenate([array, np.repeat(array[-1:], self.contract.batch - count, axis=0)])
-            if port.batch_axis != 0:
-                array = np.moveaxis(array, 0, port.batch_axis)
-            given[port.name] = np.ascontiguousarray(array)
+            array = rows[spec.name]
+            if count < self.signature.batch:
+                array = np.concatenate([array, np.repeat(array[-1:], self.signature.batch - count, axis=0)])
+            if spec.batch_axis != 0:
+                array = np.moveaxis(array, 0, spec.batch_axis)
+            given[spec.name] = np.ascontiguousarray(array)
         return given
 
     # -- whether queries may run together ----------------------------------------------------------
 
     def check(self, group: Group, *, add_missing: bool = False) -> None:
-        if self.contract.batched is not None:
+        if self.signature.batched is not None:
             return
         rows = invariance.take(group.rows, range(min(len(group.places), DECIDING)))
-        add_missing = add_missing and self.contract.why != invariance.DIED
+        add_missing = add_missing and self.signature.why != invariance.DIED
         with suppress(BatchRejected):  # rows that the model rejects alone have no say
-            self.contract = invariance.check(
-                self.contract,
+            self.signature = invariance.check(
+                self.signature,
                 self._run,
                 rows,
                 group.whole,
@@ -175,8 +183,8 @@ class BatchedModel(ABC):
             )
 
     def keeps_apart(self, group: Group) -> bool:
-        contract = self.contract
-        return not contract.batched or (contract.missing_apart and bool(missing_values.incomplete(group.rows).any()))
+        signature = self.signature
+        return not signature.batched or (signature.missing_apart and bool(missing_values.incomplete(group.rows).any()))
 
     def _whole(self, group: Group, call: Call[T], output: Output[T]) -> list[T]:
         """The result of one call for all rows, unless they turn out to come back in another
@@ -185,26 +193,26 @@ class BatchedModel(ABC):
         try:
             result = call(0, count)
         except BatchRejected:
-            if count == 1 or self.contract.batched:
+            if count == 1 or self.signature.batched:
                 raise
             return self._in_calls(group, call, output)  # it may take only one row a call
         if count > 1 and self._may_check and time.perf_counter() - began_s < SLOW_S:
             self._check_if_apart(group, {at: output(result, at) for at in spread(count)})
-        return [result] if self.contract.whole else self._in_calls(group, call, output)
+        return [result] if self.signature.whole else self._in_calls(group, call, output)
 
     def _in_calls(self, group: Group, call: Call[T], output: Output[T]) -> list[T]:
         """The results for all rows, in as few calls as the contract allows."""
-        count, was_merged = len(group.places), self.contract.merged
+        count, was_merged = len(group.places), self.signature.merged
         done: list[T] = []
-        if self.contract.batched is None:
-            if self._measured and not self.contract.why.startswith(invariance.INCONCLUSIVE):
+        if self.signature.batched is None:
+            if self._measured and not self.signature.why.startswith(invariance.INCONCLUSIVE):
                 self.check(group)  # no output can be read before its axes are known
             done = self._until_checked(group, call, output)
         # A check may just have shown that these rows, perhaps of several requests, must not meet.
-        is_batched = self.contract.batched and self.contract.merged == was_merged
-        if is_batched and self.contract.missing_apart:
+        is_batched = self.signature.batched and self.signature.merged == was_merged
+        if is_batched and self.signature.missing_apart:
             return done + [call(first, last) for first, last in missing_values.runs(group.rows, len(done))]
-        step = (self.contract.batch or count) if is_batched else 1
+        step = (self.signature.batch or count) if is_batched else 1
         return done + [call(first, min(first + step, count)) for first in range(len(done), count, step)]
 
     def _until_checked(self, group: Group, call: Call[T], output: Output[T]) -> list[T]:
@@ -222,7 +230,7 @@ class BatchedModel(ABC):
 
     @property
     def _may_check(self) -> bool:
-        return self.contract.batched is None and self._inconclusive < INCONCLUSIVE_MAX
+        return self.signature.batched is None and self._inconclusive < INCONCLUSIVE_MAX
 
     def _check_if_apart(self, group: Group, outputs: Mapping[int, list[Any]]) -> None:
         """Check if two of these rows have different outputs. They go first, and others follow."""
@@ -232,7 +240,7 @@ class BatchedModel(ABC):
             places = list(dict.fromkeys([good[0], other, *spread(len(group.places))]))
             self._inconclusive += 1  # also if the request's time ends meanwhile
             self.check(Group(places, invariance.take(group.rows, places), group.whole))
-            self._inconclusive -= self.contract.batched is not None
+            self._inconclusive -= self.signature.batched is not None
 
 
 def _differ(one: list[Any], other: list[Any]) -> bool:
@@ -242,15 +250,15 @@ def _differ(one: list[Any], other: list[Any]) -> bool:
     return Baseline([one, other]).tells_rows_apart
 
 
-def rows_max(contract: Contract) -> int:
+def rows_max(signature: Signature) -> int:
     """How many queries a run may have."""
-    batch = contract.batch or 1
-    return max(1, min(ROWS_MAX, CHUNK_BYTES // sum(map(_row_bytes, contract.inputs))) // batch) * batch
+    batch = signature.batch or 1
+    return max(1, min(ROWS_MAX, CHUNK_BYTES // sum(map(_row_bytes, signature.inputs))) // batch) * batch
 
 
-def _row_bytes(port: Port) -> int:
+def _row_bytes(spec: TensorSpec) -> int:
     """The size of one query's part. An open axis counts as 224, the side of a common image."""
-    return type_of(port).itemsize * math.prod(224 if n is None else max(1, n) for n in port.row_shape)
+    return type_of(spec).itemsize * math.prod(224 if n is None else max(1, n) for n in spec.row_shape)
 
 
 def small_files(folder: str) -> dict[str, bytes]:

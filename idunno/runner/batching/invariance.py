@@ -24,7 +24,7 @@ import numpy as np
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.common.rows import Array
 from idunno.inputs.common.values import type_of
-from idunno.models.signature import ALL_RANDOM, FAILS_TOGETHER, INTERACT, TEXT, UNTRIED, Contract, Port
+from idunno.models.signature import ALL_RANDOM, FAILS_TOGETHER, INTERACT, TEXT, UNTRIED, Signature, TensorSpec
 from idunno.runner.batching.comparison import TOLERANCE, TOLERANCE_HALF, Baseline
 from idunno.runner.batching.missing_values import incomplete, with_missing_values
 from idunno.runner.batching.rejections import lacks_memory
@@ -55,7 +55,7 @@ class OutOfTime(Exception):
 
 
 def check(
-    contract: Contract,
+    signature: Signature,
     run: Run,
     rows: Arrays,
     whole: Arrays,
@@ -64,7 +64,7 @@ def check(
     measured: Collection[str] = (),
     *,
     add_missing: bool,
-) -> Contract:
+) -> Signature:
     """As `_compare`. Code is checked on complete rows first, and then with missing values: if only
     those change outputs, the other rows may still run together.
 
@@ -73,11 +73,11 @@ def check(
     """
     lacking = incomplete(rows)
     complete = np.flatnonzero(~lacking).tolist()
-    if contract.merged or len(complete) < 2:
-        return _compare(contract, run, rows, whole, clock, crowd, measured)
-    found = _compare(contract, run, take(rows, complete), whole, clock, crowd, measured)
+    if signature.merged or len(complete) < 2:
+        return _compare(signature, run, rows, whole, clock, crowd, measured)
+    found = _compare(signature, run, take(rows, complete), whole, clock, crowd, measured)
     if found.batched is None and lacking.any():
-        return _compare(contract, run, rows, whole, clock, crowd, measured)
+        return _compare(signature, run, rows, whole, clock, crowd, measured)
     # What seems random may be state, such as a running mean, which a NaN would spoil for good.
     add_missing = add_missing and not found.why.endswith(BUT_RANDOM)
     if not found.batched or not (add_missing or lacking.any()):
@@ -105,14 +105,14 @@ def _unharmed(run: Run, row: Arrays, whole: Arrays) -> Iterator[None]:
 
 
 def _compare(
-    contract: Contract,
+    signature: Signature,
     run: Run,
     rows: Arrays,
     whole: Arrays,
     clock: Callable[[], float],
     crowd: Arrays | None = None,
     measured: Collection[str] = (),
-) -> Contract:
+) -> Signature:
     """The contract with what some rows decide.
 
     `rows`: two or more; `crowd`: larger ones; `measured`: the outputs whose batch axis the model's
@@ -133,44 +133,44 @@ def _compare(
     except ModelFailed as error:
         failure = str(error)
     sizes = [*((results, 1) for results in (*alone, *extra)), *runs]
-    ports = tuple(
+    specs = tuple(
         msgspec.structs.replace(
-            port,
-            batch_axis=_axis(port, [(results[at], size) for results, size in sizes], measure=port.name in measured),
+            spec,
+            batch_axis=_axis(spec, [(results[at], size) for results, size in sizes], measure=spec.name in measured),
         )
-        for at, port in enumerate(contract.outputs)
+        for at, spec in enumerate(signature.outputs)
     )
-    contract = msgspec.structs.replace(contract, outputs=ports)
+    signature = msgspec.structs.replace(signature, outputs=specs)
     if lacks_memory(failure):
-        return _decided(contract, None, f"{INCONCLUSIVE}: there was no memory for a batch")
+        return _decided(signature, None, f"{INCONCLUSIVE}: there was no memory for a batch")
     if failure:
         # Every user can read the verdict, and only rows with a crowd are sure to be synthetic.
-        return _decided(contract, False, failure if crowd else FAILS_TOGETHER)
-    baselines = [_baseline(port, _ones(alone, at, port)) for at, port in enumerate(ports)]
+        return _decided(signature, False, failure if crowd else FAILS_TOGETHER)
+    baselines = [_baseline(spec, _ones(alone, at, spec)) for at, spec in enumerate(specs)]
     again: list[list[Any]] = []
     changed, keeps_order = "", True
-    for at, (port, baseline) in enumerate(zip(ports, baselines, strict=True)):
-        forwards, reverse = (parts(results[at], port, size)[:count] for results, size in runs)
+    for at, (spec, baseline) in enumerate(zip(specs, baselines, strict=True)):
+        forwards, reverse = (parts(results[at], spec, size)[:count] for results, size in runs)
         if not (baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1])):
             continue
-        if port.batch_axis is None:
-            return _decided(contract, False, f"{port.name} belongs to the whole run, not to a query")
+        if spec.batch_axis is None:
+            return _decided(signature, False, f"{spec.name} belongs to the whole run, not to a query")
         again = again or [run(take(rows, [row]), whole, 1) for row in range(count)]
-        baseline.ignore_random(_ones(again, at, port))
+        baseline.ignore_random(_ones(again, at, spec))
         if baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1]):
-            changed = changed or port.name
+            changed = changed or spec.name
             keeps_order = keeps_order and not any(map(baseline.is_reordered_in, (forwards, reverse[::-1])))
     if changed:
-        decided = _decided(contract, False, f"{changed} of a query {INTERACT}")
-        return msgspec.structs.replace(decided, whole=contract.whole and keeps_order)
+        decided = _decided(signature, False, f"{changed} of a query {INTERACT}")
+        return msgspec.structs.replace(decided, whole=signature.whole and keeps_order)
     if all(baseline.is_all_random for baseline in baselines):
-        return _decided(contract, False, ALL_RANDOM)
+        return _decided(signature, False, ALL_RANDOM)
     if again:
-        contract = msgspec.structs.replace(contract, merged=False)
+        signature = msgspec.structs.replace(signature, merged=False)
     if not any(baseline.tells_rows_apart for baseline in baselines):
-        return _decided(contract, None, f"{INCONCLUSIVE}: all answers so far are alike")
+        return _decided(signature, None, f"{INCONCLUSIVE}: all answers so far are alike")
     but = BUT_RANDOM if again else ""
-    return _decided(contract, True, f"queries have the same answers alone and together{but}")
+    return _decided(signature, True, f"queries have the same answers alone and together{but}")
 
 
 def take(rows: Arrays, places: Sequence[int]) -> dict[str, Array]:
@@ -196,25 +196,25 @@ def _alone(run: Run, rows: Arrays, whole: Arrays, clock: Callable[[], float]) ->
     return take(rows, places), [found[at] for at in places]
 
 
-def _ones(alone: Sequence[list[Any]], at: int, port: Port) -> list[Any]:
+def _ones(alone: Sequence[list[Any]], at: int, spec: TensorSpec) -> list[Any]:
     """One output of runs with a single row."""
-    return [parts(results[at], port, 1)[0] for results in alone]
+    return [parts(results[at], spec, 1)[0] for results in alone]
 
 
-def _baseline(port: Port, alone: Sequence[Any]) -> Baseline:
-    return Baseline(alone, TOLERANCE_HALF if port.type == "float16" else TOLERANCE)
+def _baseline(spec: TensorSpec, alone: Sequence[Any]) -> Baseline:
+    return Baseline(alone, TOLERANCE_HALF if spec.type == "float16" else TOLERANCE)
 
 
-def _decided(contract: Contract, batched: bool | None, why: str) -> Contract:
+def _decided(signature: Signature, batched: bool | None, why: str) -> Signature:
     if batched is False:
-        contract = msgspec.structs.replace(contract, merged=False)
-    return msgspec.structs.replace(contract, batched=batched, why=why)
+        signature = msgspec.structs.replace(signature, merged=False)
+    return msgspec.structs.replace(signature, batched=batched, why=why)
 
 
-def _axis(port: Port, results: Sequence[tuple[Any, int]], *, measure: bool) -> int | None:
+def _axis(spec: TensorSpec, results: Sequence[tuple[Any, int]], *, measure: bool) -> int | None:
     """The axis that has the number of queries in every run: the declared one, if it does."""
     dimensions = min(len(_shape(result)) for result, _ in results)
-    places = range(dimensions) if measure else (() if port.batch_axis is None else (port.batch_axis,))
+    places = range(dimensions) if measure else (() if spec.batch_axis is None else (spec.batch_axis,))
     for axis in places:
         if axis < dimensions and all(_shape(result)[axis] == size for result, size in results):
             return axis
@@ -228,10 +228,10 @@ def _shape(result: Any) -> tuple[int, ...]:
 # -- made-up queries -------------------------------------------------------------------------------
 
 
-def prove(contract: Contract, run: Run, measured: Collection[str], clock: Callable[[], float]) -> Contract:
+def prove(signature: Signature, run: Run, measured: Collection[str], clock: Callable[[], float]) -> Signature:
     """The contract with what made-up queries decide. Raises nothing that they may cause."""
-    if all(port.batch_axis is None for port in contract.inputs):
-        return unproved(contract)
+    if all(spec.batch_axis is None for spec in signature.inputs):
+        return unproved(signature)
     ends_s, failure, has_answered = clock() + PROOF_S, "", False
 
     def in_time(rows: Arrays, whole: Arrays, count: int) -> list[Any]:
@@ -242,45 +242,45 @@ def prove(contract: Contract, run: Run, measured: Collection[str], clock: Callab
         has_answered = True
         return results
 
-    for made in _guesses(contract):
+    for made in _guesses(signature):
         try:
             in_time(made.queries(1), made.shared(), 1)
             started_s = clock()  # the first run of a session takes longer
             in_time(made.queries(1), made.shared(), 1)
             return _proved(
-                contract, in_time, made, measured, clock, (ends_s - clock()) / max(clock() - started_s, 1e-6)
+                signature, in_time, made, measured, clock, (ends_s - clock()) / max(clock() - started_s, 1e-6)
             )
         except OutOfTime:
             if has_answered:
-                return unproved(contract, "it is too slow to be checked while it is loaded")
+                return unproved(signature, "it is too slow to be checked while it is loaded")
             failure = failure or "they take too long"
             break
         except ModelFailed as error:
             failure = failure or str(error)
-    return unproved(contract, f"{UNTRIED}: {failure}"[:300])
+    return unproved(signature, f"{UNTRIED}: {failure}"[:300])
 
 
-def after_a_death(contract: Contract) -> Contract:
+def after_a_death(signature: Signature) -> Signature:
     """The contract of a load without made-up queries, because these may have killed a process."""
-    return as_said(contract, unproved(contract, DIED))
+    return as_said(signature, unproved(signature, DIED))
 
 
-def unproved(contract: Contract, why: str = "no queries were made up") -> Contract:
+def unproved(signature: Signature, why: str = "no queries were made up") -> Signature:
     """The contract if nothing was tried. A fixed number of queries is taken at its word."""
-    if all(port.batch_axis is None for port in contract.inputs):
-        return _decided(contract, False, "the inputs have no axis for queries: a run answers one")
-    if contract.batch:
-        unchecked = msgspec.structs.replace(contract, merged=contract.merged and contract.batch == 1)
-        return _decided(unchecked, True, f"a run takes exactly {contract.batch}")
-    return _decided(contract, None, why)
+    if all(spec.batch_axis is None for spec in signature.inputs):
+        return _decided(signature, False, "the inputs have no axis for queries: a run answers one")
+    if signature.batch:
+        unchecked = msgspec.structs.replace(signature, merged=signature.merged and signature.batch == 1)
+        return _decided(unchecked, True, f"a run takes exactly {signature.batch}")
+    return _decided(signature, None, why)
 
 
-def as_said(made: Contract, proved: Contract) -> Contract:
+def as_said(made: Signature, proved: Signature) -> Signature:
     """`proved`, unless `made` knows whether queries run together, from model.toml or the library.
     Raises InvalidArgument if model.toml says what cannot be."""
     if made.batched is None:
         return proved
-    if made.batched and (lost := [port.name for port in proved.outputs if port.batch_axis is None]):
+    if made.batched and (lost := [spec.name for spec in proved.outputs if spec.batch_axis is None]):
         raise InvalidArgument(
             f"model.toml: batch is true, but {', '.join(lost)} has no axis for queries: name it (batch_axis), or "
             "leave batch out"
@@ -291,38 +291,44 @@ def as_said(made: Contract, proved: Contract) -> Contract:
 
 
 def _proved(
-    contract: Contract, run: Run, made: _Made, measured: Collection[str], clock: Callable[[], float], affordable: float
-) -> Contract:
+    signature: Signature,
+    run: Run,
+    made: _Made,
+    measured: Collection[str],
+    clock: Callable[[], float],
+    affordable: float,
+) -> Signature:
     """`affordable`: so many runs of one query are possible in the time left."""
-    if contract.batch:
-        return _fixed(contract, run, made, measured)
+    if signature.batch:
+        return _fixed(signature, run, made, measured)
     size = sum(array.nbytes for array in made.queries(1).values())
     for count, crowded, cost in ((QUERIES, True, 5), (QUERIES // 2, True, 5), (2, True, 5), (2, False, 3)):
         if count * cost < affordable and 2 * count * size <= CHUNK_BYTES:
             rows, whole = made.queries(count), made.shared()
             crowd = made.queries(count, scale=100) if crowded else None
-            return check(contract, run, rows, whole, clock, crowd, measured, add_missing=contract.batched is None)
-    return _decided(contract, None, "a run is too large to be tried")
+            return check(signature, run, rows, whole, clock, crowd, measured, add_missing=signature.batched is None)
+    return _decided(signature, None, "a run is too large to be tried")
 
 
-def _fixed(contract: Contract, run: Run, made: _Made, measured: Collection[str]) -> Contract:
+def _fixed(signature: Signature, run: Run, made: _Made, measured: Collection[str]) -> Signature:
     """A run takes a fixed number of queries, so none can be run alone."""
-    ports = contract.outputs
+    specs = signature.outputs
     if measured:
-        runs = [run(made.queries(contract.batch, scale), made.shared(), contract.batch) for scale in (0, 1, 100)]
-        ports = tuple(
+        runs = [run(made.queries(signature.batch, scale), made.shared(), signature.batch) for scale in (0, 1, 100)]
+        specs = tuple(
             msgspec.structs.replace(
-                port, batch_axis=_axis(port, [(one[at], contract.batch) for one in runs], measure=port.name in measured)
+                spec,
+                batch_axis=_axis(spec, [(one[at], signature.batch) for one in runs], measure=spec.name in measured),
             )
-            for at, port in enumerate(ports)
+            for at, spec in enumerate(specs)
         )
-    contract = msgspec.structs.replace(contract, outputs=ports)
-    return _moved(contract, run, made) if contract.batch > 1 else unproved(contract)
+    signature = msgspec.structs.replace(signature, outputs=specs)
+    return _moved(signature, run, made) if signature.batch > 1 else unproved(signature)
 
 
-def _moved(contract: Contract, run: Run, made: _Made) -> Contract:
+def _moved(signature: Signature, run: Run, made: _Made) -> Signature:
     """The contract with whether a row changes if it gets other neighbours and another place."""
-    count, whole = contract.batch, made.shared()
+    count, whole = signature.batch, made.shared()
     trials = TRIALS if made.size * count * TRIALS <= CHUNK_BYTES else 2
     rows, others = made.queries(count), made.queries(count * trials, scale=100)
     first = run(rows, whole, count)
@@ -332,63 +338,63 @@ def _moved(contract: Contract, run: Run, made: _Made) -> Contract:
         for name, array in mixed.items():
             array[kept] = rows[name][kept]
         moved = run({name: np.roll(array, 1, axis=0) for name, array in mixed.items()}, whole, count)
-        for at, port in enumerate(contract.outputs):
-            before, after = parts(first[at], port, count), parts(moved[at], port, count)
-            baseline = _baseline(port, [before[place] for place in kept])
+        for at, spec in enumerate(signature.outputs):
+            before, after = parts(first[at], spec, count), parts(moved[at], spec, count)
+            baseline = _baseline(spec, [before[place] for place in kept])
             outputs = [after[(place + 1) % count] for place in kept]
             if not baseline.differs_from(outputs):
                 continue
-            again = parts(run(rows, whole, count)[at], port, count)
+            again = parts(run(rows, whole, count)[at], spec, count)
             baseline.ignore_random([again[place] for place in kept])
             if baseline.differs_from(outputs):
-                why = f"{port.name} of a row changes with the other rows of a run, or with its place"
-                return _decided(contract, False, why)
-            contract = msgspec.structs.replace(contract, merged=False)
-    return _decided(contract, True, f"a run takes exactly {count}")
+                why = f"{spec.name} of a row changes with the other rows of a run, or with its place"
+                return _decided(signature, False, why)
+            signature = msgspec.structs.replace(signature, merged=False)
+    return _decided(signature, True, f"a run takes exactly {count}")
 
 
 @dataclass(frozen=True, slots=True)
 class _Made:
     """Makes up queries, always the same ones."""
 
-    contract: Contract
+    signature: Signature
     length: int  # of open axes
     digits: bool  # texts are numbers
 
     @property
     def size(self) -> int:
         """The bytes of one query."""
-        return sum(math.prod(self._lengths(port)) * type_of(port).itemsize for port in self.contract.inputs)
+        return sum(math.prod(self._lengths(spec)) * type_of(spec).itemsize for spec in self.signature.inputs)
 
     def queries(self, count: int, scale: float = 1) -> dict[str, Array]:
         """`count` queries. The first of several is all zeros: a detector finds nothing there."""
         rng = np.random.default_rng(0)
         rows = {}
-        for port in self.contract.inputs:
-            if port.batch_axis is not None:
-                rows[port.name] = self._values(port, (count, *self._lengths(port)), rng, scale)
-                if port.type != TEXT and count > 1 and scale == 1:
-                    rows[port.name][0] = 0
+        for spec in self.signature.inputs:
+            if spec.batch_axis is not None:
+                rows[spec.name] = self._values(spec, (count, *self._lengths(spec)), rng, scale)
+                if spec.type != TEXT and count > 1 and scale == 1:
+                    rows[spec.name][0] = 0
         return rows
 
     def shared(self) -> dict[str, Array]:
         """The values of inputs without a batch axis."""
-        whole = [port for port in self.contract.inputs if port.batch_axis is None]
+        whole = [spec for spec in self.signature.inputs if spec.batch_axis is None]
         return {
-            port.name: np.full(self._lengths(port), "1" if port.type == TEXT else 1, type_of(port)) for port in whole
+            spec.name: np.full(self._lengths(spec), "1" if spec.type == TEXT else 1, type_of(spec)) for spec in whole
         }
 
-    def _lengths(self, port: Port) -> tuple[int, ...]:
-        lengths = [self.length if length is None else length for length in port.row_shape]
-        rule = self.contract.picture
-        if port.meaning == "picture" and rule is not None and rule.layout in ("CHW", "HWC"):
+    def _lengths(self, spec: TensorSpec) -> tuple[int, ...]:
+        lengths = [self.length if length is None else length for length in spec.row_shape]
+        rule = self.signature.image
+        if spec.meaning == "picture" and rule is not None and rule.layout in ("CHW", "HWC"):
             channel = -3 if rule.layout == "CHW" else -1
-            if port.row_shape[channel] is None:
+            if spec.row_shape[channel] is None:
                 lengths[channel] = 3
         return tuple(lengths)
 
-    def _values(self, port: Port, shape: tuple[int, ...], rng: np.random.Generator, scale: float) -> Array:
-        dtype = type_of(port)
+    def _values(self, spec: TensorSpec, shape: tuple[int, ...], rng: np.random.Generator, scale: float) -> Array:
+        dtype = type_of(spec)
         if dtype.kind == "O":
             numbers = rng.integers(0, 99, shape)
             texts = numbers.astype(str) if self.digits else np.char.add("w", numbers.astype(str))
@@ -397,14 +403,14 @@ class _Made:
             return texts.astype(object)
         if dtype.kind == "f":
             return (scale * rng.normal(size=shape)).astype(dtype)
-        return rng.integers(0, 256 if port.meaning == "picture" and port.type == "uint8" else 2, shape).astype(dtype)
+        return rng.integers(0, 256 if spec.meaning == "picture" and spec.type == "uint8" else 2, shape).astype(dtype)
 
 
-def _guesses(contract: Contract) -> Iterator[_Made]:
+def _guesses(signature: Signature) -> Iterator[_Made]:
     """Ways to make up queries, until the model takes one."""
-    ports = contract.inputs
-    for digits in (False, True) if any(port.type == TEXT for port in ports) else (False,):
-        for length in LENGTHS if any(None in port.row_shape for port in ports) else LENGTHS[:1]:
-            made = _Made(contract, length, digits)
+    specs = signature.inputs
+    for digits in (False, True) if any(spec.type == TEXT for spec in specs) else (False,):
+        for length in LENGTHS if any(None in spec.row_shape for spec in specs) else LENGTHS[:1]:
+            made = _Made(signature, length, digits)
             if length == LENGTHS[0] or made.size <= CHUNK_BYTES:  # with four open axes 224 would be 10 GB
                 yield made

@@ -15,7 +15,7 @@ from typing import Final
 
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad
-from idunno.runner.interface.model import Answered, BatchRejected, Rejected
+from idunno.runner.interface.model import BatchRejected, Rejected, RowOutput
 
 ALONE_MAX: Final = 256
 """If fewer than one query in a hundred is good, these miss it once in ten batches."""
@@ -23,13 +23,13 @@ MEMORY: Final = ("Failed to allocate memory", "bad_alloc", "out of memory")
 """What onnxruntime and others say when there is no memory left."""
 
 
-def each(answer: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[Answered | Bad]:
+def each(answer: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
     """The answers to the queries [first, last), whatever the model makes of some of them.
 
     `answer` runs a part of them as one batch. Raises BatchRejected if no query seems good.
     """
     try:
-        return list(map(Answered, answer(first, last)))
+        return list(map(RowOutput, answer(first, last)))
     except BatchRejected as error:
         count = last - first
         if count == 1:
@@ -39,13 +39,13 @@ def each(answer: Callable[[int, int], Sequence[object]], first: int, last: int) 
     return _halves(answer, first, last)
 
 
-def _halves(answer: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[Answered | Bad]:
-    found: list[Answered | Bad] = []
+def _halves(answer: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
+    found: list[RowOutput | Bad] = []
     parts = [(first, last)]  # the next one is last
     while parts:
         first, last = parts.pop()
         try:
-            found += map(Answered, answer(first, last))
+            found += map(RowOutput, answer(first, last))
         except BatchRejected as error:
             if last - first == 1:
                 found.append(_alone(error))

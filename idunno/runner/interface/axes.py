@@ -90,7 +90,7 @@ def _axis(shape: Shape, outputs: Sequence[Shape]) -> int | None:
         return 1 if len(shape) > 2 and (_open(shape[1]) or shape[1] == 1) else None
     if _open(shape[0]) or shape[0] == 1:
         return 0
-    if not all(isinstance(length, int) for length in shape) or _is_picture(shape):
+    if not all(isinstance(length, int) for length in shape) or _is_image(shape):
         return None
     return 0
 
@@ -109,7 +109,7 @@ def _is_one_query(shape: Shape, outputs: Sequence[Shape]) -> bool:
     return known and shape[0] != 1 and all(not output or output[0] != shape[0] for output in outputs)
 
 
-def _is_picture(shape: Shape) -> bool:
+def _is_image(shape: Shape) -> bool:
     sides = shape[1:] if shape[0] == 3 else shape[:2] if shape[-1] == 3 else ()
     return len(shape) == 3 and bool(sides) and all(isinstance(n, int) and n >= SIDE_MIN for n in sides)
 

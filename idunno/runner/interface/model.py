@@ -13,10 +13,10 @@ import msgspec
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.tensors.feeds import Group
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 
 
-class Answered(msgspec.Struct, frozen=True, gc=False):
+class RowOutput(msgspec.Struct, frozen=True, gc=False):
     """A model's answer to one query: a JSON value (numbers, text, lists, dicts)."""
 
     output: object
@@ -38,29 +38,29 @@ class Rejected(Bad):
     lacks_memory: bool = False
 
 
-Watcher: TypeAlias = Callable[[Contract, Group, Callable[[int], Mapping[str, Any]]], None]
+Watcher: TypeAlias = Callable[[Signature, Group, Callable[[int], Mapping[str, Any]]], None]
 """Hears of each group that a model has answered. The function gives a row's outputs by their
 names."""
 
 
-def named_outputs(contract: Contract, answer: Answered | Bad) -> Mapping[str, Any]:
+def named_outputs(signature: Signature, answer: RowOutput | Bad) -> Mapping[str, Any]:
     if isinstance(answer, Bad):
         return {}
-    if len(contract.outputs) > 1 and isinstance(answer.output, dict):
+    if len(signature.outputs) > 1 and isinstance(answer.output, dict):
         return answer.output
-    return {contract.outputs[0].name if contract.outputs else "output": answer.output}
+    return {signature.outputs[0].name if signature.outputs else "output": answer.output}
 
 
 class Model(Protocol):
     """A loaded model."""
 
-    contract: Contract
+    signature: Signature
     """What the model takes and gives. Real queries may settle whether they run together."""
     watcher: Watcher | None
     before_call: Callable[[], None] | None
     """Called before each call of the model. It may raise to end the work."""
 
-    def settle(self, contract: Contract) -> None:
+    def settle(self, signature: Signature) -> None:
         """Go on with a stored contract."""
         ...
 
@@ -74,7 +74,7 @@ class Model(Protocol):
         ...
 
     @property
-    def signature(self) -> str:
+    def summary(self) -> str:
         """The model's inputs and outputs in one line, for users to read."""
         ...
 
@@ -83,12 +83,12 @@ class Model(Protocol):
         """How many queries to hand over at once, so that their tensors stay within CHUNK_BYTES."""
         ...
 
-    def predict(self, chunk: Chunk, rules: str) -> list[Answered | Bad]:
+    def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
         """One answer for each query, in order. `rules`: those of the job; "" are the first
         release's. Raises BatchRejected when the model seems to reject all queries."""
         ...
 
-    def answer(self, group: Group) -> list[Answered | Bad]:
+    def answer(self, group: Group) -> list[RowOutput | Bad]:
         """The same for queries whose inputs are made already."""
         ...
 

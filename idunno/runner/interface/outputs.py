@@ -11,17 +11,17 @@ import numpy as np
 
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array
-from idunno.models.signature import Contract, Port, row_size
+from idunno.models.signature import Signature, TensorSpec, row_size
 
 
-def parts(result: Any, port: Port, rows: int) -> list[Any]:
+def parts(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
     """The part of each of the `rows` queries of a run. Raises ModelFailed if the output has another
     number of them."""
-    if port.batch_axis is None:
+    if spec.batch_axis is None:
         return [result] * rows
     if isinstance(result, np.ndarray):
-        if result.ndim > port.batch_axis and result.shape[port.batch_axis] == rows:
-            return list(np.moveaxis(result, port.batch_axis, 0))
+        if result.ndim > spec.batch_axis and result.shape[spec.batch_axis] == rows:
+            return list(np.moveaxis(result, spec.batch_axis, 0))
         shown = f"has shape {list(result.shape)}"
     elif isinstance(result, list):  # a sequence: scikit-learn's probabilities by class
         if len(result) == rows:
@@ -30,31 +30,31 @@ def parts(result: Any, port: Port, rows: int) -> list[Any]:
     else:
         shown = "is no tensor and no sequence"
     raise ModelFailed(
-        f"output {port.name} {shown} for {rows} queries, but its axis {port.batch_axis} should be the queries: say which "
+        f"output {spec.name} {shown} for {rows} queries, but its axis {spec.batch_axis} should be the queries: say which "
         "one it is in the model's .toml, below [[outputs]]: batch_axis = 1, or false if a run has one answer"
     )
 
 
-def by_row(result: Any, port: Port, rows: int) -> Array | list[Any]:
+def by_row(result: Any, spec: TensorSpec, rows: int) -> Array | list[Any]:
     """The same as `parts`, as one array if it can be."""
-    if isinstance(result, np.ndarray) and port.batch_axis == 0 and result.shape[:1] == (rows,):
+    if isinstance(result, np.ndarray) and spec.batch_axis == 0 and result.shape[:1] == (rows,):
         return result
-    return parts(result, port, rows)
+    return parts(result, spec, rows)
 
 
-def values(result: Any, port: Port, rows: int) -> list[Any]:
+def values(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
     """The same as JSON values."""
-    if isinstance(result, np.ndarray) and port.batch_axis == 0 and result.shape[:1] == (rows,):
+    if isinstance(result, np.ndarray) and spec.batch_axis == 0 and result.shape[:1] == (rows,):
         return result.tolist()  # type: ignore[no-any-return] # much faster than row by row
-    if port.batch_axis is None:
+    if spec.batch_axis is None:
         return [plain(result)] * rows
-    return [plain(part) for part in parts(result, port, rows)]
+    return [plain(part) for part in parts(result, spec, rows)]
 
 
-def best(parts: Sequence[Any], port: Port, contract: Contract) -> list[Any]:
+def best(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> list[Any]:
     """The labels with the highest values, for outputs that have a value for each label: of the
     whole query, or of each of its tokens."""
-    labels, count = contract.labels, contract.top_k
+    labels, count = signature.labels, signature.top_k
 
     def named(values: Array) -> list[Any]:
         if values.ndim > 1:
@@ -68,7 +68,7 @@ def best(parts: Sequence[Any], port: Port, contract: Contract) -> list[Any]:
             # Classes that have the labels for names are taken by these. Others are in sorted order,
             # as in scikit-learn's classes_.
             part = np.array([part[name] for name in (labels if part.keys() == set(labels) else sorted(part))])
-        if isinstance(part, np.ndarray) and row_size(port) == part.size == len(labels):
+        if isinstance(part, np.ndarray) and row_size(spec) == part.size == len(labels):
             part = part.reshape(-1)
         fits = isinstance(part, np.ndarray) and part.shape[-1:] == (len(labels),)
         answers.append(named(part) if fits else plain(part))

@@ -18,18 +18,18 @@ import msgspec
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.images.preprocessing import default_rule, settle
 from idunno.models import model_toml
-from idunno.models.columns import FILLED, GAPS
+from idunno.models.columns import IMPUTED_MARKERS, MISSING_MARKERS
 from idunno.models.configs import CONFIG, Configs, read_configs
-from idunno.models.parts import Parts, PortParts
+from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
     BYTES,
     BYTES_MAX,
     DEFAULT,
     JSON,
     TEXT,
-    Contract,
-    PictureRule,
-    Port,
+    ImagePreprocessing,
+    Signature,
+    TensorSpec,
     encode,
     fits_labels,
     row_size,
@@ -55,11 +55,11 @@ TYPES: Final[Mapping[str, str]] = {
     "tensor(bytes)": BYTES,
 }
 MODEL: Final = "the model"
-MISSING: Final = frozenset(("", "nan", "None")) | FILLED
+MISSING: Final = frozenset(("", "nan", "None")) | IMPUTED_MARKERS
 """What a missing text is called by those who train models. Of other words for gaps, such as NA, a
 model may mean what they say."""
 SIZES: Final = ("shortest_edge", "longest_edge", "size", "letterbox", "crop")
-"""Fields of PictureRule that mean something only together: they all come from one source."""
+"""Fields of ImagePreprocessing that mean something only together: they all come from one source."""
 
 
 class Argument(Protocol):
@@ -75,7 +75,7 @@ class Argument(Protocol):
     def shape(self) -> Sequence[Length]: ...
 
 
-def contract_of(
+def signature_of(
     inputs: Sequence[Argument],
     outputs: Sequence[Argument],
     files: Mapping[str, bytes],
@@ -84,7 +84,7 @@ def contract_of(
     second: bool = False,
     whole: bool = False,
     said: Parts | None = None,
-) -> tuple[Contract, frozenset[str]]:
+) -> tuple[Signature, frozenset[str]]:
     """The contract before its proof, and the outputs whose batch axis must be measured.
 
     `files`: the small ones of the model's folder. `categories`: by input of text those that the
@@ -113,7 +113,7 @@ def contract_of(
     if len(fixed) > 1:
         raise InvalidArgument(f"{model_toml.NAME}: the inputs' batch axes have the lengths {sorted(fixed)}")
     batch = fixed.pop() if fixed else 0
-    contract = Contract(
+    signature = Signature(
         kind="onnx",
         inputs=tuple(
             _input(one, axis, by_input.get(at)) for at, (one, axis) in enumerate(zip(inputs, axes, strict=True))
@@ -126,38 +126,38 @@ def contract_of(
         timeout_s=said.timeout_s or 0.0,
         load_timeout_s=said.load_timeout_s or 0.0,
     )
-    names, measured, ports = batch_axes.batch_names(shapes, axes), set[str](), []
+    names, measured, specs = batch_axes.batch_names(shapes, axes), set[str](), []
     said_axes = _said_axes(by_output)
     for at, one in enumerate(outputs):
         axis, shown = (said_axes[at], True) if at in said_axes else batch_axes.output_axis(one.shape, names, batch)
         if not shown:
             measured.add(one.name)
-        ports.append(_port(one, axis))
-    contract = msgspec.structs.replace(contract, outputs=tuple(ports))
-    contract = _with_words(_with_parts(contract, said, files), said, by_input, categories)
-    if (size := len(encode(contract))) > BYTES_MAX:
+        specs.append(_spec(one, axis))
+    signature = msgspec.structs.replace(signature, outputs=tuple(specs))
+    signature = _with_words(_with_parts(signature, said, files), said, by_input, categories)
+    if (size := len(encode(signature))) > BYTES_MAX:
         raise InvalidArgument(f"the model's labels and names take {size} bytes: at most {BYTES_MAX} are possible")
-    return contract, frozenset(measured)
+    return signature, frozenset(measured)
 
 
-def in_rows(contract: Contract, rows: int) -> Contract | None:
+def in_rows(signature: Signature, rows: int) -> Signature | None:
     """The contract by which the first release took one query as `rows` queries, because its inputs
     and outputs all begin with this length. None if it refused them."""
-    ports = (*contract.inputs, *contract.outputs)
-    if rows < 2 or any(port.batch_axis is not None or port.shape[:1] != (rows,) for port in ports):
+    specs = (*signature.inputs, *signature.outputs)
+    if rows < 2 or any(spec.batch_axis is not None or spec.shape[:1] != (rows,) for spec in specs):
         return None
     inputs, outputs = (
-        tuple(msgspec.structs.replace(port, batch_axis=0) for port in side)
-        for side in (contract.inputs, contract.outputs)
+        tuple(msgspec.structs.replace(spec, batch_axis=0) for spec in side)
+        for side in (signature.inputs, signature.outputs)
     )
-    return msgspec.structs.replace(contract, inputs=inputs, outputs=outputs, batch=rows, batched=True)
+    return msgspec.structs.replace(signature, inputs=inputs, outputs=outputs, batch=rows, batched=True)
 
 
-def _by_place(said: Sequence[PortParts], ports: Sequence[Argument], what: str) -> dict[int, PortParts]:
+def _by_place(said: Sequence[TensorSpecParts], specs: Sequence[Argument], what: str) -> dict[int, TensorSpecParts]:
     """What is said of each port, by its place. Raises InvalidArgument for a name that the model
     lacks."""
-    names = [one.name for one in ports]
-    found: dict[int, PortParts] = {}
+    names = [one.name for one in specs]
+    found: dict[int, TensorSpecParts] = {}
     for part in said:
         if not part.name and len(names) > 1:
             raise InvalidArgument(
@@ -168,7 +168,7 @@ def _by_place(said: Sequence[PortParts], ports: Sequence[Argument], what: str) -
             raise InvalidArgument(f"{model_toml.NAME}: the model has no {what} {part.name}, only {', '.join(names)}")
         found[names.index(part.name) if part.name else 0] = part
     for at, part in found.items():
-        axis, axes = part.batch_axis, 1 if ports[at].type.startswith("seq(") else len(ports[at].shape)
+        axis, axes = part.batch_axis, 1 if specs[at].type.startswith("seq(") else len(specs[at].shape)
         if type(axis) is int and axis >= axes:
             raise InvalidArgument(
                 f"{model_toml.NAME}: batch_axis of {names[at]} is {axis}, but it has only {axes} axes"
@@ -176,7 +176,7 @@ def _by_place(said: Sequence[PortParts], ports: Sequence[Argument], what: str) -
     return found
 
 
-def _said_axes(parts: Mapping[int, PortParts]) -> dict[int, int | None]:
+def _said_axes(parts: Mapping[int, TensorSpecParts]) -> dict[int, int | None]:
     """By place; None: the user says that there is none."""
     return {
         at: part.batch_axis if type(part.batch_axis) is int else None
@@ -185,53 +185,53 @@ def _said_axes(parts: Mapping[int, PortParts]) -> dict[int, int | None]:
     }
 
 
-def _port(one: Argument, axis: int | None) -> Port:
+def _spec(one: Argument, axis: int | None) -> TensorSpec:
     shape = tuple(n if isinstance(n, int) and n > 0 else None for n in one.shape)
-    return Port(one.name, TYPES.get(one.type, one.type), shape, axis)
+    return TensorSpec(one.name, TYPES.get(one.type, one.type), shape, axis)
 
 
-def _input(one: Argument, axis: int | None, said: PortParts | None) -> Port:
-    port = _port(one, axis)
-    rule = default_rule(port)
+def _input(one: Argument, axis: int | None, said: TensorSpecParts | None) -> TensorSpec:
+    spec = _spec(one, axis)
+    rule = default_rule(spec)
     meaning = "picture" if rule is not None and rule.layout in ("CHW", "HWC") else "numbers"
-    meaning = "text" if port.type == TEXT else meaning
+    meaning = "text" if spec.type == TEXT else meaning
     if said is None:
-        return msgspec.structs.replace(port, meaning=meaning)
-    if said.type not in ("", port.type) or said.shape not in (None, port.row_shape):
-        raise InvalidArgument(f"{model_toml.NAME}: the model says type and shape itself, {port}: leave them out")
-    if said.columns and row_size(port) not in (None, len(said.columns)):
+        return msgspec.structs.replace(spec, meaning=meaning)
+    if said.type not in ("", spec.type) or said.shape not in (None, spec.row_shape):
+        raise InvalidArgument(f"{model_toml.NAME}: the model says type and shape itself, {spec}: leave them out")
+    if said.columns and row_size(spec) not in (None, len(said.columns)):
         raise InvalidArgument(
-            f"{model_toml.NAME}: columns has {len(said.columns)} names, but {port} takes {row_size(port)} values"
+            f"{model_toml.NAME}: columns has {len(said.columns)} names, but {spec} takes {row_size(spec)} values"
         )
-    if said.meaning and (said.meaning == "text") != (port.type == TEXT):
-        raise InvalidArgument(f"{model_toml.NAME}: {port} cannot mean {said.meaning}")
-    return msgspec.structs.replace(port, meaning=said.meaning or meaning, columns=said.columns)
+    if said.meaning and (said.meaning == "text") != (spec.type == TEXT):
+        raise InvalidArgument(f"{model_toml.NAME}: {spec} cannot mean {said.meaning}")
+    return msgspec.structs.replace(spec, meaning=said.meaning or meaning, columns=said.columns)
 
 
 def _with_words(
-    contract: Contract, said: Parts, by_input: Mapping[int, PortParts], categories: Mapping[str, frozenset[str]]
-) -> Contract:
+    signature: Signature, said: Parts, by_input: Mapping[int, TensorSpecParts], categories: Mapping[str, frozenset[str]]
+) -> Signature:
     """The contract with the model's words for missing texts, whole numbers and truth values.
     Raises InvalidArgument."""
-    ports, sources = list(contract.inputs), dict(contract.sources)
-    if said.missing is not None and not any(port.type == TEXT for port in ports):
+    specs, sources = list(signature.inputs), dict(signature.sources)
+    if said.missing is not None and not any(spec.type == TEXT for spec in specs):
         raise InvalidArgument(f"{model_toml.NAME}: missing is for inputs of text, and the model has none")
-    for at, port in enumerate(ports):
+    for at, spec in enumerate(specs):
         own = by_input[at].missing if at in by_input else None
-        if own is not None and port.type != TEXT:
-            raise InvalidArgument(f"{model_toml.NAME}: missing is for inputs of text, and {port} is none")
+        if own is not None and spec.type != TEXT:
+            raise InvalidArgument(f"{model_toml.NAME}: missing is for inputs of text, and {spec} is none")
         word = said.missing if own is None else own
-        words = categories.get(port.name, frozenset())
-        known = words & (GAPS | FILLED)
+        words = categories.get(spec.name, frozenset())
+        known = words & (MISSING_MARKERS | IMPUTED_MARKERS)
         if word is None and len(known) == 1 and known <= MISSING:
             (word,) = known
         elif word is None and len(known) > 1:
-            sources["missing"] = f"{port.name} knows the categories {', '.join(map(repr, sorted(known)))}"
-        if port.type == TEXT:
-            ports[at] = msgspec.structs.replace(
-                port, missing=word, numbers=_written(words), truths=_truths(words), bare=_are_bare(words)
+            sources["missing"] = f"{spec.name} knows the categories {', '.join(map(repr, sorted(known)))}"
+        if spec.type == TEXT:
+            specs[at] = msgspec.structs.replace(
+                spec, missing=word, numbers=_written(words), truths=_truths(words), bare=_are_bare(words)
             )
-    return msgspec.structs.replace(contract, inputs=tuple(ports), sources=sources)
+    return msgspec.structs.replace(signature, inputs=tuple(specs), sources=sources)
 
 
 def _written(categories: Iterable[str]) -> str:
@@ -252,7 +252,7 @@ def _are_bare(categories: Collection[str]) -> bool:
     return bool(categories) and all(word == normalize("NFC", word.strip()) for word in categories)
 
 
-def _with_parts(contract: Contract, said: Parts, files: Mapping[str, bytes]) -> Contract:
+def _with_parts(signature: Signature, said: Parts, files: Mapping[str, bytes]) -> Signature:
     """The contract with pictures, labels and their sources."""
     configs = read_configs(files)
     sources = {
@@ -261,7 +261,7 @@ def _with_parts(contract: Contract, said: Parts, files: Mapping[str, bytes]) -> 
     }
     if said.batch is not None:
         sources["batch"] = model_toml.NAME
-    picture = _picture(contract, configs, said, sources)
+    image = _image(signature, configs, said, sources)
     labels = said.labels or (_labels(said.labels_file, files) if said.labels_file else ())
     if labels:
         sources["labels"] = said.labels_file or model_toml.NAME
@@ -270,47 +270,47 @@ def _with_parts(contract: Contract, said: Parts, files: Mapping[str, bytes]) -> 
     top_k = said.top_k or 0
     if top_k and not labels:
         raise InvalidArgument(f"{model_toml.NAME}: top_k is {top_k}, but there are no labels")
-    return msgspec.structs.replace(contract, picture=picture, labels=labels, top_k=top_k, sources=sources)
+    return msgspec.structs.replace(signature, picture=image, labels=labels, top_k=top_k, sources=sources)
 
 
-def with_right_labels(contract: Contract) -> Contract:
+def with_right_labels(signature: Signature) -> Signature:
     """The contract once the outputs' axes are known.
 
     Raises InvalidArgument if no output has a value for each label that the user names or wants. An
     output whose width is not known may have them. What a config or the model names in vain is left
     out: a classifier need not have probabilities.
     """
-    source, count = contract.sources.get("labels", ""), len(contract.labels)
-    if not count or any(fits_labels(port, count) is not False for port in contract.outputs):
-        return contract
-    if source in (CONFIG, MODEL) and not contract.top_k:
-        sources = {part: source for part, source in contract.sources.items() if part != "labels"}
-        return msgspec.structs.replace(contract, labels=(), sources=sources)
+    source, count = signature.sources.get("labels", ""), len(signature.labels)
+    if not count or any(fits_labels(spec, count) is not False for spec in signature.outputs):
+        return signature
+    if source in (CONFIG, MODEL) and not signature.top_k:
+        sources = {part: source for part, source in signature.sources.items() if part != "labels"}
+        return msgspec.structs.replace(signature, labels=(), sources=sources)
     raise InvalidArgument(
-        f"{source} has {count} labels, but the outputs are {', '.join(map(str, contract.outputs))}: give one for "
+        f"{source} has {count} labels, but the outputs are {', '.join(map(str, signature.outputs))}: give one for "
         "each value of an output, in their order"
     )
 
 
-def _picture(contract: Contract, configs: Configs, said: Parts, sources: dict[str, str]) -> PictureRule | None:
+def _image(signature: Signature, configs: Configs, said: Parts, sources: dict[str, str]) -> ImagePreprocessing | None:
     """The rule for pictures. None: the model takes none, or `sources` says why it gets none."""
-    port = next((port for port in contract.inputs if port.meaning == "picture"), contract.inputs[0])
-    rule = default_rule(port) or PictureRule()
-    if said.picture:
+    spec = next((spec for spec in signature.inputs if spec.meaning == "picture"), signature.inputs[0])
+    rule = default_rule(spec) or ImagePreprocessing()
+    if said.image:
         sources["picture"] = model_toml.NAME
-        rule = _merged(rule, configs.picture if port.meaning == "picture" else {}, said.picture)
-    elif port.meaning != "picture" or not (configs.picture or configs.refusal):
+        rule = _merged(rule, configs.image if spec.meaning == "picture" else {}, said.image)
+    elif spec.meaning != "picture" or not (configs.image or configs.refusal):
         sources["picture"] = DEFAULT
-        return default_rule(port)
+        return default_rule(spec)
     elif configs.refusal:  # the model may be used with numbers
         sources["picture"] = configs.refusal
         return None
     else:
         sources["picture"] = configs.sources["picture"]
-        rule = _merged(rule, configs.picture)
+        rule = _merged(rule, configs.image)
     try:
-        rule = settle(rule, port)
-        if {"scale", "mean", "deviation"} & said.picture.keys():
+        rule = settle(rule, spec)
+        if {"scale", "mean", "deviation"} & said.image.keys():
             _check_scale(rule)
         if rule.mean and max(map(abs, rule.mean)) > 255 * rule.scale:
             raise InvalidArgument(
@@ -319,13 +319,13 @@ def _picture(contract: Contract, configs: Configs, said: Parts, sources: dict[st
             )
     except InvalidArgument as error:
         sources["picture"] = f"{sources['picture']}: {error}"
-        if said.picture:
+        if said.image:
             raise InvalidArgument(sources["picture"]) from None
         return None
     return rule
 
 
-def _check_scale(rule: PictureRule) -> None:
+def _check_scale(rule: ImagePreprocessing) -> None:
     """Raises InvalidArgument for numbers that are meant for another range of pixels."""
     if 1 < rule.scale <= 256:
         raise InvalidArgument(
@@ -340,7 +340,7 @@ def _check_scale(rule: PictureRule) -> None:
         )
 
 
-def _merged(rule: PictureRule, *sources: Mapping[str, Any]) -> PictureRule:
+def _merged(rule: ImagePreprocessing, *sources: Mapping[str, Any]) -> ImagePreprocessing:
     """`rule` with what the sources give, the last one first. What the input's shape had settled is
     open again."""
     given: dict[str, Any] = {}

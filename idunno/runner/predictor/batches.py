@@ -20,7 +20,7 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 from idunno.inputs.images.decoding import decode
 from idunno.models.kinds.interface import Form
-from idunno.models.signature import JSON, TEXT, Port
+from idunno.models.signature import JSON, TEXT, TensorSpec
 
 Column: TypeAlias = Array | list[Any]
 """An output, with a part for each query."""
@@ -29,23 +29,23 @@ Columns: TypeAlias = dict[str, Column]
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
-class WrongAnswer(Exception):
+class InvalidOutput(Exception):
     """What the function returned is not an answer for each query."""
 
 
-class NoAnswer(WrongAnswer):
+class MissingOutput(InvalidOutput):
     """The function returned None."""
 
 
-def batch_of(form: Form, ports: Sequence[Port], given: Mapping[str, Array]) -> object:
-    first = given[ports[0].name]
+def batch_of(form: Form, specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> object:
+    first = given[specs[0].name]
     match form:
         case "array":
             return first.copy()
         case "arrays":
             return {name: array.copy() for name, array in given.items()}
         case "frame":
-            return _frame(ports, given)
+            return _frame(specs, given)
         case "pictures":
             return [decode(one, "RGB") if isinstance(one, bytes) else one.copy() for one in first]
         case "values":
@@ -54,30 +54,30 @@ def batch_of(form: Form, ports: Sequence[Port], given: Mapping[str, Array]) -> o
             return first.tolist()
 
 
-def _frame(ports: Sequence[Port], given: Mapping[str, Array]) -> object:
+def _frame(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> object:
     import pandas
 
-    if ports[0].type == JSON:
-        frame = pandas.DataFrame(deepcopy(given[ports[0].name].tolist()))
+    if specs[0].type == JSON:
+        frame = pandas.DataFrame(deepcopy(given[specs[0].name].tolist()))
         # A gap is NaN, as read_csv has it, also where no neighbour shows that the column has
         # numbers.
         return frame.astype(dict.fromkeys(frame.columns[frame.isna().all()], float)).fillna(np.nan)
     columns: dict[str, Any] = {}
-    for port in ports:
-        array = given[port.name].copy()
-        if port.type == TEXT and port.missing is None:
+    for spec in specs:
+        array = given[spec.name].copy()
+        if spec.type == TEXT and spec.missing is None:
             array[array == ""] = np.nan
-        if port.columns:
-            columns |= dict(zip(port.columns, array.reshape(len(array), -1).T, strict=True))
+        if spec.columns:
+            columns |= dict(zip(spec.columns, array.reshape(len(array), -1).T, strict=True))
         else:
-            columns[port.name] = array if array.ndim == 1 else list(array)
+            columns[spec.name] = array if array.ndim == 1 else list(array)
     return pandas.DataFrame(columns)
 
 
 def columns_of(result: Any, count: int) -> Columns:
-    """What the function returned for `count` queries. Raises WrongAnswer."""
+    """What the function returned for `count` queries. Raises InvalidOutput."""
     if result is None:
-        raise NoAnswer("predict returned None: it must return an answer for each query")
+        raise MissingOutput("predict returned None: it must return an answer for each query")
     if hasattr(result, "columns") and hasattr(result, "iloc"):
         result = dict(result.items())
     elif isinstance(result, tuple) and result and all(np.ndim(_unwrapped(part)) for part in result if part is not None):
@@ -96,10 +96,10 @@ def _column(part: Any, count: int, where: str) -> Column:
     if not (isinstance(part, list) or (isinstance(part, np.ndarray) and part.ndim)):
         if count == 1:  # squeeze() leaves this of one query
             return [_value(part)]
-        raise WrongAnswer(f"predict returned one {type(part).__name__}{where}, but got {count} queries")
+        raise InvalidOutput(f"predict returned one {type(part).__name__}{where}, but got {count} queries")
     if len(part) != count:
         got = "1 query" if count == 1 else f"{count} queries"
-        raise WrongAnswer(f"predict returned {len(part)} answers{where}, but got {got}: it must return one for each")
+        raise InvalidOutput(f"predict returned {len(part)} answers{where}, but got {got}: it must return one for each")
     if isinstance(part, np.ndarray) and part.dtype.kind in "biuf":
         return part.copy()  # the function may use its array again
     return list(map(_value, part))
@@ -117,9 +117,9 @@ def _unwrapped(value: Any) -> Any:
 
 
 def _value(value: Any) -> Any:
-    """An answer as a JSON value, in which arrays of numbers may stay. Raises WrongAnswer."""
+    """An answer as a JSON value, in which arrays of numbers may stay. Raises InvalidOutput."""
     if type(value) is str and not value.isascii() and _SURROGATE.search(value):
-        raise WrongAnswer("predict returned a text with half a character (a surrogate), which JSON cannot hold")
+        raise InvalidOutput("predict returned a text with half a character (a surrogate), which JSON cannot hold")
     if value is None or type(value) in (str, int, float, bool):
         return value
     if isinstance(value, list | tuple):
@@ -142,7 +142,7 @@ def _value(value: Any) -> Any:
     try:
         return msgspec.to_builtins(value.isoformat() if hasattr(value, "isoformat") else value)
     except TypeError:
-        raise WrongAnswer(f"predict returned a {type(value).__name__}, which JSON cannot hold") from None
+        raise InvalidOutput(f"predict returned a {type(value).__name__}, which JSON cannot hold") from None
 
 
 def as_tensor(column: Column) -> Column:
@@ -159,10 +159,10 @@ def as_tensor(column: Column) -> Column:
     return array if array.dtype.kind in "biuf" else column
 
 
-def port_of(name: str, column: Column, *, fixed: bool) -> Port:
+def port_of(name: str, column: Column, *, fixed: bool) -> TensorSpec:
     """The output that gives such a column. `fixed`: all queries have one shape, so answers may,
     too."""
     tensor = as_tensor(column)
     if isinstance(tensor, np.ndarray):
-        return Port(name, tensor.dtype.name, (None, *(n if fixed else None for n in tensor.shape[1:])), 0)
-    return Port(name, TEXT if all(isinstance(one, str) for one in column) else JSON, (None,), 0)
+        return TensorSpec(name, tensor.dtype.name, (None, *(n if fixed else None for n in tensor.shape[1:])), 0)
+    return TensorSpec(name, TEXT if all(isinstance(one, str) for one in column) else JSON, (None,), 0)

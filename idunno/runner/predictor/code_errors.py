@@ -19,9 +19,9 @@ from idunno.inputs.common.detection import kind_of_name
 from idunno.inputs.common.rows import Bad, Budget
 from idunno.inputs.formats import open_source
 from idunno.models import model_toml
-from idunno.models.signature import TEXT, UNTRIED, Contract, row_size, rules_of, takes_whole
+from idunno.models.signature import TEXT, UNTRIED, Signature, row_size, rules_of, takes_whole
 from idunno.runner.interface.model import Model
-from idunno.runner.predictor.batches import NoAnswer
+from idunno.runner.predictor.batches import MissingOutput
 
 EXAMPLE_QUERIES: Final = 16
 """So many of an example are tried."""
@@ -34,7 +34,7 @@ _PARSED: Final = (dict, list, str, bytes, int, float)
 """What code may get when it reads a query."""
 
 
-def is_mistake(error: BaseException, contract: Contract) -> bool:
+def is_mistake(error: BaseException, signature: Signature) -> bool:
     """`error`: what the model's code raised for a made-up query."""
     if type(error) is NameError or isinstance(error, ImportError):
         return True
@@ -42,10 +42,10 @@ def is_mistake(error: BaseException, contract: Contract) -> bool:
         return _is_misspelt(error)
     if isinstance(error, TypeError):
         return _CALLS.search(str(error)) is not None
-    if takes_whole(contract):
+    if takes_whole(signature):
         return False
-    is_fixed = all(port.type != TEXT and row_size(port) is not None for port in contract.inputs)
-    return isinstance(error, NoAnswer) or (is_fixed and _SHAPES.search(str(error)) is not None)
+    is_fixed = all(spec.type != TEXT and row_size(spec) is not None for spec in signature.inputs)
+    return isinstance(error, MissingOutput) or (is_fixed and _SHAPES.search(str(error)) is not None)
 
 
 def _is_misspelt(error: AttributeError) -> bool:
@@ -94,9 +94,9 @@ def example_of(folder: Path) -> Path | None:
 
 def try_example(model: Model, example: Path) -> None:
     """Raises ModelFailed unless the model answers the first queries of this file."""
-    contract, rules = model.contract, rules_of(model.contract)
+    signature, rules = model.signature, rules_of(model.signature)
     try:
-        source = open_source(str(example), kind_of_name(example.name) or "", rules=rules, contract=contract)
+        source = open_source(str(example), kind_of_name(example.name) or "", rules=rules, signature=signature)
         try:
             count = min(source.count(), EXAMPLE_QUERIES, model.rows_max)
             answers = model.predict(source.read(0, count, Budget()), rules) if count else [Bad("it has no queries")]
@@ -104,8 +104,8 @@ def try_example(model: Model, example: Path) -> None:
             source.close()
     except (InvalidArgument, ModelFailed) as error:
         answers = [Bad(str(error))]
-    if contract.why.startswith(UNTRIED):  # its deployer need not hear of that
-        contract = replace(contract, why="it takes no made-up queries, but has answered its example")
-    model.contract = contract  # tasks settle whether queries run together
+    if signature.why.startswith(UNTRIED):  # its deployer need not hear of that
+        signature = replace(signature, why="it takes no made-up queries, but has answered its example")
+    model.signature = signature  # tasks settle whether queries run together
     if failed := next((answer for answer in answers if isinstance(answer, Bad)), None):
         raise ModelFailed(f"it fails its example {example.name}: {failed.error}")

@@ -27,24 +27,24 @@ from idunno.inputs.tensors.feeds import feeds
 from idunno.models import model_toml
 from idunno.models.kinds import entry_of, kind, named
 from idunno.models.kinds.interface import Kind, Predictor, Setup
-from idunno.models.signature import JSON, UNTRIED, Contract, takes_whole
+from idunno.models.signature import JSON, UNTRIED, Signature, takes_whole
 from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import BatchedModel, rows_max, small_files
 from idunno.runner.batching.watchdog import Watchdog
 from idunno.runner.interface import outputs
-from idunno.runner.interface.model import Answered, BatchRejected, Model
+from idunno.runner.interface.model import BatchRejected, Model, RowOutput
 from idunno.runner.interface.signature import with_right_labels
 from idunno.runner.predictor import code_errors
 from idunno.runner.predictor.batches import (
     Column,
     Columns,
-    WrongAnswer,
+    InvalidOutput,
     as_tensor,
     batch_of,
     columns_of,
     port_of,
 )
-from idunno.runner.predictor.signature import ANY_OUTPUT, contract_for
+from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for
 
 FILES_AT_ONCE: Final = 16
 """Pictures or files in one batch. Nobody knows how large they are."""
@@ -61,7 +61,7 @@ HINTS: Final[dict[type, str]] = {
 
 def load(kind: Kind, setup: Setup) -> Model:
     """Raises ModelFailed, and InvalidArgument for a mistake in model.toml."""
-    if setup.contract is None:
+    if setup.signature is None:
         setup = dataclasses.replace(setup, watchdog=Watchdog(model_toml.timeouts(setup.folder)).call)
     if not kind.runs_code:
         loaded = named(kind.load)(setup)
@@ -77,7 +77,7 @@ def load(kind: Kind, setup: Setup) -> Model:
             traceback.print_exception(error)
             raise ModelFailed(f"the model cannot be loaded: {reason(error, setup.folder)}") from error
     model = PredictorModel(kind.name, loaded, setup) if isinstance(loaded, Predictor) else loaded
-    if setup.contract is None and (example := code_errors.example_of(setup.folder)) is not None:
+    if setup.signature is None and (example := code_errors.example_of(setup.folder)) is not None:
         code_errors.try_example(model, example)
     return model
 
@@ -86,7 +86,7 @@ def reason(error: BaseException, folder: Path) -> str:
     """An exception of a model's code, for its deployer."""
     if isinstance(error, MemoryError):
         return "out of memory"
-    if isinstance(error, WrongAnswer):
+    if isinstance(error, InvalidOutput):
         return str(error)
     text = f"{type(error).__name__}: {error}".removesuffix(": ").replace(f"{folder}/", "")
     places = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
@@ -99,54 +99,54 @@ class PredictorModel(BatchedModel):
 
     def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
         self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
-        contract = setup.contract
-        if contract is None:
-            contract = self._with_merging(contract_for(kind, predictor, small_files(str(setup.folder))))
-            if setup.prove and not takes_whole(contract):
-                contract = self._proved(contract)
-            elif contract.batched is None:
-                contract = invariance.unproved(contract) if setup.prove else invariance.after_a_death(contract)
-            if setup.prove and takes_whole(contract) and kind == "python":
-                self._try_whole(contract)
-            contract = with_right_labels(contract)
-        self.settle(contract)
-        self._rows_max = FILES_AT_ONCE if predictor.form in ("pictures", "bytes") else rows_max(contract)
+        signature = setup.signature
+        if signature is None:
+            signature = self._with_merging(signature_for(kind, predictor, small_files(str(setup.folder))))
+            if setup.prove and not takes_whole(signature):
+                signature = self._proved(signature)
+            elif signature.batched is None:
+                signature = invariance.unproved(signature) if setup.prove else invariance.after_a_death(signature)
+            if setup.prove and takes_whole(signature) and kind == "python":
+                self._try_whole(signature)
+            signature = with_right_labels(signature)
+        self.settle(signature)
+        self._rows_max = FILES_AT_ONCE if predictor.form in ("pictures", "bytes") else rows_max(signature)
 
     @property
     def rows_max(self) -> int:
-        return min(self._rows_max, UNDECIDED) if self.contract.batched is None else self._rows_max
+        return min(self._rows_max, UNDECIDED) if self.signature.batched is None else self._rows_max
 
-    def predict(self, chunk: Chunk, rules: str) -> list[Answered | Bad]:
-        return self._in_places(*feeds(chunk, self.contract), len(chunk.ids))
+    def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
+        return self._in_places(*feeds(chunk, self.signature), len(chunk.ids))
 
     def note(self, read: Callable[[], Chunk]) -> str:
-        note, form, inputs = self._predictor.note, self._predictor.form, self.contract.inputs
+        note, form, inputs = self._predictor.note, self._predictor.form, self.signature.inputs
         if note is None:
             return ""
-        groups, _ = feeds(read(), self.contract)
+        groups, _ = feeds(read(), self.signature)
         return next(filter(None, (note(batch_of(form, inputs, group.rows | group.whole)) for group in groups)), "")
 
     def free_memory(self) -> None:
         """A function keeps what it wants."""
 
-    def _with_merging(self, contract: Contract) -> Contract:
+    def _with_merging(self, signature: Signature) -> Signature:
         known = self._predictor.independent
-        if contract.batched is None and known:
-            contract = replace(contract, batched=True, why=known)
-        is_known = bool(known) or self._predictor.is_graph or "batch" in contract.sources
-        if contract.batched is False:
-            return replace(contract, merged=False)
-        return replace(contract, merged=is_known, whole=not is_known and self._predictor.form == "frame")
+        if signature.batched is None and known:
+            signature = replace(signature, batched=True, why=known)
+        is_known = bool(known) or self._predictor.is_graph or "batch" in signature.sources
+        if signature.batched is False:
+            return replace(signature, merged=False)
+        return replace(signature, merged=is_known, whole=not is_known and self._predictor.form == "frame")
 
     def _call(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> Columns:
         """Raises BatchRejected."""
         given = self._given(rows, whole, count)
         try:
-            batch = batch_of(self._predictor.form, self.contract.inputs, given)
+            batch = batch_of(self._predictor.form, self.signature.inputs, given)
             result = self._predictor.predict(batch)
-            if all(port.batch_axis is None for port in self.contract.inputs):
+            if all(spec.batch_axis is None for spec in self.signature.inputs):
                 result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
-            return columns_of(result, self.contract.batch or count)
+            return columns_of(result, self.signature.batch or count)
         except (Exception, SystemExit) as error:
             raise BatchRejected(count, reason(error, self._folder)) from error
 
@@ -154,7 +154,7 @@ class PredictorModel(BatchedModel):
         return self._as_outputs(self._call(rows, whole, count), count)
 
     def _as_outputs(self, columns: Columns, count: int) -> list[Any]:
-        names = [port.name for port in self.contract.outputs]
+        names = [spec.name for spec in self.signature.outputs]
         if set(columns) == set(names):
             return [columns[name] for name in names]
         if len(names) > 1:
@@ -168,14 +168,14 @@ class PredictorModel(BatchedModel):
 
     def _values(self, column: Column) -> list[Any]:
         """As JSON values, with labels if they are wanted."""
-        if self.contract.top_k:
+        if self.signature.top_k:
             tensor = as_tensor(column)
-            return outputs.best(list(tensor), port_of("", tensor, fixed=True), self.contract)
+            return outputs.best(list(tensor), port_of("", tensor, fixed=True), self.signature)
         return column.tolist() if isinstance(column, np.ndarray) else list(map(outputs.plain, column))
 
-    def _proved(self, made: Contract) -> Contract:
+    def _proved(self, made: Signature) -> Signature:
         """The contract after made-up queries were tried, with the outputs that they showed."""
-        self.contract = made
+        self.signature = made
         seen: Columns = {}
         failures: list[BatchRejected] = []
 
@@ -192,22 +192,22 @@ class PredictorModel(BatchedModel):
         proved = invariance.prove(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
         if not seen:
             self._refuse_mistakes(failures)
-        if proved.why.startswith(UNTRIED) and any(port.loose for port in made.inputs):
+        if proved.why.startswith(UNTRIED) and any(spec.loose for spec in made.inputs):
             proved = replace(proved, why="no queries can be made up, since model.toml says no shape")
-        fixed = all(None not in port.row_shape for port in made.inputs)
-        ports = tuple(port_of(name or made.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
-        return invariance.as_said(made, replace(proved, outputs=ports or made.outputs))
+        fixed = all(None not in spec.row_shape for spec in made.inputs)
+        specs = tuple(port_of(name or made.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
+        return invariance.as_said(made, replace(proved, outputs=specs or made.outputs))
 
-    def _try_whole(self, contract: Contract) -> None:
+    def _try_whole(self, signature: Signature) -> None:
         """Look for mistakes with an empty object, an empty file or a grey picture."""
-        self.contract, port = contract, contract.inputs[0]
-        query = {} if port.type == JSON else _grey_picture() if port.meaning == "picture" else b""
+        self.signature, spec = signature, signature.inputs[0]
+        query = {} if spec.type == JSON else _grey_image() if spec.meaning == "picture" else b""
         failure = self._failure_with(query)
         if failure is None:
             return
         # The fields of a row may become attributes, as in `itertuples`. Then a row with that field
         # gets further.
-        field = failure.__cause__.name if port.type == JSON and isinstance(failure.__cause__, AttributeError) else None
+        field = failure.__cause__.name if spec.type == JSON and isinstance(failure.__cause__, AttributeError) else None
         if field is None or str(self._failure_with({field: 0})) == str(failure):
             self._refuse_mistakes([failure])
 
@@ -216,7 +216,7 @@ class PredictorModel(BatchedModel):
         rows[0] = query
         try:
             with self._watchdog():
-                self._call({self.contract.inputs[0].name: rows}, {}, 1)
+                self._call({self.signature.inputs[0].name: rows}, {}, 1)
         except BatchRejected as error:
             return error
         return None
@@ -226,7 +226,7 @@ class PredictorModel(BatchedModel):
         causes = [error.__cause__ for error in failures if error.__cause__ is not None]
         if not causes or code_errors.example_of(self._folder) is not None:
             return
-        mistake = next((cause for cause in causes if code_errors.is_mistake(cause, self.contract)), None)
+        mistake = next((cause for cause in causes if code_errors.is_mistake(cause, self.signature)), None)
         with self._watchdog():
             if mistake is None and code_errors.comes_unasked(causes[0], self._predictor.predict):
                 mistake = causes[0]
@@ -234,7 +234,7 @@ class PredictorModel(BatchedModel):
             raise ModelFailed(f"its code has a mistake: {reason(mistake, self._folder)}") from mistake
 
 
-def _grey_picture() -> bytes:
+def _grey_image() -> bytes:
     from PIL import Image
 
     file = io.BytesIO()
@@ -250,7 +250,7 @@ def _by_query(columns: Columns) -> Column:
 
 
 def load_model(
-    runtime: str, folder: str, threads: int, contract: Contract | None = None, *, prove: bool = True
+    runtime: str, folder: str, threads: int, signature: Signature | None = None, *, prove: bool = True
 ) -> Model:
     """`contract`: the stored one; without it the model's is made. `prove`: try made-up queries for
     it.
@@ -259,4 +259,4 @@ def load_model(
     model cannot be loaded.
     """
     of = kind(runtime)
-    return load(of, Setup(Path(folder), *entry_of(Path(folder), of), threads, contract, prove))
+    return load(of, Setup(Path(folder), *entry_of(Path(folder), of), threads, signature, prove))

@@ -15,19 +15,19 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.kinds.interface import Predictor
-from idunno.models.parts import Parts, PortParts
-from idunno.models.signature import BYTES, DEFAULT, JSON, TEXT, Contract, Port
+from idunno.models.parts import Parts, TensorSpecParts
+from idunno.models.signature import BYTES, DEFAULT, JSON, TEXT, Signature, TensorSpec
 from idunno.runner.interface.axes import Length
-from idunno.runner.interface.signature import MODEL, TYPES, contract_of
+from idunno.runner.interface.signature import MODEL, TYPES, signature_of
 
-ANY_OUTPUT: Final = Port("output", JSON, (None,), 0)
+ANY_OUTPUT: Final = TensorSpec("output", JSON, (None,), 0)
 USUAL: Final = {
-    "array": Port("input", "float64", (None, None), 0, loose=True),
-    "frame": Port("table", JSON, (None,), 0, "columns"),
-    "texts": Port("text", TEXT, (None,), 0, "text"),
-    "pictures": Port("picture", BYTES, (None,), 0, "picture"),
-    "bytes": Port("file", BYTES, (None,), 0, "file"),
-    "values": Port("value", JSON, (None,), 0, "values"),
+    "array": TensorSpec("input", "float64", (None, None), 0, loose=True),
+    "frame": TensorSpec("table", JSON, (None,), 0, "columns"),
+    "texts": TensorSpec("text", TEXT, (None,), 0, "text"),
+    "pictures": TensorSpec("picture", BYTES, (None,), 0, "picture"),
+    "bytes": TensorSpec("file", BYTES, (None,), 0, "file"),
+    "values": TensorSpec("value", JSON, (None,), 0, "values"),
 }
 """The input for each form of batch, if nothing else is known."""
 _AS_IN_ONNX: Final = {ours: theirs for theirs, ours in TYPES.items()}
@@ -40,35 +40,35 @@ class _Argument:
     shape: Sequence[Length]
 
 
-def contract_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -> Contract:
+def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -> Signature:
     """The contract before its proof. `files`: the small ones of the model's folder. Raises
     InvalidArgument for a mistake in model.toml."""
     said = model_toml.read(files[model_toml.NAME]) if model_toml.NAME in files else Parts()
-    ports = _inputs(predictor, said)
-    whole = ports[0].type in (JSON, BYTES)
-    if whole and said.picture:
+    specs = _inputs(predictor, said)
+    whole = specs[0].type in (JSON, BYTES)
+    if whole and said.image:
         raise InvalidArgument(f"{model_toml.NAME}: [picture] prepares arrays, and this model takes {predictor.form}")
     if any(part.batch_axis is not None and str(part.batch_axis) != "0" for part in said.outputs):
         raise InvalidArgument(f"{model_toml.NAME}: an answer has the queries on its first axis: leave batch_axis out")
-    parts = _parts(ports, said) if not whole else ()
+    parts = _parts(specs, said) if not whole else ()
     labels = said.labels or (() if said.labels_file else tuple(predictor.labels))
     told = replace(said, inputs=parts, outputs=(), labels=labels)
-    made, _ = contract_of(list(map(_argument, ports)), [_argument(ANY_OUTPUT)], files, said=told)
-    inputs = [_merged(port, settled) for port, settled in zip(ports, made.inputs, strict=True)]
+    made, _ = signature_of(list(map(_argument, specs)), [_argument(ANY_OUTPUT)], files, said=told)
+    inputs = [_merged(spec, settled) for spec, settled in zip(specs, made.inputs, strict=True)]
     sources = made.sources | {"inputs": model_toml.NAME if said.inputs else MODEL if predictor.inputs else DEFAULT}
     if labels and not said.labels:
         sources["labels"] = MODEL
     if whole:
         sources["picture"] = "the model gets them whole, upright and in RGB"
     outputs = tuple(replace(ANY_OUTPUT, name=part.name) for part in said.outputs) or (ANY_OUTPUT,)
-    made = replace(made, kind=kind, inputs=tuple(ports if whole else inputs), outputs=outputs, sources=sources)
+    made = replace(made, kind=kind, inputs=tuple(specs if whole else inputs), outputs=outputs, sources=sources)
     made = replace(made, stated_version=predictor.stated_version)
     if predictor.one_at_a_time:
         return replace(made, batched=False, why=predictor.one_at_a_time)
     return made
 
 
-def _inputs(predictor: Predictor, said: Parts) -> list[Port]:
+def _inputs(predictor: Predictor, said: Parts) -> list[TensorSpec]:
     """Raises InvalidArgument."""
     form, known = predictor.form, list(predictor.inputs)
     if not known and form in USUAL:
@@ -78,7 +78,7 @@ def _inputs(predictor: Predictor, said: Parts) -> list[Port]:
             return _columns(known[0], said)
         if len(said.inputs) > 1 or any(part.type or part.shape is not None for part in said.inputs):
             raise InvalidArgument(f"{model_toml.NAME}: a model that takes {form} has one input, without type and shape")
-        part = said.inputs[0] if said.inputs else PortParts()
+        part = said.inputs[0] if said.inputs else TensorSpecParts()
         if part.columns and form != "frame":
             raise InvalidArgument(f"{model_toml.NAME}: columns are for arrays and DataFrames, the model takes {form}")
         return [replace(known[0], name=part.name or known[0].name, columns=part.columns or known[0].columns)]
@@ -92,51 +92,51 @@ def _inputs(predictor: Predictor, said: Parts) -> list[Port]:
     if len(known) == len(said.inputs) == 1:
         return [_amended(known[0], said.inputs[0])]
     by_name = {part.name: part for part in said.inputs}
-    return [_amended(port, by_name[port.name]) if port.name in by_name else port for port in known]
+    return [_amended(spec, by_name[spec.name]) if spec.name in by_name else spec for spec in known]
 
 
-def _columns(table: Port, said: Parts) -> list[Port]:
+def _columns(table: TensorSpec, said: Parts) -> list[TensorSpec]:
     """The inputs of a frame whose columns have their types in model.toml."""
     if table.columns and set(table.columns) != {name for part in said.inputs for name in part.columns or [part.name]}:
         raise InvalidArgument(f"{model_toml.NAME}: say the type of each column: {', '.join(table.columns)}")
-    return [_amended(Port("table", "float64", (None,), 0), part) for part in said.inputs]
+    return [_amended(TensorSpec("table", "float64", (None,), 0), part) for part in said.inputs]
 
 
-def _amended(port: Port, part: PortParts) -> Port:
+def _amended(spec: TensorSpec, part: TensorSpecParts) -> TensorSpec:
     """The port with the name, type and shape that model.toml gives it."""
     shape = part.shape
-    if shape is None and part.columns and port.row_shape in ((), (None,)):
+    if shape is None and part.columns and spec.row_shape in ((), (None,)):
         shape = (len(part.columns),)
-    type_ = part.type or (TEXT if part.meaning == "text" else port.type)
-    if shape is None and type_ == TEXT and port.loose:
+    type_ = part.type or (TEXT if part.meaning == "text" else spec.type)
+    if shape is None and type_ == TEXT and spec.loose:
         shape = ()
-    port = replace(port, name=part.name or port.name, type=type_)
-    if shape is None or shape == port.row_shape:
-        return replace(port, loose=port.loose and shape is None)
-    axis = part.batch_axis if type(part.batch_axis) is int else port.batch_axis or 0
+    spec = replace(spec, name=part.name or spec.name, type=type_)
+    if shape is None or shape == spec.row_shape:
+        return replace(spec, loose=spec.loose and shape is None)
+    axis = part.batch_axis if type(part.batch_axis) is int else spec.batch_axis or 0
     if part.batch_axis is False:
-        return replace(port, shape=shape, batch_axis=None, loose=False)
-    return replace(port, shape=(*shape[:axis], None, *shape[axis:]), batch_axis=axis, loose=False)
+        return replace(spec, shape=shape, batch_axis=None, loose=False)
+    return replace(spec, shape=(*shape[:axis], None, *shape[axis:]), batch_axis=axis, loose=False)
 
 
-def _parts(ports: Sequence[Port], said: Parts) -> tuple[PortParts, ...]:
+def _parts(specs: Sequence[TensorSpec], said: Parts) -> tuple[TensorSpecParts, ...]:
     """What model.toml says of the inputs, and what the library says where it is silent."""
-    parts = {part.name or (ports[0].name if len(ports) == 1 else ""): part for part in said.inputs}
-    for port in ports:
-        part = parts.get(port.name, PortParts())
-        known = False if port.batch_axis is None else port.batch_axis
+    parts = {part.name or (specs[0].name if len(specs) == 1 else ""): part for part in said.inputs}
+    for spec in specs:
+        part = parts.get(spec.name, TensorSpecParts())
+        known = False if spec.batch_axis is None else spec.batch_axis
         axis = known if part.batch_axis is None else part.batch_axis
-        columns = part.columns or port.columns
-        parts[port.name] = replace(part, name=port.name, batch_axis=axis, columns=columns, type="", shape=None)
+        columns = part.columns or spec.columns
+        parts[spec.name] = replace(part, name=spec.name, batch_axis=axis, columns=columns, type="", shape=None)
     return tuple(parts.values())
 
 
-def _merged(known: Port, settled: Port) -> Port:
+def _merged(known: TensorSpec, settled: TensorSpec) -> TensorSpec:
     missing = known.missing if settled.missing is None else settled.missing
     return replace(
         known, batch_axis=settled.batch_axis, meaning=settled.meaning, columns=settled.columns, missing=missing
     )
 
 
-def _argument(port: Port) -> _Argument:
-    return _Argument(port.name, _AS_IN_ONNX.get(port.type, port.type), port.shape)
+def _argument(spec: TensorSpec) -> _Argument:
+    return _Argument(spec.name, _AS_IN_ONNX.get(spec.type, spec.type), spec.shape)

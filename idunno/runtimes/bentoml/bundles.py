@@ -22,7 +22,7 @@ import numpy as np
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.contents import head, yaml_value
 from idunno.models.kinds.interface import Form, Predictor, Setup
-from idunno.models.signature import Port
+from idunno.models.signature import TensorSpec
 from idunno.runtimes.bentoml.find import BUNDLE
 from idunno.runtimes.python.load import imported
 from idunno.runtimes.sklearn.load import unpacked
@@ -70,15 +70,15 @@ def _predictor(method: Any) -> Predictor:
             types = said.get("dtype") or said.get("input_dtypes")
             return method(batch.astype(types) if isinstance(types, dict) else batch)
         if adapter == "Image":
-            batch = [np.asarray(picture.convert(said.get("pilmode", "RGB"))) for picture in batch]
+            batch = [np.asarray(image.convert(said.get("pilmode", "RGB"))) for image in batch]
         elif adapter == "File":
             batch = list(map(io.BytesIO, batch))
         return method(list(batch)) if method.batch or adapter.startswith("Clipper") else list(map(method, batch))
 
     known = "its entry point has batch=True" if method.batch else ""
     if adapter in NUMBERS:
-        port = Port("input", NUMBERS[adapter], (None, None), 0, loose=True)
-        return Predictor(predict, "array", [port], independent=known)
+        spec = TensorSpec("input", NUMBERS[adapter], (None, None), 0, loose=True)
+        return Predictor(predict, "array", [spec], independent=known)
     return Predictor(predict, OTHERS[adapter], independent=known)
 
 

@@ -22,7 +22,7 @@ import numpy as np
 from idunno.base.errors import ModelFailed
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form, Predictor, Setup
-from idunno.models.signature import JSON, Port
+from idunno.models.signature import JSON, TensorSpec
 from idunno.runtimes.bentoml import bundles
 from idunno.runtimes.bentoml.find import BUNDLE
 from idunno.runtimes.python.load import enter, waited
@@ -70,7 +70,7 @@ def _of_class(service: Any, name: str) -> Predictor:
     context = {api.ctx_param: service.context} if api.ctx_param else {}
     takes = getattr(fields[needed[0]].annotation, "__name__", "") if len(needed) == 1 else ""
     if takes == "Image":
-        return _one_each(lambda picture: method(**{needed[0]: picture}, **context), "pictures")
+        return _one_each(lambda image: method(**{needed[0]: image}, **context), "pictures")
 
     def answer(query: Any) -> Any:
         if getattr(api.input_spec, "__root_input__", False):
@@ -85,9 +85,9 @@ def _of_class(service: Any, name: str) -> Predictor:
         more = arguments.pop("kwargs", {})
         return method(**arguments, **more, **context)
 
-    port = Port("arguments", JSON, (None,), 0, "arguments")
+    spec = TensorSpec("arguments", JSON, (None,), 0, "arguments")
     rows = TableRows(answer, takes, fields, is_batched=api.batchable)
-    return Predictor(lambda batch: list(map(rows.answer, batch)), "values", [port], one_at_a_time=ALONE, note=rows.note)
+    return Predictor(lambda batch: list(map(rows.answer, batch)), "values", [spec], one_at_a_time=ALONE, note=rows.note)
 
 
 class TableRows:

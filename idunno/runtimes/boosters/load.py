@@ -16,7 +16,7 @@ from typing import Any
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import TEXT, Port
+from idunno.models.signature import TEXT, TensorSpec
 from idunno.runtimes.common.categories import Categories
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.common.tables import answers_of, labels_of, number_column, numbers
@@ -89,9 +89,9 @@ def with_inputs(booster: Any, answer: Callable[[Any], Any]) -> Predictor:
     if not categories:
         return replace(numbers(answer, width, names), independent=why_independent(booster))
     texts = {name for name, known in categories.items() if any(isinstance(one, str) for one in known)}
-    ports = [Port(name, TEXT, (None,), 0, "text") if name in texts else number_column(name) for name in names]
+    specs = [TensorSpec(name, TEXT, (None,), 0, "text") if name in texts else number_column(name) for name in names]
     predict = partial(_with_categories, answer, categories, not _is_lightgbm(booster))
-    return Predictor(predict, "frame", ports, note=Categories(categories).note, independent=why_independent(booster))
+    return Predictor(predict, "frame", specs, note=Categories(categories).note, independent=why_independent(booster))
 
 
 def _with_categories(

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from idunno.inputs.common.cells import number
-from idunno.models.columns import GAPS, new_categories
+from idunno.models.columns import MISSING_MARKERS, new_categories
 
 
 class Categories:
@@ -50,7 +50,7 @@ class _Column:
     def as_trained(self, cell: Any) -> Any:
         if isinstance(cell, list | dict) or cell in self.known:
             return cell
-        if _is_gap(cell) or cell in GAPS:
+        if _is_gap(cell) or cell in MISSING_MARKERS:
             return self._gap
         if self.has_words:
             return cell if isinstance(cell, str) else self._by_number.get(cell, str(cell).removesuffix(".0"))

@@ -6,17 +6,17 @@ from typing import Any
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor
-from idunno.models.signature import Port
+from idunno.models.signature import TensorSpec
 
 
 def numbers(answer: Callable[[Any], Any], width: int | None, names: Sequence[str] = ()) -> Predictor:
     """A model of rows of numbers. It gets a DataFrame if it knows `names`."""
-    port = Port("input", "float64", (None, width), 0, columns=tuple(names), loose=width is None)
-    return Predictor(answer, "frame" if names else "array", [port])
+    spec = TensorSpec("input", "float64", (None, width), 0, columns=tuple(names), loose=width is None)
+    return Predictor(answer, "frame" if names else "array", [spec])
 
 
-def number_column(name: str) -> Port:
-    return Port(name, "float64", (None,), 0)
+def number_column(name: str) -> TensorSpec:
+    return TensorSpec(name, "float64", (None,), 0)
 
 
 def answers_of(model: Any, api: str) -> Callable[[Any], Any]:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import TEXT, Port
+from idunno.models.signature import TEXT, TensorSpec
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.sklearn.load import of_estimator
 
@@ -31,7 +31,7 @@ WRAPPED: Final = {"mlflow.sklearn": "sklearn_model", "mlflow.xgboost": "xgb_mode
 
 
 def load(setup: Setup) -> Predictor:
-    return of_folder(setup.entry, is_new=setup.contract is None)
+    return of_folder(setup.entry, is_new=setup.signature is None)
 
 
 def of_folder(folder: Path, *, is_new: bool) -> Predictor:
@@ -63,13 +63,13 @@ def _predictor(model: Any, folder: Path) -> Predictor:
         return Predictor(model.predict, "frame")
     if not schema.is_tensor_spec():
         return _of_columns(model.predict, schema.inputs)
-    ports = list(map(_tensor, schema.inputs))
-    return Predictor(model.predict, "arrays" if schema.has_input_names() else "array", ports)
+    specs = list(map(_tensor, schema.inputs))
+    return Predictor(model.predict, "arrays" if schema.has_input_names() else "array", specs)
 
 
-def _tensor(spec: Any) -> Port:
+def _tensor(spec: Any) -> TensorSpec:
     type_ = TEXT if spec.type.kind in "OUS" else spec.type.name
-    return Port(spec.name or "input", type_, tuple(None if n < 0 else n for n in spec.shape), 0)
+    return TensorSpec(spec.name or "input", type_, tuple(None if n < 0 else n for n in spec.shape), 0)
 
 
 def _of_columns(predict: Callable[[Any], Any], columns: Sequence[Any]) -> Predictor:
@@ -80,9 +80,9 @@ def _of_columns(predict: Callable[[Any], Any], columns: Sequence[Any]) -> Predic
     if not all(types) or not all(isinstance(one.name, str) and getattr(one, "required", True) for one in columns):
         return Predictor(partial(_in_types, predict, columns), "frame")
     if len(set(types)) == 1 and types[0] != TEXT:
-        return Predictor(predict, "frame", [Port("input", types[0], (None, len(names)), 0, columns=tuple(names))])
+        return Predictor(predict, "frame", [TensorSpec("input", types[0], (None, len(names)), 0, columns=tuple(names))])
     return Predictor(
-        predict, "frame", [Port(name, type_, (None,), 0) for name, type_ in zip(names, types, strict=True)]
+        predict, "frame", [TensorSpec(name, type_, (None,), 0) for name, type_ in zip(names, types, strict=True)]
     )
 
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 import numpy as np
 
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import JSON, Port
+from idunno.models.signature import JSON, TensorSpec
 from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.common.tables import labels_of
 from idunno.runtimes.mlflow import load as mlflow
@@ -42,7 +42,7 @@ def load(setup: Setup) -> Predictor:
         case "mlserver_lightgbm":
             return _as_predict(boosters.load_lightgbm(replace(setup, entry=settings.model)))
         case "mlserver_mlflow":
-            return mlflow.of_folder(settings.model.parent, is_new=setup.contract is None)
+            return mlflow.of_folder(settings.model.parent, is_new=setup.signature is None)
         case _:
             return _of_runtime(setup.entry)
     if type(model).__name__ == "Booster":  # whose file MLServer loads as an XGBRegressor
@@ -76,8 +76,8 @@ def _of_runtime(folder: Path) -> Predictor:
         with model_context(settings):
             return list(map(partial(_answer, model), batch))
 
-    port = Port("request", JSON, (None,), 0, "request")
-    return Predictor(predict, "values", [port], one_at_a_time="a runtime of MLServer gets each request alone")
+    spec = TensorSpec("request", JSON, (None,), 0, "request")
+    return Predictor(predict, "values", [spec], one_at_a_time="a runtime of MLServer gets each request alone")
 
 
 def _answer(model: Any, query: Any) -> Any:

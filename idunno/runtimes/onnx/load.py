@@ -24,12 +24,12 @@ from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.legacy import feeds as first_feeds
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.kinds.interface import Setup
-from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Contract, Port
+from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Signature, TensorSpec
 from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import BatchedModel, rows_max, small_files
 from idunno.runner.interface import outputs
-from idunno.runner.interface.model import Answered, BatchRejected
-from idunno.runner.interface.signature import TYPES, Argument, contract_of, in_rows, with_right_labels
+from idunno.runner.interface.model import BatchRejected, RowOutput
+from idunno.runner.interface.signature import TYPES, Argument, in_rows, signature_of, with_right_labels
 from idunno.runtimes.onnx import memory
 from idunno.runtimes.onnx import warnings as onnx_notes
 from idunno.runtimes.onnx.categories import categories_known
@@ -44,7 +44,7 @@ _QUIET.log_severity_level = 4
 
 
 def load(setup: Setup) -> OnnxModel:
-    return OnnxModel(str(setup.folder), setup.threads, setup.contract, prove=setup.prove, watchdog=setup.watchdog)
+    return OnnxModel(str(setup.folder), setup.threads, setup.signature, prove=setup.prove, watchdog=setup.watchdog)
 
 
 class OnnxModel(BatchedModel):
@@ -57,7 +57,7 @@ class OnnxModel(BatchedModel):
         self,
         folder: str,
         threads: int,
-        contract: Contract | None = None,
+        signature: Signature | None = None,
         *,
         prove: bool = True,
         watchdog: Callable[[], AbstractContextManager[None]] = nullcontext,
@@ -76,48 +76,48 @@ class OnnxModel(BatchedModel):
             raise ModelFailed(f"{name} cannot be loaded: {reason(error, folder)}") from error
         self._names = [output.name for output in self._session.get_outputs()]
         self._measured: frozenset[str] = frozenset()
-        if contract is None or contract.batched is None:
+        if signature is None or signature.batched is None:
             takes = self._session.get_inputs()
             arguments = takes, self._session.get_outputs(), small_files(folder), _categories(path, takes)
-            made, self._measured = contract_of(*arguments)
-            if contract is None:
-                contract = self._proved(made, self._measured) if prove else invariance.after_a_death(made)
-                if contract.batched is False and made.batched is None:
-                    other, measured = contract_of(*arguments, second=True)
+            made, self._measured = signature_of(*arguments)
+            if signature is None:
+                signature = self._proved(made, self._measured) if prove else invariance.after_a_death(made)
+                if signature.batched is False and made.batched is None:
+                    other, measured = signature_of(*arguments, second=True)
                     if other.inputs != made.inputs and (proved := self._proved(other, measured)).batched:
-                        contract = proved
-                if contract.batch > 1 and made.batched is None:
+                        signature = proved
+                if signature.batch > 1 and made.batched is None:
                     if _scales_together(path):
                         why = "numbers are scaled by the largest of a run, so neighbours would change answers"
-                        contract = msgspec.structs.replace(contract, batched=False, merged=False, why=why)
-                    elif contract.batched is False:
-                        one, _ = contract_of(*arguments, whole=True)
+                        signature = msgspec.structs.replace(signature, batched=False, merged=False, why=why)
+                    elif signature.batched is False:
+                        one, _ = signature_of(*arguments, whole=True)
                         if not one.batch:
-                            why = f"a run answers one query: {contract.why}"
-                            contract = msgspec.structs.replace(one, batched=False, merged=False, why=why)
-                contract = with_right_labels(contract)
+                            why = f"a run answers one query: {signature.why}"
+                            signature = msgspec.structs.replace(one, batched=False, merged=False, why=why)
+                signature = with_right_labels(signature)
                 with _mapped(path) as view:
                     said = description(view)[:DESCRIPTION_CHARACTERS_MAX]
-                contract = msgspec.structs.replace(contract, description=said)
-        self.settle(contract)
-        self._rows_max = rows_max(contract)
+                signature = msgspec.structs.replace(signature, description=said)
+        self.settle(signature)
+        self._rows_max = rows_max(signature)
 
-    def predict(self, chunk: Chunk, rules: str) -> list[Answered | Bad]:
-        first = not rules and first_feeds.fits(self.contract)
-        groups, bad = (first_feeds.feeds if first else feeds)(chunk, self.contract)
-        if not groups and (rows := in_rows(self.contract, len(bad))) is not None:
+    def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
+        first = not rules and first_feeds.fits(self.signature)
+        groups, bad = (first_feeds.feeds if first else feeds)(chunk, self.signature)
+        if not groups and (rows := in_rows(self.signature, len(bad))) is not None:
             model = copy(self)
-            model.contract = rows
+            model.signature = rows
             return model.predict(chunk, rules)
         return self._in_places(groups, bad, len(chunk.ids))
 
     def note(self, read: Callable[[], Chunk]) -> str:
-        return self._notes.about(self.contract, read)
+        return self._notes.about(self.signature, read)
 
     @cached_property
     def _notes(self) -> onnx_notes.Notes:
         with _mapped(self._path) as view:
-            return onnx_notes.Notes(view, self.contract)
+            return onnx_notes.Notes(view, self.signature)
 
     def free_memory(self) -> None:
         memory.free_unused()
@@ -126,10 +126,10 @@ class OnnxModel(BatchedModel):
 
     def _answers(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
         results = self._run(rows, whole, count)
-        ran = self.contract.batch or count
-        ports = self.contract.outputs
-        each = outputs.values if not self.contract.top_k else self._labelled
-        listed = [each(result, port, ran)[:count] for result, port in zip(results, ports, strict=True)]
+        ran = self.signature.batch or count
+        specs = self.signature.outputs
+        each = outputs.values if not self.signature.top_k else self._labelled
+        listed = [each(result, spec, ran)[:count] for result, spec in zip(results, specs, strict=True)]
         if len(listed) == 1:
             return listed[0]
         if len(listed) == 2:  # mostly a label and its probabilities: a quarter of the time
@@ -137,8 +137,8 @@ class OnnxModel(BatchedModel):
             return [{one: value, other: more} for value, more in zip(values, others, strict=True)]
         return [dict(zip(self._names, together, strict=True)) for together in zip(*listed, strict=True)]
 
-    def _labelled(self, result: Any, port: Port, rows: int) -> list[Any]:
-        return outputs.best(outputs.parts(result, port, rows), port, self.contract)
+    def _labelled(self, result: Any, spec: TensorSpec, rows: int) -> list[Any]:
+        return outputs.best(outputs.parts(result, spec, rows), spec, self.signature)
 
     def _run(
         self,
@@ -156,10 +156,10 @@ class OnnxModel(BatchedModel):
 
     # -- whether queries may run together ----------------------------------------------------------
 
-    def _proved(self, made: Contract, measured: frozenset[str]) -> Contract:
+    def _proved(self, made: Signature, measured: frozenset[str]) -> Signature:
         """The contract after made-up queries were tried. Raises InvalidArgument if model.toml says
         what cannot be."""
-        self.contract = made  # for `_run`
+        self.signature = made  # for `_run`
         options = ort.RunOptions()
         options.log_severity_level = 4  # that made-up queries fail is no error
         # A session keeps nothing from run to run, so unlike code it can be stopped without harm.

@@ -12,8 +12,8 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array, Chunk
 from idunno.inputs.tensors.feeds import feeds
-from idunno.models.columns import GAPS, listed, new_categories
-from idunno.models.signature import TEXT, Contract, Port
+from idunno.models.columns import MISSING_MARKERS, listed, new_categories
+from idunno.models.signature import TEXT, Signature, TensorSpec
 from idunno.runtimes.onnx.categories import PASSING, categories_known
 from idunno.runtimes.onnx.files import fields, nodes
 
@@ -34,22 +34,22 @@ class Notes:
     """Knows what a model was trained on. `model` is the .onnx file, which is looked at only
     once."""
 
-    def __init__(self, model: memoryview, contract: Contract) -> None:
-        self._texts = [port.name for port in contract.inputs if port.type == TEXT]
+    def __init__(self, model: memoryview, signature: Signature) -> None:
+        self._texts = [spec.name for spec in signature.inputs if spec.type == TEXT]
         known = categories_known(model, self._texts, UNCHANGED)
         self._known = {name: words for name, words in known.items() if words}
-        numbers = [port for port in contract.inputs if port.type.startswith("float") and port.meaning == "numbers"]
+        numbers = [spec for spec in signature.inputs if spec.type.startswith("float") and spec.meaning == "numbers"]
         self._gapless = numbers if numbers and _lacks_gaps(model) else []
         self._cuts_words = bool(self._texts) and _cuts_words(model)
 
-    def about(self, contract: Contract, read: Callable[[], Chunk]) -> str:
+    def about(self, signature: Signature, read: Callable[[], Chunk]) -> str:
         """The notes about the queries that `read` reads."""
         if not (self._known or self._gapless or self._cuts_words):
             return ""
-        groups, _ = feeds(read(), contract)
+        groups, _ = feeds(read(), signature)
         arrays = {
-            port.name: [group.rows[port.name] for group in groups if port.name in group.rows]
-            for port in contract.inputs
+            spec.name: [group.rows[spec.name] for group in groups if spec.name in group.rows]
+            for spec in signature.inputs
         }
         notes = [_unknown(name, words, arrays[name]) for name, words in self._known.items()]
         notes.append(_without(self._gapless, arrays))
@@ -64,12 +64,12 @@ def _cells(arrays: Iterable[Array]) -> list[str]:
 
 def _unknown(name: str, known: frozenset[str], arrays: Iterable[Array]) -> str:
     cells = _cells(arrays)
-    is_gap = next((cell for cell in cells if cell not in known), None) in GAPS
+    is_gap = next((cell for cell in cells if cell not in known), None) in MISSING_MARKERS
     return new_categories(name, cells, known, "missing = ... in its .toml says what it calls a gap" if is_gap else "")
 
 
-def _without(ports: Iterable[Port], arrays: Mapping[str, list[Array]]) -> str:
-    lacking = [port.name for port in ports if any(np.isnan(array).any() for array in arrays[port.name])]
+def _without(specs: Iterable[TensorSpec], arrays: Mapping[str, list[Array]]) -> str:
+    lacking = [spec.name for spec in specs if any(np.isnan(array).any() for array in arrays[spec.name])]
     if not lacking:
         return ""
     return (

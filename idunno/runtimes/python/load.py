@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Form, Predictor, Setup
-from idunno.models.signature import Port
+from idunno.models.signature import TensorSpec
 
 _ARRAY: Final = r"(?:ndarray|ndarray\[.*\]|array|arraylike)"
 FORMS: Final[dict[str, Form]] = {
@@ -72,7 +72,7 @@ def predictor(call: Callable[[Any], Any], function: Callable[..., Any], paramete
     type_ = "float64" if said is None else said[0].replace("[int]", "int64")
     if plain.startswith("list"):
         call = partial(_with_list, call, plain.startswith("list[list"))
-    return Predictor(call, form, [Port("input", type_, (None, None), 0, loose=True)] if said else ())
+    return Predictor(call, form, [TensorSpec("input", type_, (None, None), 0, loose=True)] if said else ())
 
 
 def _with_list(call: Callable[[Any], Any], nested: bool, batch: Any) -> Any:

@@ -13,7 +13,7 @@ from torch.utils import _pytree as pytree
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.contents import members
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import Port
+from idunno.models.signature import TensorSpec
 from idunno.runtimes.pytorch.find import SCRIPT
 
 
@@ -40,13 +40,13 @@ def _of_program(program: Any) -> Predictor:
         return module(*arguments, **named)
 
     return _predictor(
-        call, [_port(name, examples[name]) for name in tensors], [examples[name].dtype for name in tensors]
+        call, [_spec(name, examples[name]) for name in tensors], [examples[name].dtype for name in tensors]
     )
 
 
-def _port(name: str, example: Any) -> Port:
+def _spec(name: str, example: Any) -> TensorSpec:
     shape = tuple(n if isinstance(n, int) else None for n in example.shape)
-    return Port(name, _type(example.dtype), shape, 0 if len(shape) > 1 or shape == (None,) else None)
+    return TensorSpec(name, _type(example.dtype), shape, 0 if len(shape) > 1 or shape == (None,) else None)
 
 
 def _type(dtype: Any) -> str:
@@ -59,11 +59,11 @@ def of_script(script: Any, name: str) -> Predictor:
     if other := next((one for one in needed if str(one.type) != "Tensor"), None):
         raise ModelFailed(f"{name} takes {other.name}: {other.type}, and only tensors are given: write a model.py")
     dtype = next((weight.dtype for weight in script.parameters()), torch.float32)
-    ports = [Port(one.name, _type(dtype), (None, None), 0, loose=True) for one in needed]
-    return _predictor(lambda values: method(*values), ports, [dtype] * len(ports))
+    specs = [TensorSpec(one.name, _type(dtype), (None, None), 0, loose=True) for one in needed]
+    return _predictor(lambda values: method(*values), specs, [dtype] * len(specs))
 
 
-def _predictor(call: Callable[[Sequence[Any]], Any], ports: Sequence[Port], dtypes: Sequence[Any]) -> Predictor:
+def _predictor(call: Callable[[Sequence[Any]], Any], specs: Sequence[TensorSpec], dtypes: Sequence[Any]) -> Predictor:
     def predict(batch: Mapping[str, Any]) -> Any:
         tensors = map(torch.from_numpy, batch.values())  # in the order of the ports
         with torch.inference_mode():
@@ -75,4 +75,4 @@ def _predictor(call: Callable[[Sequence[Any]], Any], ports: Sequence[Port], dtyp
             return tuple(result) if len(result) > 1 else result[0]
         return result
 
-    return Predictor(predict, "arrays", ports, is_graph=True)
+    return Predictor(predict, "arrays", specs, is_graph=True)

@@ -18,7 +18,7 @@ from msgspec import structs
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.contents import head
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import JSON, TEXT, Port
+from idunno.models.signature import JSON, TEXT, TensorSpec
 from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.common.categories import Categories
 from idunno.runtimes.common.row_wise import why_independent
@@ -81,18 +81,18 @@ def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
         if width is None and _takes_table(_steps(model)):
             return Predictor(answer, "frame")
         places = _columns(model, list(map(str, range(width or 0))))
-        if places is None or all(port.type != TEXT for port in places.values()):
+        if places is None or all(spec.type != TEXT for spec in places.values()):
             return numbers(answer, width)
         return Predictor(lambda frame: answer(frame.to_numpy(object)), "frame")
-    ports, known = _columns(model, names), dict(_known(_steps(model), names))
+    specs, known = _columns(model, names), dict(_known(_steps(model), names))
     categories = Categories(known)
     note = categories.note if known else None
-    if ports is None:
-        used = [Port("table", JSON, (None,), 0, "columns", tuple(names))]
-    elif len(ports) == len(names) and all(port.type != TEXT for port in ports.values()):
+    if specs is None:
+        used = [TensorSpec("table", JSON, (None,), 0, "columns", tuple(names))]
+    elif len(specs) == len(names) and all(spec.type != TEXT for spec in specs.values()):
         return replace(numbers(answer, len(names), names), note=note)
     else:
-        used = [ports[name] for name in names if name in ports]
+        used = [specs[name] for name in names if name in specs]
     # The columns that the model drops are gaps.
     return Predictor(lambda rows: answer(categories.as_trained(rows).reindex(columns=names)), "frame", used, note=note)
 
@@ -166,7 +166,7 @@ def _only_fills(step: Any, later: Sequence[Any], names: Sequence[str]) -> bool:
     return type(step).__name__ == "SimpleImputer" and width == len(names)
 
 
-def _columns(model: Any, names: Sequence[str]) -> dict[str, Port] | None:
+def _columns(model: Any, names: Sequence[str]) -> dict[str, TensorSpec] | None:
     """An input for each column that the model uses. None: their types are not known."""
     first, *others = _steps(model)
     if type(first).__name__ == "SimpleImputer" and first.statistics_.dtype.kind == "O":
@@ -176,16 +176,16 @@ def _columns(model: Any, names: Sequence[str]) -> dict[str, Port] | None:
     if hasattr(first, "transformers_"):
         return _of_parts(first, names, passes_numbers=not others or _takes_numbers(others[0]))
     if hasattr(first, "build_analyzer"):
-        return {name: Port(name, TEXT, (None,), 0, "text", missing="") for name in names}
+        return {name: TensorSpec(name, TEXT, (None,), 0, "text", missing="") for name in names}
     if hasattr(first, "categories_") and type(first).__module__.startswith("sklearn."):
-        ports = [_category(name, known) for name, known in zip(names, first.categories_, strict=True)]
-        return None if None in ports else {port.name: port for port in ports if port is not None}
+        specs = [_category(name, known) for name, known in zip(names, first.categories_, strict=True)]
+        return None if None in specs else {spec.name: spec for spec in specs if spec is not None}
     return {name: number_column(name) for name in names} if _takes_numbers(first) else None
 
 
-def _of_parts(model: Any, names: Sequence[str], *, passes_numbers: bool) -> dict[str, Port] | None:
+def _of_parts(model: Any, names: Sequence[str], *, passes_numbers: bool) -> dict[str, TensorSpec] | None:
     """The same for a ColumnTransformer. `passes_numbers`: the step behind it takes nothing else."""
-    found: dict[str, Port] = {}
+    found: dict[str, TensorSpec] = {}
     for _, part, chosen in model.transformers_:
         chosen = [chosen] if isinstance(chosen, str | int) else chosen
         if isinstance(chosen, slice) or any(isinstance(one, bool | np.bool_) for one in chosen):
@@ -195,19 +195,19 @@ def _of_parts(model: Any, names: Sequence[str], *, passes_numbers: bool) -> dict
             continue
         if _passes(part) and not passes_numbers:
             return None
-        ports = {name: number_column(name) for name in columns} if _passes(part) else _columns(part, columns)
-        if ports is None or any(found.setdefault(name, port).type != port.type for name, port in ports.items()):
+        specs = {name: number_column(name) for name in columns} if _passes(part) else _columns(part, columns)
+        if specs is None or any(found.setdefault(name, spec).type != spec.type for name, spec in specs.items()):
             return None
     return found
 
 
-def _category(name: str, known: Any) -> Port | None:
+def _category(name: str, known: Any) -> TensorSpec | None:
     if known.dtype.kind in "iuf":
         return number_column(name)
     words = {word for word in known if isinstance(word, str)}
     if not words or any(not isinstance(word, str) and word == word for word in known):  # only NaN is a gap
         return None
-    return Port(name, TEXT, (None,), 0, "text", bare=all(word == word.strip() for word in words))
+    return TensorSpec(name, TEXT, (None,), 0, "text", bare=all(word == word.strip() for word in words))
 
 
 def _takes_numbers(step: Any) -> bool:

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import TEXT, Port
+from idunno.models.signature import TEXT, TensorSpec
 from idunno.runtimes.python.load import enter
 
 USUAL: Final = "serving_default"
@@ -33,8 +33,8 @@ def load_saved_model(setup: Setup) -> Predictor:
         return outputs if len(outputs) > 1 else outputs.popitem()[1]
 
     shapes = {key: None if spec.shape.rank is None else spec.shape.as_list() for key, spec in inputs.items()}
-    ports = [_port(key, spec.dtype.name, shapes[key]) for key, spec in inputs.items()]
-    return Predictor(predict, "arrays", ports, is_graph=True)
+    specs = [_spec(key, spec.dtype.name, shapes[key]) for key, spec in inputs.items()]
+    return Predictor(predict, "arrays", specs, is_graph=True)
 
 
 def _array(tensor: Any) -> Any:
@@ -52,7 +52,7 @@ def load_keras(setup: Setup) -> Predictor:
     model = keras.models.load_model(str(setup.entry), compile=False, safe_mode=False)  # Lambda layers: it is confined
     inputs = getattr(model, "inputs", None)
     if not inputs:  # a subclass of Model
-        return Predictor(lambda batch: model(batch, training=False), "array", [_port("input", "float32", None)])
+        return Predictor(lambda batch: model(batch, training=False), "array", [_spec("input", "float32", None)])
     import tensorflow
 
     structure = model.input if len(inputs) > 1 or isinstance(getattr(model, "input", None), dict) else inputs[0]
@@ -65,15 +65,15 @@ def load_keras(setup: Setup) -> Predictor:
     names = sorted(structure) if isinstance(structure, dict) else [one.name for one in inputs]
     names = ["input"] if len(names) == 1 and not isinstance(structure, dict) else names
     flat = tensorflow.nest.flatten(structure)
-    ports = [
-        _port(name, getattr(one.dtype, "name", one.dtype), list(one.shape))
+    specs = [
+        _spec(name, getattr(one.dtype, "name", one.dtype), list(one.shape))
         for name, one in zip(names, flat, strict=True)
     ]
-    return Predictor(predict, "arrays", ports, is_graph=True)
+    return Predictor(predict, "arrays", specs, is_graph=True)
 
 
-def _port(name: str, type_: str, shape: list[int | None] | None) -> Port:
+def _spec(name: str, type_: str, shape: list[int | None] | None) -> TensorSpec:
     type_ = {"string": TEXT, "bfloat16": "float32"}.get(type_, type_)
     if shape is None:
-        return Port(name, type_, (None, None), 0, loose=True)
-    return Port(name, type_, tuple(shape), 0 if len(shape) > 1 or shape == [None] else None)
+        return TensorSpec(name, type_, (None, None), 0, loose=True)
+    return TensorSpec(name, type_, tuple(shape), 0 if len(shape) > 1 or shape == [None] else None)

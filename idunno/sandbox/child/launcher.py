@@ -19,6 +19,8 @@ from typing import Final, NamedTuple
 
 PACKAGES: Final = "IDUNNO_PACKAGES"
 """The variable with the folder of a process's environment, if it has one."""
+CONFINED: Final = ("inputs", "ipc", "runner", "runtimes", "features/training/runner", "worker/environments")
+"""The folders with code that only confined processes import."""
 
 
 class Plan(NamedTuple):
@@ -45,8 +47,8 @@ def launch() -> None:
     site.setquit()
     for stream in (sys.stdout, sys.stderr):  # one write for each line, not one for each word
         stream.reconfigure(line_buffering=True, write_through=False)  # type: ignore[union-attr]
-    worker = os.path.dirname(os.path.abspath(__file__))
-    sys.path.append(os.path.dirname(os.path.dirname(worker)))
+    package = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+    sys.path.append(os.path.dirname(package))
     from idunno.base.open_files import lower_limit
     from idunno.ipc.parent import die_with
     from idunno.sandbox.child import packages
@@ -54,7 +56,8 @@ def launch() -> None:
 
     die_with(plan.parent)
     lower_limit()
-    _compile(worker)
+    for name in CONFINED:
+        _compile(os.path.join(package, name))
     if plan.environment:
         packages.import_from_node("msgspec", plan.path)  # the protocol must not depend on a model's
     else:
@@ -72,7 +75,7 @@ def launch() -> None:
 
 
 def _compile(folder: str) -> None:
-    """Store the bytecode of the runtimes, which only confined processes import."""
+    """Store the bytecode of a folder."""
     if os.access(folder, os.W_OK):
         import compileall
 

@@ -8,7 +8,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, NotFound
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.state.registry import reason_of
@@ -117,13 +117,13 @@ class ApplicationCalls:
         return Changed(done.changed)
 
 
-def check_raised(machine: Machine) -> None:
+def check_raised(machine: ClusterStateMachine) -> None:
     """Raises Conflict."""
     if (version := machine.roster.machine_version) < c.SINCE[c.SetApplication]:
         raise Conflict(f"the cluster's machine version {version} has no applications: run `idunno upgrade`")
 
 
-def _named(machine: Machine, name: str) -> Iterator[Application]:
+def _named(machine: ClusterStateMachine, name: str) -> Iterator[Application]:
     if (record := machine.applications.find(name)) is not None:
         yield application_of(record)
     if (trial := machine.registry.trial(name)) is not None:
@@ -131,7 +131,7 @@ def _named(machine: Machine, name: str) -> Iterator[Application]:
         yield msgspec.structs.replace(tried, owner=machine.registry.get(name).owner)
 
 
-def _reason(machine: Machine, application: Application) -> str:
+def _reason(machine: ClusterStateMachine, application: Application) -> str:
     reasons = []
     for variant in application.variants():
         registry = machine.registry

@@ -17,7 +17,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument, NotLeader, PermissionDenied
 from idunno.base.ids import begun_by
 from idunno.coordinator.ports import Cluster, at_leader
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import CancelJob, ForgetJob, SubmitJob, SubmitRequest
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
@@ -43,7 +43,7 @@ from idunno.scheduler.api.calls import (
 )
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.handlers.models import check_batch_size
-from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.leader.long_polls import Waiters
 from idunno.scheduler.state.views import Work, job_info
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, Role, left_s
@@ -84,7 +84,7 @@ class JobCalls:
         cluster: Cluster,
         config: SchedulerConfig,
         waiters: Waiters,
-        leading: Callable[[], Leading | None],
+        leading: Callable[[], SchedulerLeader | None],
         machine_ms: Callable[[], int],
     ) -> None:
         self._cluster, self._config, self._waiters = cluster, config, waiters
@@ -206,19 +206,19 @@ class JobCalls:
         machine = await self._cluster.read(left_s(call))
         return self._info(machine, machine.ledger.job(job))
 
-    def _info(self, machine: Machine, record: JobRecord) -> JobInfo:
+    def _info(self, machine: ClusterStateMachine, record: JobRecord) -> JobInfo:
         leading = self._leading()
         work = Work(machine, leading.dispatch) if leading is not None else None
         return job_info(machine, record, work, self._machine_ms())
 
-    def _lead(self) -> Leading:
+    def _lead(self) -> SchedulerLeader:
         leading = self._leading()
         if leading is None:
             raise NotLeader("this node is not the scheduler, or no longer")
         return leading
 
 
-def visible(machine: Machine, job: str, actor: Actor) -> JobRecord:
+def visible(machine: ClusterStateMachine, job: str, actor: Actor) -> JobRecord:
     """The job with that id, or the job visible to `actor` whose id begins with `job`.
 
     Raises NotFound, PermissionDenied for another user's job, InvalidArgument when several ids begin
@@ -233,7 +233,7 @@ def visible(machine: Machine, job: str, actor: Actor) -> JobRecord:
     return record
 
 
-def job_ids(machine: Machine, actor: Actor) -> list[str]:
+def job_ids(machine: ClusterStateMachine, actor: Actor) -> list[str]:
     """The ids of the newest jobs that `actor` may look at, to find one by the beginning of its
     id."""
     return machine.ledger.newest(JOBS_NAMED, actor.name if actor.role is Role.USER else None)
@@ -246,7 +246,7 @@ def _hard(info: JobInfo) -> JobInfo:
     return msgspec.structs.replace(info, tasks=tasks, seconds=0.0, reason="")
 
 
-def _output(machine: Machine, job: str, row: TaskRecord) -> OutputInfo:
+def _output(machine: ClusterStateMachine, job: str, row: TaskRecord) -> OutputInfo:
     if row.state == "success":
         name = row.output.name if row.output is not None else output_name(job, row.task)
         stored = machine.namespace.find(name)

@@ -13,7 +13,7 @@ import msgspec
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, NotLeader, Unconfirmed
 from idunno.base.ids import NodeId, check_label
 from idunno.coordinator.ports import Cluster, at_leader
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import (
     SINCE,
     Deploy,
@@ -49,7 +49,7 @@ from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.paging import page
 from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX
 from idunno.scheduler.core.placement import holders
-from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.leader.long_polls import Waiters
 from idunno.scheduler.state.kinds import check_kind
 from idunno.scheduler.state.views import awaited_info, model_info, versions_that_can_serve
@@ -82,7 +82,7 @@ class ModelCalls:
         me: NodeId,
         config: SchedulerConfig,
         waiters: Waiters,
-        leading: Callable[[], Leading | None],
+        leading: Callable[[], SchedulerLeader | None],
     ) -> None:
         self._cluster, self._me, self._config, self._waiters, self._leading = cluster, me, config, waiters, leading
 
@@ -204,7 +204,7 @@ class ModelCalls:
     async def models(self, call: Call[ListModels]) -> Models:
         after = call.request.after
 
-        def listed(machine: Machine) -> Models:
+        def listed(machine: ClusterStateMachine) -> Models:
             records = (record for record in machine.registry.models() if record.model > after)
             return Models(*page(self._info(machine, record, call.actor) for record in records))
 
@@ -215,7 +215,7 @@ class ModelCalls:
             return listed(self._cluster.machine)
         return await at_leader(self._cluster, self._leading() is not None, MODELS, call, here)
 
-    def _info(self, machine: Machine, record: ModelRecord, actor: Actor) -> ModelInfo:
+    def _info(self, machine: ClusterStateMachine, record: ModelRecord, actor: Actor) -> ModelInfo:
         """The model with its failing workers, which only the leader knows."""
         info, leading = model_info(machine, record), self._leading()
         errors = actor.may(Role.ADMIN)
@@ -267,7 +267,7 @@ def _check(request: DeployModel) -> None:
         raise InvalidArgument("a deploy needs a request id, so that a retry does not deploy twice")
 
 
-def _check_bounds(machine: Machine, model: str, files: tuple[ModelFile, ...]) -> None:
+def _check_bounds(machine: ClusterStateMachine, model: str, files: tuple[ModelFile, ...]) -> None:
     """Check that workers can be told of the model. Raises InvalidArgument, Exhausted."""
     if len(msgspec.msgpack.encode(files)) > FILES_BYTES_MAX:
         blocks, size = sum(len(file.blocks) for file in files), sum(file.size for file in files)
@@ -279,7 +279,7 @@ def _check_bounds(machine: Machine, model: str, files: tuple[ModelFile, ...]) ->
         raise Exhausted(f"{MODELS_MAX} models are deployed, which is the limit: undeploy one first")
 
 
-def _file(machine: Machine, path: str, name: str, version: int) -> ModelFile:
+def _file(machine: ClusterStateMachine, path: str, name: str, version: int) -> ModelFile:
     try:
         stored = machine.namespace.version(name, version)
     except NotFound:

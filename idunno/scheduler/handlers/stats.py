@@ -9,7 +9,7 @@ from idunno.base.ids import NodeId, begun_by
 from idunno.base.latency import mean_s, percentile_s, std_s
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Cluster, at_leader
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.coordinator.views import paused
 from idunno.scheduler.api.calls import (
@@ -34,7 +34,7 @@ from idunno.scheduler.core.common.rates import RateWindow
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.handlers.jobs import job_ids, visible
-from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.loaded_models import loaded_on, waits_for_memory
 from idunno.scheduler.state.views import Work, coming_says, job_waits_for, model_info, model_waits_for, pause_says
 from idunno.wire.calls import Actor, Call, Empty, Registrar, Role
@@ -46,7 +46,7 @@ class StatsCalls:
         cluster: Cluster,
         window: RateWindow,
         clock_ms: Callable[[], int],
-        leading: Callable[[], Leading | None],
+        leading: Callable[[], SchedulerLeader | None],
     ) -> None:
         self._cluster, self._window, self._clock_ms, self._leading = cluster, window, clock_ms, leading
 
@@ -76,7 +76,7 @@ class StatsCalls:
 
         return await at_leader(self._cluster, self._leading() is not None, RATES, call, here)
 
-    def _spread(self, machine: Machine) -> float:
+    def _spread(self, machine: ClusterStateMachine) -> float:
         weights = {record.model: record.weight for record in machine.registry.models()}
         return self._window.spread(weights, self._clock_ms())
 
@@ -108,7 +108,7 @@ class StatsCalls:
 
         return await at_leader(self._cluster, self._leading() is not None, ASSIGNMENTS, call, here)
 
-    def _row(self, machine: Machine, leading: Leading, record: NodeRecord) -> WorkerRow:
+    def _row(self, machine: ClusterStateMachine, leading: SchedulerLeader, record: NodeRecord) -> WorkerRow:
         worker = leading.dispatch.workers.get(record.node)
         seen = leading.dispatch.turns.seen(record.node)
         task = since = None
@@ -153,19 +153,21 @@ class StatsCalls:
 
         return await at_leader(self._cluster, self._leading() is not None, EXPLAIN, call, here)
 
-    def _lead(self) -> Leading:
+    def _lead(self) -> SchedulerLeader:
         leading = self._leading()
         if leading is None:
             raise NotLeader("this node is not the scheduler, or no longer")
         return leading
 
 
-def _name(machine: Machine, key: str) -> str:
+def _name(machine: ClusterStateMachine, key: str) -> str:
     """The name if `key` is a node's id. Models and jobs are known by their keys."""
     return machine.roster.name(NodeId(key))
 
 
-def subject(machine: Machine, dispatch: Dispatch, what: str, actor: Actor, spread: float = 0.0) -> tuple[str, str]:
+def subject(
+    machine: ClusterStateMachine, dispatch: Dispatch, what: str, actor: Actor, spread: float = 0.0
+) -> tuple[str, str]:
     """The key of decisions about a job, model or node, and what it waits for.
 
     Raises NotFound, PermissionDenied, InvalidArgument when several ids begin with `what`.
@@ -193,7 +195,7 @@ def subject(machine: Machine, dispatch: Dispatch, what: str, actor: Actor, sprea
     return node.node, node_waits_for(machine, dispatch, node)
 
 
-def node_waits_for(machine: Machine, dispatch: Dispatch, node: NodeRecord) -> str:
+def node_waits_for(machine: ClusterStateMachine, dispatch: Dispatch, node: NodeRecord) -> str:
     if node.presence != "present":
         return f"{node.presence} since {iso_time(node.since_ms)}: {node.reason}"
     worker = dispatch.workers.get(node.node)

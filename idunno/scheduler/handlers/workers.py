@@ -33,14 +33,14 @@ from idunno.scheduler.core.common.messages import (
     ModelFiles,
     PlanDone,
     Poll,
-    PollAnswer,
+    PollResponse,
     TaskDone,
     WorkerReport,
 )
 from idunno.scheduler.core.dispatch.leases import EndAttempt
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.core.dispatch.task_size import Cost, least_queries, task_queries
-from idunno.scheduler.leader.leader import Leading
+from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.printed_lines import as_told_to, without_lines
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
@@ -48,7 +48,7 @@ REFUSED: Final = (InvalidArgument, Conflict, PermissionDenied, NotFound)
 
 
 class WorkerCalls:
-    def __init__(self, cluster: Cluster, leading: Callable[[], Leading | None]) -> None:
+    def __init__(self, cluster: Cluster, leading: Callable[[], SchedulerLeader | None]) -> None:
         self._cluster, self._leading = cluster, leading
 
     def register(self, registrar: Registrar) -> None:
@@ -60,7 +60,7 @@ class WorkerCalls:
         registrar.register(WORKER_REPORT, self.worker_report)
         registrar.register(DEMAND, self.demand)
 
-    async def poll(self, call: Call[Poll]) -> PollAnswer:
+    async def poll(self, call: Call[Poll]) -> PollResponse:
         leading = self._leader_for(call, call.request.node)
         return await leading.poll(call.request, call.remaining_s())
 
@@ -139,7 +139,7 @@ class WorkerCalls:
 
     async def attempt_failed(self, call: Call[AttemptFailed]) -> Empty:
         request, leading = call.request, self._leader_for(call, call.request.node)
-        found = leading.dispatch.deadly.add(request.job, request.task, request.deadly)
+        found = leading.dispatch.poison.add(request.job, request.task, request.poison)
         if found and request.attempt == ATTEMPTS_ALLOWED - 1:
             return Empty()  # the worker's next poll does not name the task, so it is ready again
         if not request.fatal and leading.dispatch.leave(request.job, request.task, request.node):
@@ -197,7 +197,7 @@ class WorkerCalls:
         state = "failed" if report.error else "ready"
         return any(one.node == report.node and one.state == state for one in record.workers)
 
-    def _leader_for(self, call: Call[Any], node: NodeId) -> Leading:
+    def _leader_for(self, call: Call[Any], node: NodeId) -> SchedulerLeader:
         """Raises NotLeader, and PermissionDenied when the sender is not `node`."""
         if call.actor.role is not Role.NODE or call.actor.name != node:
             raise PermissionDenied(
@@ -208,7 +208,7 @@ class WorkerCalls:
             raise NotLeader("this node is not the scheduler: ask the coordinator's leader")
         return leading
 
-    def _reported(self, leading: Leading, job: str, task: int, node: NodeId) -> None:
+    def _reported(self, leading: SchedulerLeader, job: str, task: int, node: NodeId) -> None:
         """The report was written, or its proposal failed. In both cases the ledger decides."""
         if self._leading() is leading:
             leading.reported(job, task, node)

@@ -21,7 +21,7 @@ from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED, FINI
 from idunno.membership.core.events import Changed, MemberView
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.decisions import Decisions
-from idunno.scheduler.core.common.messages import Demands, Poll, PollAnswer
+from idunno.scheduler.core.common.messages import Demands, Poll, PollResponse
 from idunno.scheduler.core.common.presence import Presence
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.health import was_lost
@@ -44,7 +44,7 @@ JOBS_A_TURN = 200
 GONE = ("failed", "deleted", "stopped", "left")
 
 
-class Leading:
+class SchedulerLeader:
     def __init__(
         self,
         cluster: Cluster,
@@ -176,7 +176,7 @@ class Leading:
             if record is not None and (len(versions) > 1 or any(one.unloaded_by for one in versions)):
                 self.holders.look_at(record.model)  # it may have been the last job of its version
             self._unopened.pop(job, None)
-            self.dispatch.deadly.drop(job)
+            self.dispatch.poison.drop(job)
             self.cuts.job_ended(job)
             self._carry_out(self.dispatch.close(job))
         elif job in self._unopened:
@@ -206,9 +206,9 @@ class Leading:
         """`node` has answered the task, `errors` of its queries with an error."""
         self._stamp()
         if not errors:
-            self.dispatch.deadly.drop(job, task)
+            self.dispatch.poison.drop(job, task)
         self.dispatch.verdicts.judge(self._cluster.machine.ledger.job(job).model, job, task, node, "", self._now())
-        self.dispatch.deadly.drop(job, task)
+        self.dispatch.poison.drop(job, task)
         self._carry_out(self.dispatch.completed(job, task, self._now()))
 
     def sync_task(self, job: str, task: int) -> None:
@@ -251,7 +251,7 @@ class Leading:
 
     # -- polls -------------------------------------------------------------------------------------
 
-    async def poll(self, request: Poll, remaining_s: float) -> PollAnswer:
+    async def poll(self, request: Poll, remaining_s: float) -> PollResponse:
         """Raises NotLeader when the term ends meanwhile, Conflict for a process that was replaced,
         NotFound."""
         record = self._cluster.machine.roster.node(request.node)

@@ -19,7 +19,7 @@ from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.models.signature import RULES
 from idunno.scheduler.core.common.messages import Lease as LeaseMessage
-from idunno.scheduler.core.common.messages import Poll, PollAnswer
+from idunno.scheduler.core.common.messages import Poll, PollResponse
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.leases import Answer, Lease
 from idunno.scheduler.core.dispatch.queues import PLAN
@@ -55,7 +55,7 @@ class OpenPolls:
                 del self._open[request.node]
                 self._dispatch.poll_over(request.node)
 
-    async def answer(self, poll: OpenPoll, limit_s: float) -> PollAnswer:
+    async def answer(self, poll: OpenPoll, limit_s: float) -> PollResponse:
         """Wait at most so long until there is something to say. Raises NotLeader."""
         answer = Answer(poll.request.node)
         if poll.future.done():
@@ -100,7 +100,7 @@ class OpenPolls:
             self._dispatch.poll_over(node)
             poll.future.set_result(Answer(node))
 
-    def _answer(self, request: Poll, answer: Answer) -> PollAnswer:
+    def _answer(self, request: Poll, answer: Answer) -> PollResponse:
         mark, assignments = self._assigned.of(request.node)
         told = assignments if mark != request.assignments_seen else None
         # A worker that was just lost keeps what it has, which its next poll tells again.
@@ -117,7 +117,7 @@ class OpenPolls:
                 # after a lost answer.
                 break
             leases.append(message)
-        return PollAnswer(
+        return PollResponse(
             term=self._term, leases=leases, assignments_mark=mark, assignments=told, drop=list(answer.drop), keep=keep
         )
 
@@ -147,5 +147,5 @@ class OpenPolls:
             input_name=record.input_name,
             input_version=record.input_version,
             rules=record.rules,
-            deadly=self._dispatch.deadly.of(record.job, lease.task),
+            poison=self._dispatch.poison.of(record.job, lease.task),
         )

@@ -14,7 +14,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.base.times import iso_time
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     JobRecord,
@@ -40,7 +40,7 @@ class Work:
     """The work of the dispatcher's workers, counted once for all rows of an answer. Do not hold it
     across awaits."""
 
-    def __init__(self, machine: Machine, dispatch: Dispatch) -> None:
+    def __init__(self, machine: ClusterStateMachine, dispatch: Dispatch) -> None:
         leases = dispatch.leases.values()
         self.dispatch = dispatch
         self.leased = Counter(lease.head.job for lease in leases if lease.task != PLAN and not lease.ended)
@@ -52,7 +52,7 @@ class Work:
         self.awaited = cache(lambda: _names(machine, dispatch.awaited))
 
 
-def model_info(machine: Machine, record: ModelRecord) -> ModelInfo:
+def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
     """One version of a model. The one that serves also says what becomes of the next one."""
     reasons = [_model_reason(machine, record), coming_says(machine, record)]
     return ModelInfo(
@@ -75,7 +75,7 @@ def model_info(machine: Machine, record: ModelRecord) -> ModelInfo:
     )
 
 
-def awaited_info(machine: Machine, model: str, version: int) -> ModelInfo:
+def awaited_info(machine: ClusterStateMachine, model: str, version: int) -> ModelInfo:
     """What the caller that waits for this version must hear. Released clients take a later version
     for the news that theirs was replaced. Raises NotFound."""
     serving, coming = machine.registry.get(model), machine.registry.coming(model)
@@ -92,12 +92,12 @@ def awaited_info(machine: Machine, model: str, version: int) -> ModelInfo:
     )
 
 
-def versions_that_can_serve(machine: Machine, model: str) -> list[int]:
+def versions_that_can_serve(machine: ClusterStateMachine, model: str) -> list[int]:
     """The version that serves, and those to which a rollback may go."""
     return sorted(one.version for one in machine.registry.versions(model) if one.before != NEVER_SERVED)
 
 
-def coming_says(machine: Machine, serving: ModelRecord) -> str:
+def coming_says(machine: ClusterStateMachine, serving: ModelRecord) -> str:
     """What becomes of the version that is to take the place of this one; "" when there is none."""
     trial = machine.registry.trial(serving.model)
     coming = machine.registry.version(serving.model, trial.version) if trial else machine.registry.coming(serving.model)
@@ -111,7 +111,7 @@ def coming_says(machine: Machine, serving: ModelRecord) -> str:
     return f"version {coming.version} is being set up: {coming.reason}"
 
 
-def _model_reason(machine: Machine, record: ModelRecord) -> str:
+def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
     """The reason from the machine. For a failed model it is what the workers said, each sentence
     once."""
     if record.state != "failed" or not record.failures:
@@ -135,7 +135,7 @@ def _said(words: Iterable[tuple[str, str]]) -> str:
     return "; ".join(f"{_listed(by_word)}: {word}" for word, by_word in list(names.items())[:NAMES_SHOWN])
 
 
-def _state(machine: Machine, worker: WorkerRecord) -> str:
+def _state(machine: ClusterStateMachine, worker: WorkerRecord) -> str:
     """assigned | ready | failed | away. Away: the worker has a place, but its node is not
     present."""
     found = machine.roster.find(worker.node)
@@ -143,7 +143,7 @@ def _state(machine: Machine, worker: WorkerRecord) -> str:
     return "away" if away and worker.state != "failed" else worker.state
 
 
-def job_info(machine: Machine, record: JobRecord, work: Work | None, now_ms: int) -> JobInfo:
+def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None, now_ms: int) -> JobInfo:
     """`work`: the dispatcher's work at the leader, None elsewhere. `now_ms`: machine time."""
     counts = machine.ledger.counts(record.job)
     finished = record.state in FINISHED
@@ -169,7 +169,7 @@ def job_info(machine: Machine, record: JobRecord, work: Work | None, now_ms: int
     )
 
 
-def job_waits_for(machine: Machine, record: JobRecord, work: Work | None) -> str:
+def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | None) -> str:
     """Why the job does not go on, or not faster; "" when its workers are about to
     finish."""
     if record.state in FINISHED:
@@ -235,13 +235,13 @@ def _all_busy(dispatch: Dispatch, model: str) -> str:
     return f"all {len(able)} workers of {model} are busy{beside}"
 
 
-def _version_waits_for(machine: Machine, model: str, version: int, dispatch: Dispatch | None) -> str:
+def _version_waits_for(machine: ClusterStateMachine, model: str, version: int, dispatch: Dispatch | None) -> str:
     """Why the jobs of that version do not go on; "" when its workers are ready."""
     record = machine.registry.version(model, version)
     return model_waits_for(machine, record or machine.registry.get(model), dispatch)
 
 
-def model_waits_for(machine: Machine, record: ModelRecord, dispatch: Dispatch | None) -> str:
+def model_waits_for(machine: ClusterStateMachine, record: ModelRecord, dispatch: Dispatch | None) -> str:
     """Why this version of the model does not run now; "" when it does."""
     workers = sorted(record.workers, key=lambda w: machine.roster.name(w.node))
     ready = sum(1 for w in workers if w.state == "ready")
@@ -261,20 +261,20 @@ def model_waits_for(machine: Machine, record: ModelRecord, dispatch: Dispatch | 
     return ""
 
 
-def _word(machine: Machine, node: NodeId, state: str) -> str:
+def _word(machine: ClusterStateMachine, node: NodeId, state: str) -> str:
     found = machine.roster.find(node)
     if found is None or found.presence != "present":
         return f"away ({found.presence if found is not None else 'not in the roster'})"
     return "loading" if state == "assigned" else state
 
 
-def pause_says(machine: Machine, dispatch: Dispatch, node: NodeRecord) -> str:
+def pause_says(machine: ClusterStateMachine, dispatch: Dispatch, node: NodeRecord) -> str:
     """Why the node gets no tasks, if it is paused; "" when it is not."""
     says = paused(node, machine.now_ms) if node.node in dispatch.paused else ""
     return f"paused {says}" if says else ""
 
 
-def _loading(machine: Machine, node: NodeId, dispatch: Dispatch) -> str:
+def _loading(machine: ClusterStateMachine, node: NodeId, dispatch: Dispatch) -> str:
     found = machine.roster.find(node)
     if found is None or found.presence != "present":
         return _word(machine, node, "")
@@ -283,7 +283,7 @@ def _loading(machine: Machine, node: NodeId, dispatch: Dispatch) -> str:
     return "loading" if node in dispatch.workers else "not heard from since this scheduler began"
 
 
-def _names(machine: Machine, nodes: frozenset[NodeId]) -> str:
+def _names(machine: ClusterStateMachine, nodes: frozenset[NodeId]) -> str:
     return _listed(sorted(machine.roster.name(node) for node in nodes))
 
 

@@ -19,24 +19,24 @@ from idunno.sdfs.core.api import (
     WHERE,
     ByName,
     EmptyTrash,
-    EmptyTrashAnswer,
+    EmptyTrashResponse,
     FileInfo,
     List,
     ListRow,
     ListTrash,
     Repair,
-    RepairAnswer,
-    RestoreAnswer,
+    RepairResponse,
     RestoreFile,
+    RestoreResponse,
     Scrub,
-    ScrubAnswer,
+    ScrubResponse,
     Stat,
     Store,
-    StoreAnswer,
+    StoreResponse,
     TrashRow,
     VersionRow,
     Versions,
-    WhereAnswer,
+    WhereResponse,
 )
 
 QUESTION_S: Final = 30.0
@@ -90,14 +90,14 @@ class FileCalls:
                 return rows
             after = page.files[-1].name
 
-    async def where(self, name: str) -> WhereAnswer:
+    async def where(self, name: str) -> WhereResponse:
         """Tell which nodes hold each block of a file. Raises NotFound.
 
         >>> await cluster.where("pictures/cats.zip")
         """
         return await self._asker(f"where {name}").ask(WHERE, ByName(name))
 
-    async def store(self, node: str = "") -> StoreAnswer:
+    async def store(self, node: str = "") -> StoreResponse:
         """List the files that have a block on `node`, by default on the node that answers.
 
         >>> await cluster.store("n2")
@@ -108,7 +108,7 @@ class FileCalls:
         while page.more:
             page = await asker.ask(STORE, Store(page.node, page.next))
             rows += page.files
-        return StoreAnswer(page.node, rows)
+        return StoreResponse(page.node, rows)
 
     async def trash(self, prefix: str = "") -> list[TrashRow]:
         """List what was deleted or has expired in the last day, the oldest first.
@@ -123,7 +123,7 @@ class FileCalls:
             rows += page.entries
         return rows
 
-    async def restore(self, name: str) -> RestoreAnswer:
+    async def restore(self, name: str) -> RestoreResponse:
         """Take a file out of the trash, with all versions that are there.
 
         Raises NotFound, PermissionDenied, Conflict (there is a new file of that name).
@@ -133,7 +133,7 @@ class FileCalls:
         asker = self._asker(f"restore of {name}")
         return await asker.ask(RESTORE, RestoreFile(name, asker.new_id()))
 
-    async def empty_trash(self, prefix: str = "") -> EmptyTrashAnswer:
+    async def empty_trash(self, prefix: str = "") -> EmptyTrashResponse:
         """Free at once, and for good, what the trash holds of the caller's files below `prefix`.
 
         >>> await cluster.empty_trash("pictures/holiday/")
@@ -145,16 +145,16 @@ class FileCalls:
             last = answer.last
             versions, size = versions + answer.versions, size + answer.size
             if not answer.more:
-                return EmptyTrashAnswer(versions, size)
+                return EmptyTrashResponse(versions, size)
 
-    async def repair(self) -> RepairAnswer:
+    async def repair(self) -> RepairResponse:
         """Tell how many copies are missing, and how long it takes to make them again.
 
         >>> (await cluster.repair()).copies
         """
         return await self._asker("repair").ask(REPAIR, Repair())
 
-    async def scrub(self, node: str = "") -> ScrubAnswer:
+    async def scrub(self, node: str = "") -> ScrubResponse:
         """Have `node`, by default all, read what it stores again and replace what has gone bad.
 
         >>> await cluster.scrub("n2")

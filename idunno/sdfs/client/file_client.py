@@ -47,11 +47,11 @@ from idunno.sdfs.core.api import (
     BlockCopies,
     Commit,
     Delete,
-    DeleteAnswer,
+    DeleteResponse,
     FileInfo,
     List,
-    ListAnswer,
-    PutAnswer,
+    ListResponse,
+    PutResponse,
     PutSmallFile,
     Retain,
     RetainRow,
@@ -137,7 +137,7 @@ class FileClient(FileCalls):
         system: bool = False,
         put: str = "",
         own_pace: bool = False,
-    ) -> PutAnswer:
+    ) -> PutResponse:
         """Store what `source` gives as the next version of `name`; acknowledged when a quorum has
         synced every block.
 
@@ -172,7 +172,7 @@ class FileClient(FileCalls):
 
     async def _put_blocks(
         self, asker: Asker, upload: Upload, begin: Begin, first: list[Buffer], source: Source, write_quorum: int | None
-    ) -> PutAnswer:
+    ) -> PutResponse:
         try:
             placed = await upload.begin()
         except IdunnoError as error:
@@ -299,11 +299,11 @@ class FileClient(FileCalls):
         asker = self._asker(what, timeout_s)
         await download(asker, [BlockCopies(b.block, b.size, []) for b in blocks if b.size], sink, self._offload)
 
-    async def ls_page(self, prefix: str = "", after: str = "", *, limit: int = ROWS_MAX) -> ListAnswer:
+    async def ls_page(self, prefix: str = "", after: str = "", *, limit: int = ROWS_MAX) -> ListResponse:
         """The first `limit` files with that prefix and a name greater than `after`, by name."""
         return await self._asker(f"ls {prefix}").ask(LIST, List(prefix, after, limit))
 
-    async def delete(self, name: str, *, timeout_s: float | None = None) -> DeleteAnswer:
+    async def delete(self, name: str, *, timeout_s: float | None = None) -> DeleteResponse:
         asker = self._asker(f"delete of {name}", timeout_s)
         return await asker.ask(DELETE, Delete(name, asker.new_id()))
 
@@ -320,7 +320,7 @@ class FileClient(FileCalls):
     def _asker(self, what: str, timeout_s: float | None = None) -> Asker:
         return Asker(self._caller, what, self._question_s if timeout_s is None else timeout_s, self._rng, self._waits)
 
-    async def _commit(self, asker: Asker, upload: Upload, begin: Begin, write_quorum: int | None) -> PutAnswer:
+    async def _commit(self, asker: Asker, upload: Upload, begin: Begin, write_quorum: int | None) -> PutResponse:
         for attempt in range(REPAIRS_MAX):
             for block in upload.short():
                 # More copies are needed than when the block was sent, because more nodes are

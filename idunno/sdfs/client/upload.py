@@ -25,7 +25,7 @@ from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, Invalid
 from idunno.base.ids import BlockId, NodeId
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, Block
 from idunno.sdfs.client.retry import ATTEMPT_S, PATIENCE_S, Asker
-from idunno.sdfs.core.api import BEGIN, WRITE_BLOCK, Begin, BeginAnswer, BlockCopies, WriteBlock, WriteBlockAnswer
+from idunno.sdfs.core.api import BEGIN, WRITE_BLOCK, Begin, BeginResponse, BlockCopies, WriteBlock, WriteBlockResponse
 from idunno.sdfs.core.block_id import Offload, block_id
 from idunno.sdfs.core.config import FILE_BLOCKS_MAX
 from idunno.wire.attempts import may_pass
@@ -67,7 +67,7 @@ class Upload:
         self._asker, self._request, self._offload, self._sent = asker, request, offload, sent
         self._write_quorum = write_quorum
         self._stored: dict[BlockId, dict[NodeId, None]] = {}
-        self._placement: BeginAnswer | None = None
+        self._placement: BeginResponse | None = None
         self._generation = 0
         # Nodes that failed under this placement. A new one gives them another chance.
         self._failed: dict[NodeId, str] = {}
@@ -77,7 +77,7 @@ class Upload:
         self._slow = False  # whether blocks are sent one at a time
         self._alone = asyncio.Lock()
 
-    async def begin(self, *, proven: bool = False) -> BeginAnswer:
+    async def begin(self, *, proven: bool = False) -> BeginResponse:
         """Open the put, or ask again where its blocks should go. With `proven`, also ask which of
         their copies count.
 
@@ -226,7 +226,7 @@ class Upload:
             if self._generation == generation:
                 await self.begin()
 
-    async def _write_in_time(self, block: BlockId, content: Buffer, chain: list[NodeId]) -> WriteBlockAnswer:
+    async def _write_in_time(self, block: BlockId, content: Buffer, chain: list[NodeId]) -> WriteBlockResponse:
         loop = asyncio.get_running_loop()
         async with self._alone if self._slow else contextlib.nullcontext():
             began_s = loop.time()
@@ -240,7 +240,9 @@ class Upload:
                     # The nodes after the entry node have a little less time.
                     self._slow = True
 
-    async def _write(self, block: BlockId, content: Buffer, chain: list[NodeId], longest_s: float) -> WriteBlockAnswer:
+    async def _write(
+        self, block: BlockId, content: Buffer, chain: list[NodeId], longest_s: float
+    ) -> WriteBlockResponse:
         assert self._placement is not None, "begin comes first"
         request = WriteBlock(self._request.put, block, len(content), chain, self._placement.term)
         timeout_s = min(longest_s, self._asker.left_s(f"sending block {block[:16]}"))
@@ -253,11 +255,11 @@ class Upload:
         # Only nodes of the chain count, and one that the answer does not mention has failed.
         said = {failure.node for failure in answer.failed} | set(answer.stored)
         self._failed.update({node: "did not answer" for node in chain if node not in said})
-        return WriteBlockAnswer([node for node in chain if node in answer.stored], answer.failed)
+        return WriteBlockResponse([node for node in chain if node in answer.stored], answer.failed)
 
     async def _exchange(
-        self, stream: Stream[WriteBlockAnswer], content: memoryview, silence: asyncio.Timeout
-    ) -> WriteBlockAnswer:
+        self, stream: Stream[WriteBlockResponse], content: memoryview, silence: asyncio.Timeout
+    ) -> WriteBlockResponse:
         listening = asyncio.create_task(self._hear_of_life(stream, silence), name="hear of an entry node")
         try:
             for start in range(0, len(content), BODY_BYTES_MAX):
@@ -269,7 +271,7 @@ class Upload:
         finally:
             listening.cancel()
 
-    async def _hear_of_life(self, stream: Stream[WriteBlockAnswer], silence: asyncio.Timeout) -> None:
+    async def _hear_of_life(self, stream: Stream[WriteBlockResponse], silence: asyncio.Timeout) -> None:
         """Wait until the answer is there. An entry node says at once, and then every 3 s, that it
         lives, however slow disks are. `silence` ends the wait for one that does not."""
         with contextlib.suppress(IdunnoError):  # `answer` raises it

@@ -34,7 +34,7 @@ class Begin(msgspec.Struct, frozen=True):
     claimed: list[BlockCopies] = []
 
 
-class BeginAnswer(msgspec.Struct, frozen=True):
+class BeginResponse(msgspec.Struct, frozen=True):
     quorum: int  # synced copies that a block needs before commit: min(4, present)
     replicas: list[
         Replica
@@ -67,7 +67,7 @@ class CopyFailure(msgspec.Struct, frozen=True):
     reached: bool = True
 
 
-class WriteBlockAnswer(msgspec.Struct, frozen=True):
+class WriteBlockResponse(msgspec.Struct, frozen=True):
     stored: list[NodeId]  # synced and verified there
     failed: list[CopyFailure]
 
@@ -97,7 +97,7 @@ class PutSmallFile(msgspec.Struct, frozen=True):
     system: bool = False
 
 
-class PutAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class PutResponse(msgspec.Struct, AsDataclass, frozen=True):
     name: str
     version: int
     size: int
@@ -139,7 +139,7 @@ class FileInfo(msgspec.Struct, AsDataclass, frozen=True):
     content: bytes | None = None
 
 
-class StatAnswer(msgspec.Struct, frozen=True):
+class StatResponse(msgspec.Struct, frozen=True):
     versions: list[FileInfo]
 
 
@@ -174,7 +174,7 @@ class ListRow(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     stored: int = 0  # and the bytes of one copy of their distinct blocks
 
 
-class ListAnswer(msgspec.Struct, frozen=True):
+class ListResponse(msgspec.Struct, frozen=True):
     files: list[ListRow]
     more: bool
 
@@ -197,7 +197,7 @@ class Versions(msgspec.Struct, frozen=True):
     before: int | None = None
 
 
-class VersionsAnswer(msgspec.Struct, frozen=True):
+class VersionsResponse(msgspec.Struct, frozen=True):
     versions: list[VersionRow]  # newest first
     more: bool = False  # there are older ones
 
@@ -208,7 +208,7 @@ class WhereBlock(msgspec.Struct, AsDataclass, frozen=True):
     nodes: list[str]
 
 
-class WhereAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class WhereResponse(msgspec.Struct, AsDataclass, frozen=True):
     name: str
     version: int
     copies_wanted: int
@@ -231,7 +231,7 @@ class StoreRow(msgspec.Struct, AsDataclass, frozen=True):
     size: int
 
 
-class StoreAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class StoreResponse(msgspec.Struct, AsDataclass, frozen=True):
     node: str
     files: list[StoreRow]
     more: bool = False
@@ -243,7 +243,7 @@ class Delete(msgspec.Struct, frozen=True):
     request: str
 
 
-class DeleteAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class DeleteResponse(msgspec.Struct, AsDataclass, frozen=True):
     name: str
     versions: int
 
@@ -264,7 +264,7 @@ class StoreNode(msgspec.Struct, AsDataclass, frozen=True):
     problem: str = ""
 
 
-class RepairAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class RepairResponse(msgspec.Struct, AsDataclass, frozen=True):
     blocks: int  # below their copies
     copies: int  # that are missing in all
     bytes: int  # that have to be copied
@@ -286,7 +286,7 @@ class Scrub(msgspec.Struct, frozen=True):
     node: str = ""
 
 
-class ScrubAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class ScrubResponse(msgspec.Struct, AsDataclass, frozen=True):
     nodes: list[str]  # that have begun
     failed: list[str] = []
 
@@ -312,7 +312,7 @@ class RetainRow(msgspec.Struct, AsDataclass, frozen=True):
     age_ms: int
 
 
-class RetainAnswer(msgspec.Struct, frozen=True):
+class RetainResponse(msgspec.Struct, frozen=True):
     """The rules that can matter below the prefix: those below it and those above it."""
 
     rules: list[RetainRow]
@@ -335,7 +335,7 @@ class TrashRow(msgspec.Struct, AsDataclass, frozen=True):
     purged: str  # when it will be
 
 
-class TrashAnswer(msgspec.Struct, frozen=True):
+class TrashResponse(msgspec.Struct, frozen=True):
     entries: list[TrashRow]
     more: bool = False
 
@@ -345,7 +345,7 @@ class RestoreFile(msgspec.Struct, frozen=True):
     request: str
 
 
-class RestoreAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class RestoreResponse(msgspec.Struct, AsDataclass, frozen=True):
     name: str
     versions: int
 
@@ -359,7 +359,7 @@ class EmptyTrash(msgspec.Struct, frozen=True):
     after: int = 0
 
 
-class EmptyTrashAnswer(msgspec.Struct, AsDataclass, frozen=True):
+class EmptyTrashResponse(msgspec.Struct, AsDataclass, frozen=True):
     versions: int
     size: int
     more: bool = False  # ask again, after `last`
@@ -368,21 +368,21 @@ class EmptyTrashAnswer(msgspec.Struct, AsDataclass, frozen=True):
 
 # -- the calls -------------------------------------------------------------------------------------
 
-BEGIN: Final = Method("file.begin", Begin, BeginAnswer, Role.USER, provisional=True)
-WRITE_BLOCK: Final = Method("block.write", WriteBlock, WriteBlockAnswer, Role.USER, known_by="put")
-COMMIT: Final = Method("file.commit", Commit, PutAnswer, Role.USER, known_by="put")
-PUT_SMALL: Final = Method("file.put-small", PutSmallFile, PutAnswer, Role.USER, known_by="put")
+BEGIN: Final = Method("file.begin", Begin, BeginResponse, Role.USER, provisional=True)
+WRITE_BLOCK: Final = Method("block.write", WriteBlock, WriteBlockResponse, Role.USER, known_by="put")
+COMMIT: Final = Method("file.commit", Commit, PutResponse, Role.USER, known_by="put")
+PUT_SMALL: Final = Method("file.put-small", PutSmallFile, PutResponse, Role.USER, known_by="put")
 ABORT: Final = Method("file.abort", Abort, Empty, Role.USER, known_by="put")
-STAT: Final = Method("file.stat", Stat, StatAnswer, Role.READER)
+STAT: Final = Method("file.stat", Stat, StatResponse, Role.READER)
 READ_BLOCK: Final = Method("block.read", ReadBlock, Empty, Role.READER)
-LIST: Final = Method("file.ls", List, ListAnswer, Role.READER)
-VERSIONS: Final = Method("file.versions", Versions, VersionsAnswer, Role.READER)
-WHERE: Final = Method("file.where", ByName, WhereAnswer, Role.READER)
-STORE: Final = Method("file.store", Store, StoreAnswer, Role.READER)
-DELETE: Final = Method("file.delete", Delete, DeleteAnswer, Role.USER, known_by="request")
-REPAIR: Final = Method("sdfs.repair", Repair, RepairAnswer, Role.READER)
-SCRUB: Final = Method("sdfs.scrub", Scrub, ScrubAnswer, Role.ADMIN)
-RETAIN: Final = Method("file.retain", Retain, RetainAnswer, Role.READER, also_changes=True, known_by="request")
-LIST_TRASH: Final = Method("file.trash", ListTrash, TrashAnswer, Role.READER)
-RESTORE: Final = Method("file.restore", RestoreFile, RestoreAnswer, Role.USER, known_by="request")
-EMPTY_TRASH: Final = Method("file.empty-trash", EmptyTrash, EmptyTrashAnswer, Role.USER, known_by="request")
+LIST: Final = Method("file.ls", List, ListResponse, Role.READER)
+VERSIONS: Final = Method("file.versions", Versions, VersionsResponse, Role.READER)
+WHERE: Final = Method("file.where", ByName, WhereResponse, Role.READER)
+STORE: Final = Method("file.store", Store, StoreResponse, Role.READER)
+DELETE: Final = Method("file.delete", Delete, DeleteResponse, Role.USER, known_by="request")
+REPAIR: Final = Method("sdfs.repair", Repair, RepairResponse, Role.READER)
+SCRUB: Final = Method("sdfs.scrub", Scrub, ScrubResponse, Role.ADMIN)
+RETAIN: Final = Method("file.retain", Retain, RetainResponse, Role.READER, also_changes=True, known_by="request")
+LIST_TRASH: Final = Method("file.trash", ListTrash, TrashResponse, Role.READER)
+RESTORE: Final = Method("file.restore", RestoreFile, RestoreResponse, Role.USER, known_by="request")
+EMPTY_TRASH: Final = Method("file.empty-trash", EmptyTrash, EmptyTrashResponse, Role.USER, known_by="request")

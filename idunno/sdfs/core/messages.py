@@ -23,7 +23,7 @@ class HaveBlock(msgspec.Struct, frozen=True):
     term: int = 0
 
 
-class HaveBlockAnswer(msgspec.Struct, frozen=True):
+class HaveBlockResponse(msgspec.Struct, frozen=True):
     have: bool
 
 
@@ -39,7 +39,7 @@ class Attest(msgspec.Struct, frozen=True):
     still: bool = False
 
 
-class AttestAnswer(msgspec.Struct, frozen=True):
+class AttestResponse(msgspec.Struct, frozen=True):
     sizes: list[int]
     """The sizes of the first blocks, in order, as many as were looked at. 0: the node does not have
     that block."""
@@ -53,7 +53,7 @@ class Place(msgspec.Struct, frozen=True):
     size: int | None = None  # of the whole file, as far as known
 
 
-class PlaceAnswer(msgspec.Struct, frozen=True):
+class PlaceResponse(msgspec.Struct, frozen=True):
     quorum: int
     replicas: list[Replica]
     spares: list[Replica]
@@ -73,7 +73,7 @@ class Locate(msgspec.Struct, frozen=True):
     blocks: list[BlockId]
 
 
-class LocateAnswer(msgspec.Struct, frozen=True):
+class LocateResponse(msgspec.Struct, frozen=True):
     nodes: list[list[NodeId]]  # in the order asked
     recovering: bool  # not every present node has reported to this leader yet
 
@@ -106,7 +106,7 @@ class Copy(msgspec.Struct, frozen=True):
     term: int
 
 
-class CopyAnswer(msgspec.Struct, frozen=True):
+class CopyResponse(msgspec.Struct, frozen=True):
     """`made`: it is verified and synced here. `lacking`: sources that do not have the block, or
     have wrong bytes."""
 
@@ -122,11 +122,11 @@ class Drop(msgspec.Struct, frozen=True):
     term: int
 
 
-HAVE_BLOCK: Final = Method("block.have", HaveBlock, HaveBlockAnswer, Role.NODE)
-ATTEST: Final = Method("block.attest", Attest, AttestAnswer, Role.NODE)
-PLACE: Final = Method("sdfs.place", Place, PlaceAnswer, Role.NODE)
+HAVE_BLOCK: Final = Method("block.have", HaveBlock, HaveBlockResponse, Role.NODE)
+ATTEST: Final = Method("block.attest", Attest, AttestResponse, Role.NODE)
+PLACE: Final = Method("sdfs.place", Place, PlaceResponse, Role.NODE)
 COPIED: Final = Method("sdfs.copied", Copied, Empty, Role.NODE)
-LOCATE: Final = Method("sdfs.locate", Locate, LocateAnswer, Role.NODE)
+LOCATE: Final = Method("sdfs.locate", Locate, LocateResponse, Role.NODE)
 INVENTORY: Final = Method("sdfs.inventory", Inventory, Empty, Role.NODE)
-COPY: Final = Method("sdfs.copy", Copy, CopyAnswer, Role.NODE)
+COPY: Final = Method("sdfs.copy", Copy, CopyResponse, Role.NODE)
 DROP: Final = Method("sdfs.drop", Drop, Empty, Role.NODE)

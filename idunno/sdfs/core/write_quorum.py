@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from idunno.base.errors import Exhausted, InvalidArgument
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED
 from idunno.coordinator.state_machine.state.roster import Roster
-from idunno.sdfs.core.api import PutAnswer
+from idunno.sdfs.core.api import PutResponse
 
 
 def quorum(roster: Roster, write_quorum: int | None = None, *, full: int = 0) -> int:
@@ -49,7 +49,7 @@ def put_answer(
     holders: list[str],
     copies: int,
     left_out: Sequence[str] = (),
-) -> PutAnswer:
+) -> PutResponse:
     """The acknowledgement of a put, with a warning when there are fewer copies than there should
     be.
 
@@ -61,4 +61,4 @@ def put_answer(
     if degraded:
         away = [f"{n.name} {n.presence}" for n in roster.nodes() if n.presence != "present"]
         why = "; ".join([f"{copies} of {wanted} copies", *([", ".join(away)] if away else []), *left_out])
-    return PutAnswer(name, version, size, blocks, holders, degraded, copies, why)
+    return PutResponse(name, version, size, blocks, holders, degraded, copies, why)

@@ -26,12 +26,12 @@ from idunno.base import tasks
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Coordination
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import Command, DeleteFile, Expire, ExpireJob, Purge, RemoveOrphan
 from idunno.coordinator.state_machine.schema.names import JOBS, MODELS, SYSTEM, behind, job_directory, job_of
 from idunno.coordinator.state_machine.state.ledger import FINISHED, JOBS_MAX
 from idunno.coordinator.state_machine.state.trash import TrashEntry, expired
-from idunno.models.signature import CONTRACTS
+from idunno.models.signature import SIGNATURES
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.environment_names import ENVIRONMENTS, WHEEL_LISTS, environment_folder
 from idunno.sdfs.core.training_names import record_of
@@ -106,7 +106,7 @@ class Expiry:
         if left <= 0:  # there may be more
             self._wake.set()
 
-    async def _look_at_files(self, machine: Machine, after: str, last: str, limit: int) -> int:
+    async def _look_at_files(self, machine: ClusterStateMachine, after: str, last: str, limit: int) -> int:
         """Expire versions by the rules in the files after `after`, up to `last` ("" all). Returns
         the number of proposals."""
         proposed = 0
@@ -126,7 +126,7 @@ class Expiry:
                 await asyncio.sleep(0)
         return proposed
 
-    async def _expire(self, machine: Machine, name: str, limit: int) -> int:
+    async def _expire(self, machine: ClusterStateMachine, name: str, limit: int) -> int:
         """Expire the versions of one file that are due. Returns the number of proposals."""
         for proposed in range(limit):
             namespace = machine.namespace
@@ -142,7 +142,7 @@ class Expiry:
                 return proposed + bool(gone)
         return limit
 
-    async def _look_at_jobs(self, machine: Machine, limit: int) -> int:
+    async def _look_at_jobs(self, machine: ClusterStateMachine, limit: int) -> int:
         """Remove old jobs, and files that no job or model holds. Returns the number of
         proposals."""
         now_s, proposed = asyncio.get_running_loop().time(), 0
@@ -160,7 +160,7 @@ class Expiry:
         before_ms = self._since(machine, ORPHAN_MS)
         for orphans in (
             _orphans(machine, before_ms),
-            _contracts(machine, before_ms),
+            _signatures(machine, before_ms),
             _environments(machine, before_ms),
         ):
             async for orphan in orphans:
@@ -172,7 +172,7 @@ class Expiry:
         self._jobs_from_s = now_s + JOBS_S
         return proposed
 
-    def _since(self, machine: Machine, age_ms: int) -> int:
+    def _since(self, machine: ClusterStateMachine, age_ms: int) -> int:
         """The machine time of `age_ms` ago: whatever happened before it is older than that."""
         return machine.since(age_ms, max(machine.now_ms, self._coordinator.now_ms()))
 
@@ -180,7 +180,7 @@ class Expiry:
         return await self._coordinator.propose(command, actor=self._actor, timeout_s=PROPOSE_S)
 
 
-async def _old_jobs(machine: Machine, since: Callable[[int], int]) -> AsyncIterator[tuple[str, int]]:
+async def _old_jobs(machine: ClusterStateMachine, since: Callable[[int], int]) -> AsyncIterator[tuple[str, int]]:
     """The jobs whose time is over, and when each of them ended."""
     for at, job in enumerate(machine.ledger.newest(JOBS_MAX)):
         record = machine.ledger.find(job)
@@ -191,7 +191,7 @@ async def _old_jobs(machine: Machine, since: Callable[[int], int]) -> AsyncItera
             await asyncio.sleep(0)
 
 
-async def _orphans(machine: Machine, before_ms: int) -> AsyncIterator[RemoveOrphan]:
+async def _orphans(machine: ClusterStateMachine, before_ms: int) -> AsyncIterator[RemoveOrphan]:
     """Files that were put for a job or a model up to `before_ms`, and that neither holds."""
     for prefix in (JOBS, MODELS):
         after, looks = "", 0
@@ -210,13 +210,13 @@ async def _orphans(machine: Machine, before_ms: int) -> AsyncIterator[RemoveOrph
                 await asyncio.sleep(0)
 
 
-async def _contracts(machine: Machine, before_ms: int) -> AsyncIterator[DeleteFile]:
+async def _signatures(machine: ClusterStateMachine, before_ms: int) -> AsyncIterator[DeleteFile]:
     """The contracts that were written up to `before_ms` for versions of models that are gone."""
     after, more = "", True
     while more:
-        names, more = machine.namespace.names(CONTRACTS, after, NAMES_SLICE)
+        names, more = machine.namespace.names(SIGNATURES, after, NAMES_SLICE)
         for name in names:
-            model, _, version = name.removeprefix(CONTRACTS).removesuffix(".json").rpartition("/")
+            model, _, version = name.removeprefix(SIGNATURES).removesuffix(".json").rpartition("/")
             current = machine.namespace.find(name)
             gone = all(str(record.version) != version for record in machine.registry.versions(model))
             if gone and current is not None and current.created_ms <= before_ms:
@@ -225,7 +225,7 @@ async def _contracts(machine: Machine, before_ms: int) -> AsyncIterator[DeleteFi
         await asyncio.sleep(0)
 
 
-async def _environments(machine: Machine, before_ms: int) -> AsyncIterator[DeleteFile]:
+async def _environments(machine: ClusterStateMachine, before_ms: int) -> AsyncIterator[DeleteFile]:
     """The files of environments that were written up to `before_ms`, and that no version needs."""
     after, more = "", bool(machine.namespace.names(ENVIRONMENTS, "", 1)[0])
     needed: set[str] = set()
@@ -245,7 +245,7 @@ async def _environments(machine: Machine, before_ms: int) -> AsyncIterator[Delet
         await asyncio.sleep(0)
 
 
-def _due(machine: Machine, before_ms: int) -> tuple[int, ...]:
+def _due(machine: ClusterStateMachine, before_ms: int) -> tuple[int, ...]:
     """The oldest entries that were thrown away up to `before_ms`, for one command."""
     return for_one_command(takewhile(lambda entry: entry.at_ms <= before_ms, machine.namespace.trash.entries.values()))
 

@@ -27,7 +27,7 @@ from idunno.coordinator.state_machine.schema.effects import (
     VersionMade,
 )
 from idunno.coordinator.state_machine.schema.records import OpenPut
-from idunno.sdfs.core.api import REPAIR, Repair, RepairAnswer, Replica
+from idunno.sdfs.core.api import REPAIR, Repair, RepairResponse, Replica
 from idunno.sdfs.core.block_map import LOCATE_BLOCKS_MAX, Locator
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.messages import (
@@ -38,9 +38,9 @@ from idunno.sdfs.core.messages import (
     Copied,
     Inventory,
     Locate,
-    LocateAnswer,
+    LocateResponse,
     Place,
-    PlaceAnswer,
+    PlaceResponse,
 )
 from idunno.sdfs.core.placement import place, unable
 from idunno.sdfs.core.write_quorum import quorum
@@ -241,14 +241,14 @@ class Leading:
 
     # -- handlers ----------------------------------------------------------------------------------
 
-    async def place(self, call: Call[Place]) -> PlaceAnswer:
+    async def place(self, call: Call[Place]) -> PlaceResponse:
         locator, roster = self._leading(), self._coordinator.machine.roster
         self._heard_ms[call.request.put] = self._now_ms()
         candidates, size = self._leading_repair().candidates(), call.request.size or 0
         placed = place(call.request.put, candidates, config=self._config, size=size, entry=call.request.entry)
         left_out = [f"{name}: {why}" for name, why in sorted(placed.left_out.items())]
         full = sum(c.presence == "present" and c.name in placed.left_out for c in candidates)
-        return PlaceAnswer(
+        return PlaceResponse(
             quorum(roster, full=full),
             [Replica(c.node, c.name) for c in placed.replicas],
             [Replica(c.node, c.name) for c in placed.spares],
@@ -256,14 +256,14 @@ class Leading:
             left_out[:LEFT_OUT_TOLD_MAX],
         )
 
-    async def locate(self, call: Call[Locate]) -> LocateAnswer:
+    async def locate(self, call: Call[Locate]) -> LocateResponse:
         locator, blocks = self._leading(), call.request.blocks
         if len(blocks) > LOCATE_BLOCKS_MAX:
             raise InvalidArgument(
                 f"{len(blocks):,} blocks are too many for one question, at most {LOCATE_BLOCKS_MAX:,} are possible"
             )
         recovering = locator.recovering(self._present())
-        return LocateAnswer([locator.holders(block) for block in blocks], recovering)
+        return LocateResponse([locator.holders(block) for block in blocks], recovering)
 
     async def copied(self, call: Call[Copied]) -> Empty:
         locator, roster = self._leading(), self._coordinator.machine.roster
@@ -284,7 +284,7 @@ class Leading:
         self._leading_repair().touch(changed)
         return Empty()
 
-    async def repair(self, call: Call[Repair]) -> RepairAnswer:
+    async def repair(self, call: Call[Repair]) -> RepairResponse:
         """Any node can be asked. The leader knows the answer."""
         if self._repairing is None:
             leader = self._coordinator.driver.leader

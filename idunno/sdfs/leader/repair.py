@@ -19,7 +19,7 @@ from idunno.base.ids import BlockId, NodeId
 from idunno.base.tasks import Tasks
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, Block, NodeRecord
-from idunno.sdfs.core.api import RepairAnswer, StoreNode
+from idunno.sdfs.core.api import RepairResponse, StoreNode
 from idunno.sdfs.core.block_map import Locator
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.messages import COPY, DROP, HAVE_BLOCK, Copy, Drop, HaveBlock
@@ -310,7 +310,7 @@ class Repairing:
 
     # -- what is told ------------------------------------------------------------------------------
 
-    async def answer(self) -> RepairAnswer:
+    async def answer(self) -> RepairResponse:
         core, machine, locator = self.core, self._coordinator.machine, self._locator
         recovering, now_ms = self.recovering, self._now_ms()
         lost = [] if recovering else core.lost()
@@ -322,7 +322,7 @@ class Repairing:
             nodes.append(
                 StoreNode(candidate.name, candidate.presence, locator.count(node), free, locator.rotten(node), why)
             )
-        return RepairAnswer(
+        return RepairResponse(
             blocks=core.short,
             copies=core.missing,
             bytes=core.bytes_left,

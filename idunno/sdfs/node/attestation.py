@@ -23,7 +23,7 @@ from idunno.coordinator.state_machine.state.block_checks import BLOCKS_MAX
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.sdfs.core.api import BlockCopies
 from idunno.sdfs.core.block_id import check_block_id
-from idunno.sdfs.core.messages import ATTEST, Attest, AttestAnswer
+from idunno.sdfs.core.messages import ATTEST, Attest, AttestResponse
 from idunno.sdfs.store.blocks import BlockStore
 from idunno.wire.calls import Call, Peers, Registrar
 
@@ -142,7 +142,7 @@ class Witness:
             blocks = blocks[len(answer.sizes) :]
         return attested
 
-    async def attest(self, call: Call[Attest]) -> AttestAnswer:
+    async def attest(self, call: Call[Attest]) -> AttestResponse:
         if len(call.request.blocks) > ATTEST_BLOCKS_MAX:
             raise InvalidArgument(
                 f"{len(call.request.blocks):,} blocks are too many for one question, at most "
@@ -150,7 +150,7 @@ class Witness:
             )
         return await self._attested(call.request)
 
-    async def _attested(self, asked: Attest) -> AttestAnswer:
+    async def _attested(self, asked: Attest) -> AttestResponse:
         sizes: list[int] = []
         checked = 0
         for block in map(check_block_id, asked.blocks):
@@ -165,4 +165,4 @@ class Witness:
                     # False also for one that is held and cannot be read.
                     whole = await self._blocks.verify(block)
             sizes.append(self._blocks.size(block) if whole and self._blocks.counts(block) else 0)
-        return AttestAnswer(sizes)
+        return AttestResponse(sizes)

@@ -15,7 +15,7 @@ from idunno.base.ids import BlockId, NodeId
 from idunno.coordinator.ports import Coordination
 from idunno.sdfs.core.api import BlockCopies
 from idunno.sdfs.core.block_map import LOCATE_BLOCKS_MAX
-from idunno.sdfs.core.messages import COPIED, INVENTORY, LOCATE, PLACE, Copied, Inventory, Locate, Place, PlaceAnswer
+from idunno.sdfs.core.messages import COPIED, INVENTORY, LOCATE, PLACE, Copied, Inventory, Locate, Place, PlaceResponse
 from idunno.sdfs.core.placement import draw
 from idunno.wire.attempts import Attempts, may_pass
 from idunno.wire.calls import A, Method, Peers, Q
@@ -55,7 +55,7 @@ class Where:
                 attempts.failed(error, passes=may_pass(error))
         raise attempts.late()
 
-    async def place(self, put: str, size: int | None, timeout_s: float) -> PlaceAnswer:
+    async def place(self, put: str, size: int | None, timeout_s: float) -> PlaceResponse:
         try:
             return await self.ask_leader(PLACE, Place(put, self._me, size), timeout_s)
         except Exhausted as error:

@@ -32,7 +32,7 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import BlockId, NodeId, Term
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
-from idunno.sdfs.core.api import READ_BLOCK, WRITE_BLOCK, CopyFailure, ReadBlock, WriteBlock, WriteBlockAnswer
+from idunno.sdfs.core.api import READ_BLOCK, WRITE_BLOCK, CopyFailure, ReadBlock, WriteBlock, WriteBlockResponse
 from idunno.sdfs.core.block_id import check_block_id
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.node.chain import Copy, LocalCopy, RemoteCopies
@@ -120,7 +120,7 @@ class DataNode:
 
     # -- writing -----------------------------------------------------------------------------------
 
-    async def write(self, call: Call[WriteBlock]) -> WriteBlockAnswer:
+    async def write(self, call: Call[WriteBlock]) -> WriteBlockResponse:
         request = call.request
         from_node = call.peer.node is not None and call.peer.node != self._me
         self._check_write(request, from_node=from_node)
@@ -192,7 +192,7 @@ class DataNode:
             self._writing -= 1
             self._writes.release()
 
-    async def _take(self, call: Call[WriteBlock]) -> WriteBlockAnswer:
+    async def _take(self, call: Call[WriteBlock]) -> WriteBlockResponse:
         """Receive the block into every copy at once; the answer is the sum of theirs."""
         request = call.request
         if call.peer.node is None or call.peer.node == self._me:
@@ -219,7 +219,7 @@ class DataNode:
         failed: list[CopyFailure] = [failure for answer in answers for failure in answer.failed]
         if request.put and (call.peer.node is None or call.peer.node == self._me):
             self._heard(request.put, request.block, request.size, stored)
-        return WriteBlockAnswer(stored, failed)
+        return WriteBlockResponse(stored, failed)
 
     async def _receive(self, call: Call[WriteBlock], copies: list[Copy]) -> None:
         """Give each item of the stream to all copies. Returns early when none needs more."""

@@ -14,7 +14,7 @@ from typing import Protocol
 from idunno.base.disk import Buffer
 from idunno.base.errors import DeadlineExceeded, IdunnoError
 from idunno.base.ids import BlockId, NodeId
-from idunno.sdfs.core.api import WRITE_BLOCK, CopyFailure, WriteBlock, WriteBlockAnswer
+from idunno.sdfs.core.api import WRITE_BLOCK, CopyFailure, WriteBlock, WriteBlockResponse
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.store.blocks import BlockStore, BlockWriter
 from idunno.wire.calls import Lane, Peers, Stream
@@ -34,7 +34,7 @@ class Copy(Protocol):
 
     async def begin(self) -> None: ...
     async def append(self, body: Buffer) -> None: ...
-    async def finish(self) -> WriteBlockAnswer: ...
+    async def finish(self) -> WriteBlockResponse: ...
     async def close(self) -> None: ...
 
 
@@ -77,15 +77,15 @@ class LocalCopy:
             except IdunnoError as error:
                 self._fail(error)
 
-    async def finish(self) -> WriteBlockAnswer:
+    async def finish(self) -> WriteBlockResponse:
         if self._error is None and self._writer is not None:
             try:
                 await self._writer.finish()
             except IdunnoError as error:
                 self._fail(error)
         if self._error is not None:
-            return WriteBlockAnswer([], [CopyFailure(self._me, str(self._error))])
-        return WriteBlockAnswer([self._me], [])
+            return WriteBlockResponse([], [CopyFailure(self._me, str(self._error))])
+        return WriteBlockResponse([self._me], [])
 
     async def close(self) -> None:
         if self._writer is not None:
@@ -107,8 +107,8 @@ class RemoteCopies:
         self._peers, self._request, self._timeout_s = peers, request, timeout_s
         self._stall_s = config.stall_s * len(request.chain)
         self._answer_s = config.answer_s * len(request.chain)
-        self._stream: Stream[WriteBlockAnswer] | None = None
-        self._answering: asyncio.Task[WriteBlockAnswer] | None = None
+        self._stream: Stream[WriteBlockResponse] | None = None
+        self._answering: asyncio.Task[WriteBlockResponse] | None = None
         self._error: IdunnoError | None = None
 
     @property
@@ -136,7 +136,7 @@ class RemoteCopies:
             except (IdunnoError, TimeoutError) as error:
                 await self._fail(error, f"took nothing for {self._stall_s:.0f} s")
 
-    async def finish(self) -> WriteBlockAnswer:
+    async def finish(self) -> WriteBlockResponse:
         if self._stream is not None and self._answering is not None:
             try:
                 async with asyncio.timeout(self._answer_s):
@@ -146,7 +146,7 @@ class RemoteCopies:
                 await self._fail(error, f"did not say in {self._answer_s:.0f} s that the block is stored")
         head, *others = self._request.chain
         behind = [CopyFailure(node, f"after {head} in the chain", reached=False) for node in others]
-        return WriteBlockAnswer([], [CopyFailure(head, str(self._error)), *behind])
+        return WriteBlockResponse([], [CopyFailure(head, str(self._error)), *behind])
 
     async def close(self) -> None:
         """Close the stream without a pause: a cancellation in one would leave the copy on this disk
@@ -165,10 +165,10 @@ class RemoteCopies:
         log.warning("replica failed", extra=extra)
         await self.close()
 
-    def _believed(self, answer: WriteBlockAnswer) -> WriteBlockAnswer:
+    def _believed(self, answer: WriteBlockResponse) -> WriteBlockResponse:
         """Only nodes of this chain count, each once; one that is not mentioned has failed."""
         chain = self._request.chain
         stored = [node for node in chain if node in answer.stored]
         said = {failure.node: failure for failure in answer.failed}
         failed = [said.get(n, CopyFailure(n, "did not answer")) for n in chain if n not in stored]
-        return WriteBlockAnswer(stored, failed)
+        return WriteBlockResponse(stored, failed)

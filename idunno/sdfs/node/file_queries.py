@@ -16,7 +16,7 @@ from idunno.base.errors import Corrupt, IdunnoError, InvalidArgument, NotFound, 
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Coordination
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.permissions import check_read, may_read
 from idunno.coordinator.state_machine.schema.records import Block, NodeRecord, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
@@ -31,19 +31,19 @@ from idunno.sdfs.core.api import (
     ByName,
     FileInfo,
     List,
-    ListAnswer,
+    ListResponse,
     ListRow,
     ReadBlock,
     Stat,
-    StatAnswer,
+    StatResponse,
     Store,
-    StoreAnswer,
+    StoreResponse,
     StoreRow,
     VersionRow,
     Versions,
-    VersionsAnswer,
-    WhereAnswer,
+    VersionsResponse,
     WhereBlock,
+    WhereResponse,
 )
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.node.block_finder import Where
@@ -88,10 +88,10 @@ class Views:
         registrar.register(WHERE, self.where)
         registrar.register(STORE, self.store)
 
-    async def _read(self, call: Call[Any]) -> Machine:
+    async def _read(self, call: Call[Any]) -> ClusterStateMachine:
         return await self._coordinator.read(left_s(call))
 
-    async def stat(self, call: Call[Stat]) -> StatAnswer:
+    async def stat(self, call: Call[Stat]) -> StatResponse:
         request = call.request
         machine = await self._read(call)
         check_read(request.name, call.actor, machine)
@@ -103,7 +103,7 @@ class Views:
                 raise NotFound(f"{error}; {step}") from None
             raise
         if request.last is not None:
-            return StatAnswer([_info(request.name, record) for record in records])
+            return StatResponse([_info(request.name, record) for record in records])
         record = records[0]
         if record.small:
             block = record.blocks[0]
@@ -114,7 +114,7 @@ class Views:
             info = _info(
                 request.name, record, [BlockCopies(b.block, b.size, told.get(b.block, [])) for b in record.blocks]
             )
-        return StatAnswer([info])
+        return StatResponse([info])
 
     async def _content(self, name: str, block: Block) -> bytes:
         """A small file's bytes, from this node or from any other that has them. In that case they
@@ -148,7 +148,7 @@ class Views:
             raise Corrupt(f"node {node} sent other content than that of block {block.block[:16]}")
         return content
 
-    async def ls(self, call: Call[List]) -> ListAnswer:
+    async def ls(self, call: Call[List]) -> ListResponse:
         request = call.request
         machine = await self._read(call)
         limit = max(1, min(request.limit, LONG_ROWS_MAX if request.long else ROWS_MAX))
@@ -162,9 +162,9 @@ class Views:
                 rows.append(await _long_row(name, versions, turns) if request.long else _list_row(name, versions))
             after = names[-1] if names else after
             await asyncio.sleep(0)  # other work first: a listing is in no hurry
-        return ListAnswer(rows, more)
+        return ListResponse(rows, more)
 
-    async def versions(self, call: Call[Versions]) -> VersionsAnswer:
+    async def versions(self, call: Call[Versions]) -> VersionsResponse:
         machine = await self._read(call)
         check_read(call.request.name, call.actor, machine)
         records: list[VersionRecord] = []
@@ -184,9 +184,9 @@ class Views:
             nodes = dict.fromkeys(node for block in record.blocks for node in told.get(block.block, []))
             replicas = everybody if record.small else sorted(roster.name(node) for node in nodes)
             rows.append(VersionRow(record.version, record.size, iso_time(record.created_ms), replicas))
-        return VersionsAnswer(rows, len(found) > len(records))
+        return VersionsResponse(rows, len(found) > len(records))
 
-    async def where(self, call: Call[ByName]) -> WhereAnswer:
+    async def where(self, call: Call[ByName]) -> WhereResponse:
         name = call.request.name
         machine = await self._read(call)
         check_read(name, call.actor, machine)
@@ -203,9 +203,9 @@ class Views:
         ]
         fewest = min((len(found[block.block]) for block in record.blocks), default=0)
         more = len(record.blocks) > ROWS_MAX
-        return WhereAnswer(name, record.version, roster.copies_wanted(), fewest, rows, more, recovering)
+        return WhereResponse(name, record.version, roster.copies_wanted(), fewest, rows, more, recovering)
 
-    async def store(self, call: Call[Store]) -> StoreAnswer:
+    async def store(self, call: Call[Store]) -> StoreResponse:
         """The newest version of each file with a block on the node, asked of that node itself."""
         request = call.request
         machine = await self._read(call)
@@ -227,7 +227,7 @@ class Views:
                     rows.append(row)
             after = names[-1] if names else after
             await asyncio.sleep(0)  # other work first: a listing is in no hurry
-        return StoreAnswer(node.name, rows, more, after if more else "")
+        return StoreResponse(node.name, rows, more, after if more else "")
 
     async def _held_version(self, name: str, newest: Sequence[VersionRecord], turns: _Turns) -> StoreRow | None:
         """The first version that has a block on this node."""

@@ -33,7 +33,7 @@ from idunno.coordinator.ports import Coordination
 from idunno.sdfs.core.api import READ_BLOCK, ReadBlock
 from idunno.sdfs.core.block_id import check_block_id
 from idunno.sdfs.core.config import SdfsConfig
-from idunno.sdfs.core.messages import COPY, DROP, HAVE_BLOCK, Copy, CopyAnswer, Drop, HaveBlock, HaveBlockAnswer
+from idunno.sdfs.core.messages import COPY, DROP, HAVE_BLOCK, Copy, CopyResponse, Drop, HaveBlock, HaveBlockResponse
 from idunno.sdfs.store.blocks import BlockStore, BlockWriter
 from idunno.wire.calls import Call, Empty, Lane, Peers, Registrar
 
@@ -77,7 +77,7 @@ class Orders:
 
     # -- verifying ---------------------------------------------------------------------------------
 
-    async def have(self, call: Call[HaveBlock]) -> HaveBlockAnswer:
+    async def have(self, call: Call[HaveBlock]) -> HaveBlockResponse:
         """Whether the block is here, synced, and right when it is read again from end to end."""
         request = call.request
         block = check_block_id(request.block)
@@ -86,7 +86,7 @@ class Orders:
         if request.put:
             # Pin it before the answer, because a put will count on it.
             self._blocks.pins.take(block, request.put)
-        return HaveBlockAnswer(await self._blocks.verify(block))
+        return HaveBlockResponse(await self._blocks.verify(block))
 
     # -- letting go --------------------------------------------------------------------------------
 
@@ -112,7 +112,7 @@ class Orders:
 
     # -- taking a copy -----------------------------------------------------------------------------
 
-    async def copy(self, call: Call[Copy]) -> CopyAnswer:
+    async def copy(self, call: Call[Copy]) -> CopyResponse:
         request = call.request
         check_block_id(request.block)
         self._check_term(request.term)
@@ -135,12 +135,12 @@ class Orders:
         if wait_s > 0:
             await asyncio.sleep(wait_s)
 
-    async def _copy(self, request: Copy) -> CopyAnswer:
+    async def _copy(self, request: Copy) -> CopyResponse:
         loop = asyncio.get_running_loop()
         if await self._blocks.verify(request.block):
             # The leader does not know of this copy, and would order it for ever.
             self._blocks.tell_again(request.block)
-            return CopyAnswer(True)
+            return CopyResponse(True)
         if self._blocks.problem:
             # Perhaps only that block's file is bad, and the new one replaces it.
             await self._blocks.probe()
@@ -163,8 +163,8 @@ class Orders:
                 busy_s = loop.time() - began_s
                 rest_s = busy_s * (100 - self._config.repair_link_percent) / self._config.repair_link_percent
                 self._rested_s = max(self._rested_s, began_s) + busy_s + min(rest_s, REST_MAX_S)
-                return CopyAnswer(True, lacking)
-        return CopyAnswer(False, lacking, "; ".join(problems) or "no source was named")
+                return CopyResponse(True, lacking)
+        return CopyResponse(False, lacking, "; ".join(problems) or "no source was named")
 
     async def _copy_from(self, source: NodeId, request: Copy) -> None:
         """Raises Corrupt when the source sent something else, NotFound, DeadlineExceeded,

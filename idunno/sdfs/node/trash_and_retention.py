@@ -15,7 +15,7 @@ from idunno.base.errors import IdunnoError, InvalidArgument, Unconfirmed
 from idunno.base.ids import NodeId
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Coordination
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import Purge, RestoreTrash, SetRetention
 from idunno.coordinator.state_machine.schema.names import SYSTEM
 from idunno.coordinator.state_machine.schema.results import Purged, Restored
@@ -28,16 +28,16 @@ from idunno.sdfs.core.api import (
     RETAIN,
     SCRUB,
     EmptyTrash,
-    EmptyTrashAnswer,
+    EmptyTrashResponse,
     ListTrash,
-    RestoreAnswer,
     RestoreFile,
+    RestoreResponse,
     Retain,
-    RetainAnswer,
+    RetainResponse,
     RetainRow,
     Scrub,
-    ScrubAnswer,
-    TrashAnswer,
+    ScrubResponse,
+    TrashResponse,
     TrashRow,
 )
 from idunno.sdfs.core.config import SdfsConfig
@@ -66,7 +66,7 @@ class Keeping:
         registrar.register(EMPTY_TRASH, self.empty_trash)
         registrar.register(SCRUB, self.scrub)
 
-    async def retain(self, call: Call[Retain]) -> RetainAnswer:
+    async def retain(self, call: Call[Retain]) -> RetainResponse:
         request = call.request
         if not request.show:
             if request.prefix.startswith(SYSTEM) and (
@@ -90,9 +90,9 @@ class Keeping:
             for rule in machine.namespace.retention.rules()
             if rule.prefix.startswith(request.prefix) or request.prefix.startswith(rule.prefix)
         ]
-        return RetainAnswer(sorted(rules, key=lambda row: (row.prefix, row.owner)))
+        return RetainResponse(sorted(rules, key=lambda row: (row.prefix, row.owner)))
 
-    async def list_trash(self, call: Call[ListTrash]) -> TrashAnswer:
+    async def list_trash(self, call: Call[ListTrash]) -> TrashResponse:
         request = call.request
         machine = await self._coordinator.read(left_s(call))
         limit = max(1, min(request.limit, ROWS_MAX))
@@ -102,7 +102,7 @@ class Keeping:
                 found.append(entry)
                 if len(found) > limit:
                     break
-        return TrashAnswer([self._row(entry, machine.leaps) for entry in found[:limit]], len(found) > limit)
+        return TrashResponse([self._row(entry, machine.leaps) for entry in found[:limit]], len(found) > limit)
 
     def _row(self, entry: TrashEntry, leaps: Leaps) -> TrashRow:
         return TrashRow(
@@ -116,32 +116,32 @@ class Keeping:
             iso_time(time_after(leaps, entry.at_ms, self._trash_ms)),
         )
 
-    async def restore(self, call: Call[RestoreFile]) -> RestoreAnswer:
+    async def restore(self, call: Call[RestoreFile]) -> RestoreResponse:
         command = RestoreTrash(call.request.name)
         done, _ = await self._coordinator.propose(
             command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
         )
         assert isinstance(done, Restored)
-        return RestoreAnswer(done.name, done.versions)
+        return RestoreResponse(done.name, done.versions)
 
-    async def empty_trash(self, call: Call[EmptyTrash]) -> EmptyTrashAnswer:
+    async def empty_trash(self, call: Call[EmptyTrash]) -> EmptyTrashResponse:
         machine = await self._coordinator.read(left_s(call))
         entries, last, more = await _owned(machine, call.request, call.actor)
         if not entries:
-            return EmptyTrashAnswer(0, 0)
+            return EmptyTrashResponse(0, 0)
         done, _ = await self._coordinator.propose(
             Purge(entries), actor=call.actor, request=call.request.request, timeout_s=left_s(call)
         )
         assert isinstance(done, Purged)
-        return EmptyTrashAnswer(done.versions, done.size, more, last)
+        return EmptyTrashResponse(done.versions, done.size, more, last)
 
-    async def scrub(self, call: Call[Scrub]) -> ScrubAnswer:
+    async def scrub(self, call: Call[Scrub]) -> ScrubResponse:
         roster = self._coordinator.machine.roster
         if call.request.node:
             node = roster.resolve(call.request.node)
             if node.node == self._me:
                 self._begin_scrub()
-                return ScrubAnswer([node.name])
+                return ScrubResponse([node.name])
             check_present(node)
             actor = None if call.actor.role is Role.NODE else call.actor
             timeout_s = min(ASK_S, left_s(call))
@@ -151,7 +151,7 @@ class Keeping:
         begun = [record.name for record, why in zip(present, answers, strict=True) if not why]
         failed = [f"{record.name}: {why}" for record, why in zip(present, answers, strict=True) if why]
         failed += [f"{away.name}: it is {away.presence}" for away in roster.nodes() if away.presence != "present"]
-        return ScrubAnswer(begun, failed)
+        return ScrubResponse(begun, failed)
 
     async def _ask_scrub(self, node: NodeId, left_s: float) -> str:
         """Why the node did not begin a scrub, "" when it did."""
@@ -165,7 +165,7 @@ class Keeping:
         return ""
 
 
-async def entries_behind(machine: Machine, after: int) -> AsyncIterator[TrashEntry]:
+async def entries_behind(machine: ClusterStateMachine, after: int) -> AsyncIterator[TrashEntry]:
     """The entries of the trash after entry `after`, the oldest first, that still exist when their
     turn comes."""
     while some := list(islice(machine.namespace.trash.entries.behind(after), LOOKED_AT_MAX)):
@@ -175,7 +175,7 @@ async def entries_behind(machine: Machine, after: int) -> AsyncIterator[TrashEnt
         await asyncio.sleep(0)  # a million of them may belong to other users
 
 
-async def _owned(machine: Machine, request: EmptyTrash, actor: Actor) -> tuple[tuple[int, ...], int, bool]:
+async def _owned(machine: ClusterStateMachine, request: EmptyTrash, actor: Actor) -> tuple[tuple[int, ...], int, bool]:
     """Return (entries for one command that the actor asks for and may purge, the last entry looked
     at, whether there are more)."""
     prefix, last = request.prefix, request.after

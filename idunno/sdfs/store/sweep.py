@@ -18,7 +18,7 @@ from idunno.base import tasks
 from idunno.base.errors import DiskFailed, IdunnoError
 from idunno.base.ids import BlockId
 from idunno.coordinator.ports import Coordination
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.store.blocks import BlockStore
 
@@ -161,7 +161,7 @@ class Sweeper:
         self._candidates.update(dict.fromkeys(written))
         return batch
 
-    def _is_removable(self, block: BlockId, machine: Machine) -> bool:
+    def _is_removable(self, block: BlockId, machine: ClusterStateMachine) -> bool:
         # A pinned block is reported again when its last put has ended, and one that something
         # refers to when it is freed.
         return block in self._blocks and block not in machine.references and block not in self._blocks.pins

@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.last_lines import LastLines
 from idunno.models import requirements
@@ -30,7 +30,7 @@ from idunno.sdfs.core.environment_names import environment_folder, is_wheel, req
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
-from idunno.worker.hosting.model_code import CodeOfModels
+from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.signatures import STORE_S
 from idunno.worker.storage.stored_files import Files, on_disk
@@ -54,14 +54,14 @@ class Progress:
         return f"pip: {said}" if said else self.step
 
 
-class Environments(CodeOfModels):
+class Environments(ModelCode):
     """`variables`: those of the node, with its settings for pip."""
 
     def __init__(
         self,
         sandboxes: Sandboxes,
         files: Files,
-        machine: Machine,
+        machine: ClusterStateMachine,
         *,
         bytes_max: int,
         variables: Mapping[str, str] = os.environ,

@@ -16,19 +16,19 @@ from typing import Final, Protocol
 from idunno.base.memory_files import fix_size, memory_file
 from idunno.ipc import packets, sample_page
 from idunno.ipc.activity import SIZE, Activity
-from idunno.ipc.inference import Answered, encode
-from idunno.models.signature import Contract
+from idunno.ipc.inference import BatchResponse, encode
+from idunno.models.signature import Signature
 
 _NUMBERS: Final[Iterator[int]] = itertools.count(1)
 
 
-class Door:
+class ProcessChannel:
     """The door of one process, from its start to its end."""
 
     def __init__(self) -> None:
         self.number = next(_NUMBERS)
         self.model, self.version = "", 0
-        self.contract: Contract | None = None
+        self.signature: Signature | None = None
         self.gateways, self._process = packets.pair()
         self._page = memory_file("idunno-activity")
         fix_size(self._page, SIZE + sample_page.SIZE)
@@ -59,7 +59,7 @@ class Door:
         """Tell the gateway how the process has died. It learns that it has when the door is
         closed."""
         with suppress(packets.Ended, OSError):
-            packets.Packets(self._process).send(encode(Answered(0, [], 0.0, died=how)))
+            packets.Packets(self._process).send(encode(BatchResponse(0, [], 0.0, died=how)))
 
     def close(self) -> None:
         self._process.close()
@@ -71,43 +71,43 @@ class Door:
 class Listener(Protocol):
     """Hears of the doors of models that are loaded."""
 
-    def door_opened(self, door: Door) -> None:
+    def channel_opened(self, channel: ProcessChannel) -> None:
         """Called again when the contract has changed."""
         ...
 
-    async def door_closes(self, door: Door) -> None:
+    async def channel_closes(self, channel: ProcessChannel) -> None:
         """Returns when nobody uses the door any more."""
         ...
 
-    def door_closed(self, door: Door) -> None:
+    def channel_closed(self, channel: ProcessChannel) -> None:
         """The process has ended."""
         ...
 
 
-class Doors:
+class ProcessChannels:
     """All open doors. `listener` may come and go."""
 
     def __init__(self) -> None:
         self.listener: Listener | None = None
-        self.last_look: Callable[[Door], None] = lambda door: None
+        self.last_look: Callable[[ProcessChannel], None] = lambda channel: None
         """Called when a process has ended, before its door is closed."""
-        self._open: dict[int, Door] = {}
+        self._open: dict[int, ProcessChannel] = {}
 
-    def __iter__(self) -> Iterator[Door]:
+    def __iter__(self) -> Iterator[ProcessChannel]:
         return iter(tuple(self._open.values()))
 
-    def opened(self, door: Door, contract: Contract | None) -> None:
+    def opened(self, channel: ProcessChannel, signature: Signature | None) -> None:
         """The process has its model, or another contract."""
-        door.contract = contract
-        self._open[door.number] = door
+        channel.signature = signature
+        self._open[channel.number] = channel
         if self.listener is not None:
-            self.listener.door_opened(door)
+            self.listener.channel_opened(channel)
 
-    async def withdraw(self, door: Door) -> None:
-        if door.number in self._open and self.listener is not None:
-            await self.listener.door_closes(door)
+    async def withdraw(self, channel: ProcessChannel) -> None:
+        if channel.number in self._open and self.listener is not None:
+            await self.listener.channel_closes(channel)
 
-    def ended(self, door: Door) -> None:
-        self.last_look(door)
-        if self._open.pop(door.number, None) is not None and self.listener is not None:
-            self.listener.door_closed(door)
+    def ended(self, channel: ProcessChannel) -> None:
+        self.last_look(channel)
+        if self._open.pop(channel.number, None) is not None and self.listener is not None:
+            self.listener.channel_closed(channel)

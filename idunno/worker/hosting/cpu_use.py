@@ -9,7 +9,7 @@ ENOUGH_S: Final = 0.2
 """Of computing. The system counts processor time in hundredths of a second."""
 
 
-class CoreUse:
+class CpuUse:
     """Make it when the process has loaded its model."""
 
     def __init__(self, pid: int) -> None:

@@ -23,19 +23,19 @@ from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, NotReady
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.kinds import check_kind
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.loads import ModelLoads
-from idunno.worker.hosting.model_code import CodeOfModels, Unresolvable
+from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.process import ModelDied, Runner
 from idunno.worker.hosting.query_cost import QueryCost
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache, Part, Pin
-from idunno.worker.storage.signatures import Store, StoredContract
+from idunno.worker.storage.signatures import Store, StoredSignature
 
 log = logging.getLogger("idunno.worker")
 
@@ -65,7 +65,7 @@ SERVES: Final = ("ready", "asleep", "waking")
 """The states in which tasks are taken."""
 
 
-class Host:
+class ModelHost:
     """One version of a model on this worker. `changed` is called after every change of `state`
     between those that serve and others."""
 
@@ -79,9 +79,9 @@ class Host:
         cores: Cores,
         local_path: Callable[[str], str],
         files_of: Callable[[Assignment], Awaitable[Sequence[ModelFile]]],
-        changed: Callable[[Host], None],
+        changed: Callable[[ModelHost], None],
         store: Store,
-        code: CodeOfModels,
+        code: ModelCode,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self.cost = QueryCost()
@@ -93,9 +93,9 @@ class Host:
         self._store, self._loads = store, loads
         self._code, self._environment, self._held = code, "", AsyncExitStack()
         self._files: Sequence[ModelFile] = ()
-        self._stored: StoredContract | None = None
-        self.contract: Contract | None = None  # None: its runtime makes none
-        self._told: dict[Runner, Contract] = {}  # the contract that each process works by
+        self._stored: StoredSignature | None = None
+        self.signature: Signature | None = None  # None: its runtime makes none
+        self._told: dict[Runner, Signature] = {}  # the contract that each process works by
         self._pin: Pin | None = None
         self._idle: list[Runner] = []
         self._count = 0  # processes, busy and starting ones included
@@ -215,7 +215,7 @@ class Host:
                 return await self._load_more()
             await self._loads.change()  # another task ends
 
-    async def settled(self, contract: Contract, runner: Runner) -> bool:
+    async def settled(self, signature: Signature, runner: Runner) -> bool:
         """Store the contract that a task has settled.
 
         Returns whether its answers count. They do not if another worker has settled it otherwise
@@ -223,10 +223,10 @@ class Host:
         """
         if self._stored is None:
             raise AssertionError(f"{self.assignment.model} settles a contract before it is ready")
-        if self.contract is None or self.contract.batched is None:  # else a task beside this one was faster
-            self.contract = await self._stored.write(contract)
-        agreed = self.contract.batched == contract.batched and self.contract.outputs == contract.outputs
-        self._told[runner] = self._stored.signed(contract)
+        if self.signature is None or self.signature.batched is None:  # else a task beside this one was faster
+            self.signature = await self._stored.write(signature)
+        agreed = self.signature.batched == signature.batched and self.signature.outputs == signature.outputs
+        self._told[runner] = self._stored.signed(signature)
         await self._tell(runner)
         return agreed
 
@@ -328,9 +328,9 @@ class Host:
             if self._environment:  # which has them already
                 self._files = [file for file in self._files if not is_wheel(file.path)]
             await self._loads.hold(self.key, sum(file.size for file in self._files), self)
-            self._stored = StoredContract(self._store, *self.key, self._files)
-            self.contract = await self._stored.read()
-            if self.contract is None or self._is_untried:
+            self._stored = StoredSignature(self._store, *self.key, self._files)
+            self.signature = await self._stored.read()
+            if self.signature is None or self._is_untried:
                 await self._set_up()
             else:
                 self._step("known")
@@ -358,8 +358,8 @@ class Host:
         if not self._may_load.is_set():  # another worker goes first
             await self._cache.prefetch(self._parts())
             await self._may_load.wait()
-            self.contract = await self._stored.read()
-            if self.contract is not None and not self._is_untried:
+            self.signature = await self._stored.read()
+            if self.signature is not None and not self._is_untried:
                 self._step("known")
                 return
         self._pin = await self._cache.pin(self._parts())
@@ -368,8 +368,8 @@ class Host:
         displaces, began_ms = self._loads.displaces(self.key), self._loads.now_ms()
         try:
             runner = await self._load_first()
-            if self.contract is None and (made := self._told.get(runner)) is not None:
-                self.contract = await self._stored.write(made)
+            if self.signature is None and (made := self._told.get(runner)) is not None:
+                self.signature = await self._stored.write(made)
         finally:
             self.displaced_ms = max(1, self._loads.now_ms() - began_ms) if displaces else 0
         if self._is_untried:  # it serves in a moment, so the old version must not push it out
@@ -516,7 +516,7 @@ class Host:
             try:
                 await self._load_into(runner, prove=True)
             except ModelDied:
-                if self.contract is not None:
+                if self.signature is not None:
                     raise
                 # Made-up queries may have killed the process: real ones may not.
                 await runner.close()
@@ -539,20 +539,20 @@ class Host:
             self.assignment.runtime,
             threads=self._cores.threads_of_next(self._cores_used, is_first=runner is self._first),
             timeout_s=LOAD_S,
-            contract=self.contract,
+            signature=self.signature,
             prove=prove,
             version=self.assignment.version,
             ended=lambda was_useful: self._process_ended(runner, was_useful),
         )
-        if loaded.contract is not None and self._stored is not None:
-            self._told[runner] = self._stored.signed(loaded.contract)
+        if loaded.signature is not None and self._stored is not None:
+            self._told[runner] = self._stored.signed(loaded.signature)
 
     async def _learn(self) -> None:
         """Ask whether another worker has settled by now how queries run. Raises NotReady."""
-        if self._stored is None or self.contract is None or self.contract.batched is not None:
+        if self._stored is None or self.signature is None or self.signature.batched is not None:
             return
         try:
-            self.contract = await self._stored.read(LEARN_S) or self.contract
+            self.signature = await self._stored.read(LEARN_S) or self.signature
         except IdunnoError as error:  # the queries of this task settle it, too
             log.info("contract not read", extra={"model": self.assignment.model, "error": str(error)})
         if self.state != "ready":
@@ -560,9 +560,9 @@ class Host:
 
     async def _tell(self, runner: Runner) -> None:
         """Tell the process the present contract."""
-        if self.contract is not None and self._told.get(runner) != self.contract:
-            await runner.settle(self.contract, timeout_s=LOAD_S)
-            self._told[runner] = self.contract
+        if self.signature is not None and self._told.get(runner) != self.signature:
+            await runner.settle(self.signature, timeout_s=LOAD_S)
+            self._told[runner] = self.signature
 
     def _process_ended(self, runner: Runner, was_useful: bool) -> None:
         """A process may die of a request that is no task. Then no task would notice it."""

@@ -15,7 +15,7 @@ from typing import Final
 from idunno.base.tasks import Tasks
 from idunno.scheduler.core.common.messages import Kept
 from idunno.worker.core.model_memory import Key
-from idunno.worker.hosting.host import Host
+from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import ModelLoads
 
 LOOK_S: Final = 1.0
@@ -27,7 +27,7 @@ SPARE_MS: Final = 30_000
 class Keeper:
     """`hosts`: those of the agent, as they are at any time."""
 
-    def __init__(self, hosts: Mapping[Key, Host], loads: ModelLoads) -> None:
+    def __init__(self, hosts: Mapping[Key, ModelHost], loads: ModelLoads) -> None:
         self._hosts, self._loads = hosts, loads
         self.kept: list[Kept] = []
         self._tasks = Tasks()

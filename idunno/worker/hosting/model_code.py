@@ -15,7 +15,7 @@ class Unresolvable(ModelFailed):
     """A model's requirements are at fault, not this worker."""
 
 
-class CodeOfModels:
+class ModelCode:
     """As it is, this lets all models run with the node's own packages."""
 
     unconfined = ""

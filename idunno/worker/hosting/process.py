@@ -23,17 +23,17 @@ from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFa
 from idunno.base.os_errors import reason
 from idunno.base.text import one_line
 from idunno.ipc import control
-from idunno.ipc.control import Answer, Count, Counted, Load, Loaded, Ran, Ready, Refused, Request, Run, Settle, Stop
+from idunno.ipc.control import Count, Counted, Load, Loaded, Ran, Ready, Refused, Request, Response, Run, Settle, Stop
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.spawn import ending
 from idunno.models import model_toml
-from idunno.models.signature import Contract, call_timeout_s
+from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import CALL_S, TIMED_OUT, how_to_raise
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
-from idunno.worker.hosting.channels import Door, Doors
-from idunno.worker.hosting.cpu_use import CoreUse
-from idunno.worker.hosting.shared_files import GivenFiles
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
+from idunno.worker.hosting.cpu_use import CpuUse
+from idunno.worker.hosting.shared_files import SharedFiles
 
 log = logging.getLogger("idunno.worker")
 
@@ -115,7 +115,7 @@ class Runner(Protocol):
         *,
         threads: int,
         timeout_s: float,
-        contract: Contract | None = None,
+        signature: Signature | None = None,
         prove: bool = True,
         version: int = 0,
         ended: Callable[[bool], None] = lambda was_useful: None,
@@ -126,7 +126,7 @@ class Runner(Protocol):
         taken requests of people."""
         ...
 
-    async def settle(self, contract: Contract, *, timeout_s: float) -> Loaded:
+    async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         """Give the process the contract that was settled elsewhere."""
         ...
 
@@ -170,27 +170,27 @@ class ChildFactory:
     """Starts real child processes. `doors`: by which the gateway reaches them; None: there is no
     gateway."""
 
-    def __init__(self, sandboxes: Sandboxes, doors: Doors | None = None) -> None:
-        self._sandboxes, self._doors = sandboxes, doors
+    def __init__(self, sandboxes: Sandboxes, channels: ProcessChannels | None = None) -> None:
+        self._sandboxes, self._channels = sandboxes, channels
 
     async def __call__(self, environment: str = "") -> Runner:
-        door: Door | None = None
+        channel: ProcessChannel | None = None
         try:
-            door = None if self._doors is None else Door()
-            inherited = door.descriptors if door is not None else ()
+            channel = None if self._channels is None else ProcessChannel()
+            inherited = channel.descriptors if channel is not None else ()
             sandbox = await self._sandboxes.start(
                 "idunno.runner.main", list(map(str, inherited)), inherited=inherited, environment=environment
             )
         except BaseException as error:
-            if door is not None:
-                door.inherited()
-                door.close()
+            if channel is not None:
+                channel.inherited()
+                channel.close()
             if isinstance(error, OSError):
                 raise ModelFailed(f"no process for a model can be started: {reason(error)}") from error
             raise
-        if door is not None:
-            door.inherited()
-        runner = ChildRunner(sandbox, door, self._doors)
+        if channel is not None:
+            channel.inherited()
+        runner = ChildRunner(sandbox, channel, self._channels)
         try:
             await runner.started()
         except BaseException:
@@ -202,10 +202,12 @@ class ChildFactory:
 class ChildRunner:
     """Implements Runner over a child process (child.py)."""
 
-    def __init__(self, sandbox: Sandbox, door: Door | None = None, doors: Doors | None = None) -> None:
-        self._sandbox, self._files, pipes = sandbox, GivenFiles(sandbox), sandbox.pipes
-        self._transport, self._exited, self._doors = sandbox.transport, pipes.exited, doors or Doors()
-        self._door = door  # None once the process has ended
+    def __init__(
+        self, sandbox: Sandbox, channel: ProcessChannel | None = None, channels: ProcessChannels | None = None
+    ) -> None:
+        self._sandbox, self._files, pipes = sandbox, SharedFiles(sandbox), sandbox.pipes
+        self._transport, self._exited, self._channels = sandbox.transport, pipes.exited, channels or ProcessChannels()
+        self._channel = channel  # None once the process has ended
         if pipes.stdin is None or pipes.stdout is None or pipes.stderr is None:
             raise AssertionError("a model's process has three pipes")
         self._stdin, self._stdout, self._stderr = pipes.stdin, pipes.stdout, pipes.stderr
@@ -217,7 +219,7 @@ class ChildRunner:
         self._hung: asyncio.TimerHandle | None = None
         self._head = b""  # of an answer whose rest has not been read yet
         self._lines = LastLines()
-        self._use: CoreUse | None = None
+        self._use: CpuUse | None = None
         self._tasks = [asyncio.create_task(self._lines.read(self._stderr)), asyncio.create_task(self._end_group())]
 
     @property
@@ -236,11 +238,13 @@ class ChildRunner:
 
     @property
     def asked_s(self) -> float:
-        return 0.0 if self._door is None else self._door.activity.last_s
+        return 0.0 if self._channel is None else self._channel.activity.last_s
 
     @property
     def cores_used(self) -> float:
-        return self._use.cores(0.0 if self._door is None else self._door.activity.requests_s) if self._use else 0.0
+        return (
+            self._use.cores(0.0 if self._channel is None else self._channel.activity.requests_s) if self._use else 0.0
+        )
 
     @property
     def pid(self) -> int:
@@ -266,25 +270,25 @@ class ChildRunner:
         *,
         threads: int,
         timeout_s: float,
-        contract: Contract | None = None,
+        signature: Signature | None = None,
         prove: bool = True,
         version: int = 0,
         ended: Callable[[bool], None] = lambda was_useful: None,
     ) -> Loaded:
         self._model, self._ended = model, ended
-        timeout_s = (contract.load_timeout_s if contract else await _load_timeout_s(folder)) or timeout_s
+        timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
         folder = await self._files.model(folder) if self.alive else folder
-        loaded = await self._ask(Load(folder, runtime, threads, contract, prove), Loaded, LOAD, timeout_s)
-        self._use, self._call_s = CoreUse(self.pid), call_timeout_s(loaded.contract)
-        if self._door is not None:
-            self._door.model, self._door.version = model, version
+        loaded = await self._ask(Load(folder, runtime, threads, signature, prove), Loaded, LOAD, timeout_s)
+        self._use, self._call_s = CpuUse(self.pid), call_timeout_s(loaded.signature)
+        if self._channel is not None:
+            self._channel.model, self._channel.version = model, version
             self._hung = asyncio.get_running_loop().call_later(min(LOOK_S, self._call_s), self._look)
-        self._opened(loaded.contract)
+        self._opened(loaded.signature)
         return loaded
 
-    async def settle(self, contract: Contract, *, timeout_s: float) -> Loaded:
-        loaded = await self._ask(Settle(contract), Loaded, "take a contract", timeout_s)
-        self._opened(loaded.contract)
+    async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
+        loaded = await self._ask(Settle(signature), Loaded, "take a contract", timeout_s)
+        self._opened(loaded.signature)
         return loaded
 
     async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
@@ -311,13 +315,13 @@ class ChildRunner:
         ran = await self._ask(request, Ran, "finish a task", timeout_s)
         if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
             await self._broken(f"it left no output of the {ran.size} bytes that it named")
-        if ran.contract is not None:
-            self._opened(ran.contract)
+        if ran.signature is not None:
+            self._opened(ran.signature)
         return ran
 
     async def close(self) -> None:
-        if self._door is not None:
-            await self._doors.withdraw(self._door)
+        if self._channel is not None:
+            await self._channels.withdraw(self._channel)
         if self._state == "idle":
             self._stdin.close()
             if not await self._ends(END_S):
@@ -354,7 +358,7 @@ class ChildRunner:
             await self._broken(f"answered {type(answer).__name__} to {type(request).__name__}")
         return answer
 
-    async def _answer(self, what: str, timeout_s: float, *, stoppable: bool = False) -> Answer:
+    async def _answer(self, what: str, timeout_s: float, *, stoppable: bool = False) -> Response:
         """Return the next answer. If this raises an error instead, the process is gone, or has
         stopped what it did and is idle."""
         try:
@@ -379,10 +383,10 @@ class ChildRunner:
             self._give_up()
             raise
 
-    async def _within(self, timeout_s: float) -> Answer:
+    async def _within(self, timeout_s: float) -> Response:
         """The next answer. Time that the process spends on people's requests does not count. Raises
         TimeoutError."""
-        now_s, activity = asyncio.get_running_loop().time, None if self._door is None else self._door.activity
+        now_s, activity = asyncio.get_running_loop().time, None if self._channel is None else self._channel.activity
         ends_s, others_s = now_s() + timeout_s, 0.0 if activity is None else activity.requests_s
         latest_s = now_s() + GIVEN_BACK_MAX * timeout_s
         while True:
@@ -390,19 +394,19 @@ class ChildRunner:
                 async with asyncio.timeout_at(min(latest_s, ends_s)):
                     return await self._next()
             except TimeoutError:
-                if self._door is None or activity is None or activity.requests_s - others_s < GIVEN_BACK_S:
+                if self._channel is None or activity is None or activity.requests_s - others_s < GIVEN_BACK_S:
                     raise
                 if now_s() >= latest_s:
                     raise
                 ends_s, others_s = now_s() + activity.requests_s - others_s, activity.requests_s
 
-    async def _next(self) -> Answer:
+    async def _next(self) -> Response:
         """Read an answer. After a cancellation the next call goes on with the same one."""
         if not self._head:
             self._head = await self._stdout.readexactly(control.LENGTH.size)
         payload = await self._stdout.readexactly(control.frame_length(self._head))
         self._head = b""
-        return control.decode_answer(payload)
+        return control.decode_response(payload)
 
     async def _stops(self) -> bool:
         """Whether the process ended its task when it was told to, and is idle now."""
@@ -447,33 +451,33 @@ class ChildRunner:
         self._kill()
         if self._hung is not None:
             self._hung.cancel()
-        door, was_useful = self._door, False
-        self._in_request = door is not None and door.activity.request_since() is not None
+        channel, was_useful = self._channel, False
+        self._in_request = channel is not None and channel.activity.request_since() is not None
         if self._sandbox.passed or self._in_request:  # perhaps no task will tell of it
             await asyncio.wait(self._tasks[:1], timeout=LAST_LINES_S)
             # The last lines may hold a user's data, which does not belong into the log.
             log.warning("model's process ended", extra={"model": self._model, "error": self._how()})
-        if door is not None:
+        if channel is not None:
             # Otherwise a few deadly requests in a row would keep all others waiting for half a
             # minute.
-            was_useful = door.activity.requests_s > 0 or self._in_request
+            was_useful = channel.activity.requests_s > 0 or self._in_request
             if self._in_request:
-                door.tell_death(self._how() + self._last())
-            self._doors.ended(door)
-            door.close()
-            self._door = None
+                channel.tell_death(self._how() + self._last())
+            self._channels.ended(channel)
+            channel.close()
+            self._channel = None
         self._ended(was_useful)
 
-    def _opened(self, contract: Contract | None) -> None:
-        if self._door is not None:
-            self._doors.opened(self._door, contract)
+    def _opened(self, signature: Signature | None) -> None:
+        if self._channel is not None:
+            self._channels.opened(self._channel, signature)
 
     def _look(self) -> None:
         """Kill the process if a request hangs in it. The gateway cannot tell that from a task."""
-        loop, door = asyncio.get_running_loop(), self._door
+        loop, channel = asyncio.get_running_loop(), self._channel
         since_s, is_idle = None, self._state == "idle"
-        if door is not None:
-            since_s = door.activity.request_since() or door.unread_since(loop.time(), is_idle=is_idle)
+        if channel is not None:
+            since_s = channel.activity.request_since() or channel.unread_since(loop.time(), is_idle=is_idle)
         left_s = self._call_s - (0 if since_s is None else loop.time() - since_s)
         if left_s <= 0:
             log.warning("request hangs: model killed", extra={"model": self._model, "seconds": self._call_s})

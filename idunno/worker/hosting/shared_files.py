@@ -14,7 +14,7 @@ from idunno.worker.storage.stored_files import on_disk
 OUTPUT: Final = "idunno-output.jsonl"
 
 
-class GivenFiles:
+class SharedFiles:
     """All methods raise DiskFailed."""
 
     def __init__(self, sandbox: Sandbox) -> None:

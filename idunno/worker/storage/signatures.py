@@ -16,12 +16,12 @@ import msgspec
 from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, DecodeError, NotFound
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.models import signature as contracts
-from idunno.models.signature import Contract
+from idunno.models import signature as signatures
+from idunno.models.signature import Signature
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.client.upload import Source
-from idunno.sdfs.core.api import FileInfo, PutAnswer
+from idunno.sdfs.core.api import FileInfo, PutResponse
 
 STORE_S: Final = 300.0
 """To read or write a contract: long enough to wait out elections and restarts of nodes."""
@@ -35,48 +35,48 @@ class Store(Protocol):
 
     async def put(
         self, source: Source, name: str, *, size: int | None, if_version: int | None, timeout_s: float, system: bool
-    ) -> PutAnswer: ...
+    ) -> PutResponse: ...
 
     async def get(self, name: str, sink: Sink, *, timeout_s: float) -> FileInfo: ...
 
 
-class StoredContract:
+class StoredSignature:
     """The contract of one version of a model, as it was read or written last."""
 
     def __init__(self, store: Store, model: str, version: int, files: Sequence[ModelFile]) -> None:
-        self._store, self._name = store, contracts.contract_name(model, version)
+        self._store, self._name = store, signatures.signature_name(model, version)
         self._files = digest(files)
         self._version = 0  # of the file in SDFS; 0: there is none
-        self.contract: Contract | None = None
+        self.signature: Signature | None = None
 
-    async def read(self, timeout_s: float = STORE_S) -> Contract | None:
+    async def read(self, timeout_s: float = STORE_S) -> Signature | None:
         """What is stored now. Raises IdunnoError."""
         content = bytearray()
 
         async def keep(offset: int, piece: Buffer) -> None:
             content.extend(piece)
 
-        self.contract = None
+        self.signature = None
         try:
             self._version = (await self._store.get(self._name, keep, timeout_s=timeout_s)).version
-            found = contracts.decode(content)
+            found = signatures.decode(content)
         except NotFound:
             self._version = 0
         except DecodeError:  # a later release wrote it, or nobody knows who did: it is made anew
             return None
         else:
-            self.contract = found if found.files == self._files else None
-        return self.contract
+            self.signature = found if found.files == self._files else None
+        return self.signature
 
-    def signed(self, contract: Contract) -> Contract:
+    def signed(self, signature: Signature) -> Signature:
         """The contract as one of this model's files."""
-        return msgspec.structs.replace(contract, files=self._files)
+        return msgspec.structs.replace(signature, files=self._files)
 
-    async def write(self, contract: Contract) -> Contract:
+    async def write(self, signature: Signature) -> Signature:
         """Store the contract, unless another worker was faster. Returns the one that counts. Raises
         IdunnoError."""
-        contract = self.signed(contract)
-        content = contracts.encode(contract)
+        signature = self.signed(signature)
+        content = signatures.encode(signature)
         for left in reversed(range(WRITES_MAX)):
             try:
                 done = await self._store.put(
@@ -89,14 +89,14 @@ class StoredContract:
                 )
             except Conflict:
                 if await self.read() is not None:
-                    assert self.contract is not None
-                    return self.contract
+                    assert self.signature is not None
+                    return self.signature
                 if not left:
                     raise
                 continue  # it was removed, or is another model's
-            self._version, self.contract = done.version, contract
+            self._version, self.signature = done.version, signature
             break
-        return contract
+        return signature
 
 
 def digest(files: Sequence[ModelFile]) -> str:

@@ -25,7 +25,7 @@ FOUND_MAX: Final = 16
 """In one attempt. Each costs up to four loads of the model."""
 
 
-class DeadlyQueries(ModelFailed):
+class PoisonRows(ModelFailed):
     """These queries fail alone. Another worker has to confirm that."""
 
     def __init__(self, queries: Collection[int], last: str) -> None:
@@ -95,10 +95,10 @@ async def answer(processes: Processes, first: int, last: int, named: Collection[
         found = await _search(processes, first, last, bad)
         if not found:
             raise
-        raise DeadlyQueries({*bad, *found}, next(iter(found.values()))) from death
+        raise PoisonRows({*bad, *found}, next(iter(found.values()))) from death
     short = set(ran.short) - bad.keys()
     if short:
-        raise DeadlyQueries({*bad, *short}, "there is no memory for them")
+        raise PoisonRows({*bad, *short}, "there is no memory for them")
     return ran
 
 
@@ -123,9 +123,9 @@ async def _fails_alone(processes: Processes, query: int) -> str:
 async def _search(processes: Processes, first: int, last: int, bad: dict[int, str]) -> dict[int, str]:
     """The queries that kill the process, and how, as far as there is time."""
     found: dict[int, str] = {}
-    deadly = [(first, last)]
-    while deadly:
-        first, last = deadly.pop()
+    poison = [(first, last)]
+    while poison:
+        first, last = poison.pop()
         step = -(-(last - first) // PARTS)
         for at in range(first, last, step):
             end = min(at + step, last)
@@ -139,7 +139,7 @@ async def _search(processes: Processes, first: int, last: int, bad: dict[int, st
                     if len(found) == FOUND_MAX:
                         return found
                 else:
-                    deadly.append((at, end))
+                    poison.append((at, end))
             except ModelFailed:
                 if processes.late:
                     return found

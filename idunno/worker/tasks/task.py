@@ -45,11 +45,11 @@ from idunno.sdfs.client.upload import Source
 from idunno.wire.calls import Method
 from idunno.worker.core.task_groups import taken_along
 from idunno.worker.core.task_times import TaskTimes
-from idunno.worker.hosting.host import Host
+from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.process import Runner
 from idunno.worker.storage.cache import Cache, Fetcher, Part, Pin
 from idunno.worker.storage.signatures import Store
-from idunno.worker.tasks.poison_rows import DeadlyQueries, Processes, Run, answer
+from idunno.worker.tasks.poison_rows import PoisonRows, Processes, Run, answer
 from idunno.worker.tasks.slots import Slots
 
 log = logging.getLogger("idunno.worker")
@@ -103,7 +103,7 @@ class Workplace(msgspec.Struct, frozen=True, kw_only=True):
     stores: asyncio.Semaphore  # for outputs that are stored as blocks: each takes memory
     task_limit_s: float
     temporary: str  # the folder for outputs on their way
-    host: Callable[[tuple[str, int]], Host | None]
+    host: Callable[[tuple[str, int]], ModelHost | None]
     insist: Insist
     freed: Callable[[], None]  # called when a task was computed, and another may be asked for
     others: Callable[[], Iterable[Work]]  # all tasks of this worker
@@ -213,13 +213,13 @@ class Work:
         self._step("stored")
         return done
 
-    def _host(self) -> Host | None:
+    def _host(self) -> ModelHost | None:
         host = self._place.host(self.model)
         return host if host is not None and host.serves else None
 
-    def _limit_s(self, host: Host) -> float:
+    def _limit_s(self, host: ModelHost) -> float:
         """A task has time for at least one call as long as the model allows."""
-        return self._place.task_limit_s + (0 if host.contract is None else host.contract.timeout_s)
+        return self._place.task_limit_s + (0 if host.signature is None else host.signature.timeout_s)
 
     def _awake(self) -> AbstractAsyncContextManager[None]:
         host = self._host()
@@ -250,7 +250,7 @@ class Work:
             if lease.task == PLAN:
                 counted = await runner.count(path, lease.input_kind, timeout_s=limit_s, rules=lease.rules)
                 await self._time_queries(host, runner, path, counted)
-                if counted.queries > 1 and host.contract is not None and (note := batching_note(host.contract)):
+                if counted.queries > 1 and host.signature is not None and (note := batching_note(host.signature)):
                     note = "; ".join(filter(None, (counted.note, note)))
                     counted = msgspec.structs.replace(counted, note=one_line(note, characters_max=NOTE_CHARACTERS_MAX))
                 outcome: Ran | Counted = counted
@@ -258,19 +258,19 @@ class Work:
                 outcome = await self._answer(host, processes)
             done = True
             return outcome
-        except (asyncio.CancelledError, DeadlyQueries):
+        except (asyncio.CancelledError, PoisonRows):
             done = True  # we stopped or killed the process, or a query did: the model did not crash by itself
             raise
         finally:
             if processes.runner is not None:
                 await host.release(processes.runner, done=done)
 
-    async def _answer(self, host: Host, processes: Processes) -> Ran:
+    async def _answer(self, host: ModelHost, processes: Processes) -> Ran:
         lease = self.lease
-        ran = await answer(processes, lease.first, lease.last, lease.deadly)
-        new, runner = ran.contract, processes.runner
+        ran = await answer(processes, lease.first, lease.last, lease.poison)
+        new, runner = ran.signature, processes.runner
         if new is not None and runner is not None and not await host.settled(new, runner):
-            ran = await answer(processes, lease.first, lease.last, lease.deadly)
+            ran = await answer(processes, lease.first, lease.last, lease.poison)
         host.cost.timed(ran.timing)
         if ran.done + ran.errors != lease.last - lease.first:
             raise ModelFailed(
@@ -288,24 +288,24 @@ class Work:
             and other.model == self.model
             and other.lease.job == self.lease.job
             and other.lease.task != PLAN
-            and not other.lease.deadly
+            and not other.lease.poison
             and other._answered is None
         ]
 
     def take_answer(self, ran: Ran) -> None:
         """Another task took this one along."""
-        if ran.contract is None and not ran.short and ran.done + ran.errors == self.lease.last - self.lease.first:
+        if ran.signature is None and not ran.short and ran.done + ran.errors == self.lease.last - self.lease.first:
             self._answered = ran
 
-    async def _time_queries(self, host: Host, runner: Runner, path: str, counted: Counted) -> None:
+    async def _time_queries(self, host: ModelHost, runner: Runner, path: str, counted: Counted) -> None:
         lease, out, limit_s = self.lease, self._place.disk.local_path(self._out), self._limit_s(host)
 
         async def run(queries: int, *, is_again: bool = False) -> Timing:
             ran = await runner.run(
                 path, lease.input_kind, 0, queries, out, timeout_s=limit_s, rules=counted.rules, only_timed=True
             )
-            if ran.contract is not None:
-                await host.settled(ran.contract, runner)
+            if ran.signature is not None:
+                await host.settled(ran.signature, runner)
                 if not is_again:  # each query was run alone, too, which tasks will not do
                     return await run(queries, is_again=True)
             return ran.timing
@@ -387,7 +387,7 @@ class Work:
             one_line(str(error), characters_max=ERROR_CHARACTERS_MAX),
             # No other worker can read such an input either.
             fatal=isinstance(error, InvalidArgument),
-            deadly=error.queries if isinstance(error, DeadlyQueries) else [],
+            poison=error.queries if isinstance(error, PoisonRows) else [],
         )
         await self._place.insist(ATTEMPT_FAILED, failed)
 

@@ -7,18 +7,18 @@ import msgspec
 import pytest
 
 from idunno.models import model_toml
-from idunno.models.signature import UNTRIED, Contract, PictureRule, Port, contract_name, encode
+from idunno.models.signature import UNTRIED, ImagePreprocessing, Signature, TensorSpec, encode, signature_name
 from idunno.runner.interface.model import BatchRejected
 from tests.unit.cli.support import Terminal
 from tests.unit.client.fake import model
 
-CONTRACT = Contract(
+SIGNATURE = Signature(
     kind="onnx",
-    inputs=(Port("x", "float32", (None, 3, 224, 224), 0, "picture"),),
-    outputs=(Port("y", "float32", (None, 12), 0),),
+    inputs=(TensorSpec("x", "float32", (None, 3, 224, 224), 0, "picture"),),
+    outputs=(TensorSpec("y", "float32", (None, 12), 0),),
     batched=False,
     why="answers differ when queries run together",
-    picture=PictureRule(
+    picture=ImagePreprocessing(
         "RGB", shortest_edge=256, crop=(224, 224), scale=1 / 255, mean=(0.5,) * 3, deviation=(0.25,) * 3
     ),
     labels=tuple(f"dog {number}" for number in range(12)),
@@ -26,13 +26,13 @@ CONTRACT = Contract(
 )
 
 
-def with_contract(idunno: Terminal, contract: Contract) -> None:
+def with_signature(idunno: Terminal, signature: Signature) -> None:
     idunno.fake.world.models["dog"] = model("dog")
-    idunno.fake.world.put(contract_name("dog", 1), encode(contract))
+    idunno.fake.world.put(signature_name("dog", 1), encode(signature))
 
 
 def test_the_page_says_what_is_done_to_queries_and_who_says_so(idunno: Terminal) -> None:
-    with_contract(idunno, CONTRACT)
+    with_signature(idunno, SIGNATURE)
     assert idunno.ok("models", "dog").out.splitlines() == [
         "dog version 1 (onnx) is deployed",
         "takes (from the model)",
@@ -63,16 +63,16 @@ def test_deploy_says_if_the_model_failed_on_all_made_up_queries(idunno: Terminal
             "usual for a model of categories or ids (KeyError: w8). Try",
         ),
         (f"{UNTRIED}: its process died", "gave no answer (its process died). Try one with `idunno predict dog`"),
-        (CONTRACT.why, ""),
+        (SIGNATURE.why, ""),
     ):
-        with_contract(idunno, msgspec.structs.replace(CONTRACT, why=why))
+        with_signature(idunno, msgspec.structs.replace(SIGNATURE, why=why))
         idunno.fake.world.model_story = [model("dog")]
         said = idunno.ok("deploy", "dog", str(tmp_path / "dog.onnx")).err
         assert (told in said, "no query has tried" in said) == (True, bool(told))
 
 
 def test_json_has_every_field_also_those_with_usual_values(idunno: Terminal) -> None:
-    with_contract(idunno, msgspec.structs.replace(CONTRACT, batched=None, why="", picture=None))
+    with_signature(idunno, msgspec.structs.replace(SIGNATURE, batched=None, why="", picture=None))
     document = idunno.ok("models", "dog", "--json").json
     assert list(document)[:9] == [
         "model",
@@ -103,9 +103,9 @@ def test_json_has_every_field_also_those_with_usual_values(idunno: Terminal) -> 
 
 
 def test_the_toml_can_be_read_back(idunno: Terminal) -> None:
-    with_contract(idunno, CONTRACT)
+    with_signature(idunno, SIGNATURE)
     parts = model_toml.read(idunno.ok("models", "dog", "--toml").out.encode())
-    assert (parts.labels, parts.batch) == (CONTRACT.labels, False)
+    assert (parts.labels, parts.batch) == (SIGNATURE.labels, False)
 
 
 @pytest.mark.parametrize(("arguments", "status"), [(["--toml"], 2), (["cat"], 1), (["dog"], 1)])

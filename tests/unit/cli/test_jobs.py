@@ -79,14 +79,14 @@ def test_a_job_that_stands_still_says_why(idunno: Terminal, images: Path) -> Non
 
 
 def test_the_answer_of_one_query_is_printed(idunno: Terminal, images: Path) -> None:
-    picture = str(images / "1.png")
+    image = str(images / "1.png")
     finishing(idunno, "success", 1, 1)
-    assert idunno.ok("infer", "digits", picture).out == '{"query":0,"output":0}\n'
+    assert idunno.ok("infer", "digits", image).out == '{"query":0,"output":0}\n'
     finishing(idunno, "success", 1, 1)
-    outcome = idunno.ok("infer", "digits", picture, "--json")
+    outcome = idunno.ok("infer", "digits", image, "--json")
     assert (outcome.json["answer"], outcome.out.count("\n")) == ({"query": 0, "output": 0}, 1)
     finishing(idunno, "success", 2, 2)
-    assert idunno.ok("infer", "digits", picture, "--json").json["answer"] is None
+    assert idunno.ok("infer", "digits", image, "--json").json["answer"] is None
 
 
 def test_results_go_to_standard_output_on_request(idunno: Terminal, images: Path) -> None:
@@ -98,7 +98,7 @@ def test_results_go_to_standard_output_on_request(idunno: Terminal, images: Path
     assert (refused.status, "both write to standard output" in refused.error) == (2, True)
 
 
-def test_several_pictures_are_one_job(idunno: Terminal, images: Path) -> None:
+def test_several_images_are_one_job(idunno: Terminal, images: Path) -> None:
     (images / "2.png").write_bytes(b"png")
     (images / "a.csv").write_text("1,2\n")
     several = [str(images / name) for name in ("2.png", "1.png")]

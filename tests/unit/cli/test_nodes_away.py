@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from idunno.cli.common import quorum
 from idunno.client.api import Cluster
 from idunno.coordinator.api import NO_QUORUM, Attention
-from idunno.grep.messages import QueryAnswer
-from idunno.sdfs.core.api import RepairAnswer, StoreNode
+from idunno.grep.messages import QueryResponse
+from idunno.sdfs.core.api import RepairResponse, StoreNode
 from tests.unit.client import fake
 
 
@@ -49,12 +49,12 @@ def test_a_program_waits_for_it(idunno, lost, monkeypatch):
 
 
 def test_repair_does_not_advise_to_delete_files_when_a_node_is_only_away(idunno, monkeypatch):
-    answer = RepairAnswer(2, 2, 0, None, 0, 0, False, [], 0, [], [], [StoreNode("n4", "failed", 2, 10**9, 0)])
+    answer = RepairResponse(2, 2, 0, None, 0, 0, False, [], 0, [], [], [StoreNode("n4", "failed", 2, 10**9, 0)])
     monkeypatch.setattr(Cluster, "repair", lambda self: asyncio.sleep(0, answer))
     assert "can take them now: start n4 again, or add a node\n" in idunno.ok("repair").out
 
 
 def test_files_that_no_node_has_searched_are_a_failure(idunno, monkeypatch):
-    answer = QueryAnswer(counts={}, node_seconds={}, unreachable={"n1": "not-found"}, seconds=0.0, truncated=False)
+    answer = QueryResponse(counts={}, node_seconds={}, unreachable={"n1": "not-found"}, seconds=0.0, truncated=False)
     monkeypatch.setattr(Cluster, "grep", lambda *_, **__: asyncio.sleep(0, answer))
     assert idunno("grep", "-c", "x", "--files", "/typo").error == "error: no node has searched /typo"

@@ -1,7 +1,7 @@
 # `idunno top`: one screen of the cluster.
 from rich.console import Console
 
-from idunno.cli.commands.top_screen import Picture, screen, shares
+from idunno.cli.commands.top_screen import Screen, screen, shares
 from idunno.coordinator.api import Member
 
 
@@ -17,7 +17,7 @@ def test_a_short_screen_keeps_the_machine_that_has_failed_and_obeys_no_text():
     ]
     console = Console(width=60, color_system=None)
     with console.capture() as captured:
-        console.print(screen(Picture(None, members, problems=["[red]\x1b[2J" + "x" * 100]), 12))
+        console.print(screen(Screen(None, members, problems=["[red]\x1b[2J" + "x" * 100]), 12))
     lines = captured.get().splitlines()
     assert len(lines) == 12
     assert lines[1].startswith("not all is shown: [red]\\x1b[2J")

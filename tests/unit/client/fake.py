@@ -13,7 +13,7 @@ import msgspec
 from idunno.base.errors import Conflict, ConnectionLost, IdunnoError, NotFound, Unavailable
 from idunno.base.ids import BlockId, NodeId
 from idunno.client.api import Cluster, open_cluster
-from idunno.client.connection.locate import Door, Place, SocketDoor
+from idunno.client.connection.locate import Endpoint, Place, SocketEndpoint
 from idunno.client.connection.session import Dial, Link
 from idunno.coordinator import api as coordinator
 from idunno.features.dashboard import api as dashboard
@@ -112,19 +112,21 @@ class FakeCluster:
     def __init__(self, nodes: int = 2) -> None:
         self.world = World()
         self.names = [f"n{i + 1}" for i in range(nodes)]
-        self.place = Place("/fake", tuple(SocketDoor(Path(n), n) for n in self.names), "run `idunno up --dir /fake`")
+        self.place = Place(
+            "/fake", tuple(SocketEndpoint(Path(n), n) for n in self.names), "run `idunno up --dir /fake`"
+        )
         self.dialled: list[str] = []
 
     def dial(self) -> Dial:
         nodes = {name: FakeNode(self.world, name) for name in self.names}
 
-        async def dial(door: Door, timeout_s: float) -> Link:
-            self.dialled.append(door.label)
-            if door.label in self.world.closed:
-                raise self.world.closed[door.label]
-            if door.label in self.world.down:
-                raise Unavailable(f"cannot reach {door.label}: Connection refused; is the node running?")
-            return LocalCaller(nodes[door.label].server, ME)
+        async def dial(endpoint: Endpoint, timeout_s: float) -> Link:
+            self.dialled.append(endpoint.label)
+            if endpoint.label in self.world.closed:
+                raise self.world.closed[endpoint.label]
+            if endpoint.label in self.world.down:
+                raise Unavailable(f"cannot reach {endpoint.label}: Connection refused; is the node running?")
+            return LocalCaller(nodes[endpoint.label].server, ME)
 
         return dial
 
@@ -154,37 +156,37 @@ def _blocks_of(world: World, content: bytes) -> list[sdfs.BlockCopies]:
     return found
 
 
-def _put_answer(name: str, version: int, size: int, blocks: int) -> sdfs.PutAnswer:
-    return sdfs.PutAnswer(name, version, size, blocks, ["n1", "n2"], False, 2)
+def _put_answer(name: str, version: int, size: int, blocks: int) -> sdfs.PutResponse:
+    return sdfs.PutResponse(name, version, size, blocks, ["n1", "n2"], False, 2)
 
 
-def _put_small(world: World, call: Call[sdfs.PutSmallFile]) -> sdfs.PutAnswer:
+def _put_small(world: World, call: Call[sdfs.PutSmallFile]) -> sdfs.PutResponse:
     world.expect(call.request.name, call.request.if_version)
     version = world.put(call.request.name, bytes(call.body))
     return _put_answer(call.request.name, version, len(call.body), 1)
 
 
-def _begin(world: World, call: Call[sdfs.Begin]) -> sdfs.BeginAnswer:
+def _begin(world: World, call: Call[sdfs.Begin]) -> sdfs.BeginResponse:
     world.expect(call.request.name, call.request.if_version)
-    return sdfs.BeginAnswer(2, [sdfs.Replica(N1, "n1"), sdfs.Replica(N2, "n2")], [], 1)
+    return sdfs.BeginResponse(2, [sdfs.Replica(N1, "n1"), sdfs.Replica(N2, "n2")], [], 1)
 
 
-async def _write(world: World, call: Call[sdfs.WriteBlock]) -> sdfs.WriteBlockAnswer:
+async def _write(world: World, call: Call[sdfs.WriteBlock]) -> sdfs.WriteBlockResponse:
     content = b""
     while (item := await call.receive()) is not None:
         content += bytes(item.body)
     world.blocks[call.request.block] = content
-    return sdfs.WriteBlockAnswer(list(call.request.chain), [])
+    return sdfs.WriteBlockResponse(list(call.request.chain), [])
 
 
-def _commit(world: World, call: Call[sdfs.Commit]) -> sdfs.PutAnswer:
+def _commit(world: World, call: Call[sdfs.Commit]) -> sdfs.PutResponse:
     request = call.request
     world.expect(request.name, request.if_version)
     content = b"".join(world.blocks[block.block] for block in request.blocks)
     return _put_answer(request.name, world.put(request.name, content), len(content), len(request.blocks))
 
 
-def _stat(world: World, call: Call[sdfs.Stat]) -> sdfs.StatAnswer:
+def _stat(world: World, call: Call[sdfs.Stat]) -> sdfs.StatResponse:
     request = call.request
     newest = world.newest(request.name)
     chosen = [newest]
@@ -194,7 +196,7 @@ def _stat(world: World, call: Call[sdfs.Stat]) -> sdfs.StatAnswer:
             raise NotFound(f"{request.name} has no version {request.version}: see `idunno versions {request.name}`")
     if request.last is not None:
         chosen = world.files[request.name][::-1][: request.last]
-    return sdfs.StatAnswer([_info(request.name, s, blocks=_blocks_of(world, s.content)) for s in chosen])
+    return sdfs.StatResponse([_info(request.name, s, blocks=_blocks_of(world, s.content)) for s in chosen])
 
 
 async def _read(world: World, call: Call[sdfs.ReadBlock]) -> Empty:
@@ -204,7 +206,7 @@ async def _read(world: World, call: Call[sdfs.ReadBlock]) -> Empty:
     return Empty()
 
 
-def _list(world: World, call: Call[sdfs.List]) -> sdfs.ListAnswer:
+def _list(world: World, call: Call[sdfs.List]) -> sdfs.ListResponse:
     request = call.request
     names = sorted(
         name
@@ -215,51 +217,51 @@ def _list(world: World, call: Call[sdfs.List]) -> sdfs.ListAnswer:
     )
     page = names[: min(request.limit, 3)]  # small pages, so that paging is really used
     rows = [sdfs.ListRow(name, world.newest(name).version, len(world.newest(name).content), CREATED) for name in page]
-    return sdfs.ListAnswer(rows, len(names) > len(page))
+    return sdfs.ListResponse(rows, len(names) > len(page))
 
 
-def _versions(world: World, call: Call[sdfs.ByName]) -> sdfs.VersionsAnswer:
+def _versions(world: World, call: Call[sdfs.ByName]) -> sdfs.VersionsResponse:
     world.newest(call.request.name)
     rows = world.files[call.request.name][::-1]
-    return sdfs.VersionsAnswer([sdfs.VersionRow(s.version, len(s.content), CREATED, ["n1", "n2"]) for s in rows])
+    return sdfs.VersionsResponse([sdfs.VersionRow(s.version, len(s.content), CREATED, ["n1", "n2"]) for s in rows])
 
 
-def _where(world: World, call: Call[sdfs.ByName]) -> sdfs.WhereAnswer:
+def _where(world: World, call: Call[sdfs.ByName]) -> sdfs.WhereResponse:
     stored = world.newest(call.request.name)
     blocks = _blocks_of(world, stored.content)
     rows = [sdfs.WhereBlock(block.block, block.size, ["n1", "n2"]) for block in blocks]
-    return sdfs.WhereAnswer(call.request.name, stored.version, 4, 2, rows)
+    return sdfs.WhereResponse(call.request.name, stored.version, 4, 2, rows)
 
 
-def _store(world: World, call: Call[sdfs.Store]) -> sdfs.StoreAnswer:
+def _store(world: World, call: Call[sdfs.Store]) -> sdfs.StoreResponse:
     rows = [sdfs.StoreRow(name, world.newest(name).version, 1) for name in sorted(world.files)]
-    return sdfs.StoreAnswer(call.request.node or "n1", rows)
+    return sdfs.StoreResponse(call.request.node or "n1", rows)
 
 
-def _delete(world: World, call: Call[sdfs.Delete]) -> sdfs.DeleteAnswer:
+def _delete(world: World, call: Call[sdfs.Delete]) -> sdfs.DeleteResponse:
     world.newest(call.request.name)
     world.trash[call.request.name] = gone = world.files.pop(call.request.name)
-    return sdfs.DeleteAnswer(call.request.name, len(gone))
+    return sdfs.DeleteResponse(call.request.name, len(gone))
 
 
-def _list_trash(world: World, call: Call[sdfs.ListTrash]) -> sdfs.TrashAnswer:
+def _list_trash(world: World, call: Call[sdfs.ListTrash]) -> sdfs.TrashResponse:
     """In pages of two."""
     rows = [
         sdfs.TrashRow(number, name, [one.version for one in gone], 1, CREATED, "alice", False, CREATED)
         for number, (name, gone) in enumerate(world.trash.items(), 1)
         if name.startswith(call.request.prefix) and number > call.request.after
     ]
-    return sdfs.TrashAnswer(rows[:2], len(rows) > 2)
+    return sdfs.TrashResponse(rows[:2], len(rows) > 2)
 
 
-def _restore(world: World, call: Call[sdfs.RestoreFile]) -> sdfs.RestoreAnswer:
+def _restore(world: World, call: Call[sdfs.RestoreFile]) -> sdfs.RestoreResponse:
     name = call.request.name
     if name not in world.trash:
         raise NotFound(f"the trash holds nothing of {name!r}; see `idunno trash ls`")
     if name in world.files:
         raise Conflict(f"{name} was begun anew since")
     world.files[name] = world.trash.pop(name)
-    return sdfs.RestoreAnswer(name, len(world.files[name]))
+    return sdfs.RestoreResponse(name, len(world.files[name]))
 
 
 def model(name: str, state: str = "deployed", version: int = 1, **more: Any) -> scheduler.ModelInfo:
@@ -355,12 +357,12 @@ MEMBERS = [
     coordinator.Member("n1", N1, "127.0.0.1:7400", "active", "scheduler", 1, "0.1.0", 1, ""),
     coordinator.Member("n2", N2, "127.0.0.1:7401", "failed", "worker", 2, "0.1.0", 1, ""),
 ]
-STATUS = coordinator.StatusAnswer(
+STATUS = coordinator.StatusResponse(
     False, "n2 has failed", "c" * 32, "n1", "n1", 3, ["n1"], [], {"active": 1, "failed": 1}, 9, 9, 1, 2, {}, {}, {}
 )
 
 
-CLOCK = coordinator.ClockAnswer(
+CLOCK = coordinator.ClockResponse(
     "2036-12-20T00:00:00.000Z",
     "2026-12-23T00:00:00.000Z",
     3.15e8,
@@ -368,7 +370,7 @@ CLOCK = coordinator.ClockAnswer(
     "the cluster's time is 3,650 days ahead of the nodes' clocks",
     [coordinator.NodeClock("n1", "2026-12-23T00:00:00.000Z", "")],
 )
-UPGRADE = coordinator.UpgradeAnswer(
+UPGRADE = coordinator.UpgradeResponse(
     1,
     2,
     False,
@@ -383,22 +385,22 @@ def _pause(world: World, call: Call[coordinator.PauseNode]) -> coordinator.NodeP
     return coordinator.NodePause(N2, call.request.node, f"by alice since {CREATED}", until)
 
 
-def _upgrade() -> coordinator.UpgradeAnswer:
+def _upgrade() -> coordinator.UpgradeResponse:
     raise Conflict(UPGRADE.why)
 
 
-async def _grep(world: World, call: Call[grep.Query]) -> grep.QueryAnswer:
+async def _grep(world: World, call: Call[grep.Query]) -> grep.QueryResponse:
     for line in world.log_lines:
         await call.send(note=pack(grep.LineBatch([line])))
-    return grep.QueryAnswer({"n1": len(world.log_lines)}, {"n1": 0.01}, {"n2": "no answer within 5 s"}, 0.02, False)
+    return grep.QueryResponse({"n1": len(world.log_lines)}, {"n1": 0.01}, {"n2": "no answer within 5 s"}, 0.02, False)
 
 
-def _repair(world: World, call: Call[sdfs.Repair]) -> sdfs.RepairAnswer:
+def _repair(world: World, call: Call[sdfs.Repair]) -> sdfs.RepairResponse:
     if world.recovering:
         world.recovering -= 1
-        return sdfs.RepairAnswer(0, 0, 0, None, 0, 0, True, [], 0, [], [], [])
+        return sdfs.RepairResponse(0, 0, 0, None, 0, 0, True, [], 0, [], [], [])
     lost = len(world.lost_files)
-    return sdfs.RepairAnswer(lost, 4 * lost, 0, None, 0, 0, False, [], lost, world.lost_files, [], [])
+    return sdfs.RepairResponse(lost, 4 * lost, 0, None, 0, 0, False, [], lost, world.lost_files, [], [])
 
 
 HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
@@ -408,7 +410,7 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (sdfs.WRITE_BLOCK, _write),
     (sdfs.COMMIT, _commit),
     (sdfs.ABORT, lambda world, call: Empty()),
-    (sdfs.RETAIN, lambda world, call: sdfs.RetainAnswer([])),
+    (sdfs.RETAIN, lambda world, call: sdfs.RetainResponse([])),
     (sdfs.STAT, _stat),
     (sdfs.READ_BLOCK, _read),
     (sdfs.LIST, _list),
@@ -441,7 +443,7 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
             call.request.what, "a free worker", [scheduler.Decision(CREATED, "digits", "2 workers are ready")]
         ),
     ),
-    (coordinator.MEMBERS, lambda world, call: coordinator.MembersAnswer(MEMBERS)),
+    (coordinator.MEMBERS, lambda world, call: coordinator.MembersResponse(MEMBERS)),
     (coordinator.STATUS, lambda world, call: STATUS),
     (coordinator.NODE_REMOVE, lambda world, call: coordinator.GoneNode(N2, call.request.node, "it is out")),
     (coordinator.NODE_PAUSE, _pause),
@@ -452,11 +454,11 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (coordinator.UPGRADE, lambda world, call: _upgrade()),
     (
         coordinator.TOKEN_NEW,
-        lambda world, call: coordinator.NewTokenAnswer("5f3a", "idunno-secret", call.request.role, CREATED),
+        lambda world, call: coordinator.NewTokenResponse("5f3a", "idunno-secret", call.request.role, CREATED),
     ),
     (
         coordinator.HTTP_KEY_NEW,
-        lambda world, call: coordinator.NewHttpKeyAnswer("77aa", "idunno_http_x", call.request.user, "user"),
+        lambda world, call: coordinator.NewHttpKeyResponse("77aa", "idunno_http_x", call.request.user, "user"),
     ),
     (
         coordinator.TOKEN_LIST,

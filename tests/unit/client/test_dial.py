@@ -18,11 +18,11 @@ from idunno.coordinator.api import (
     HELLO,
     MEMBERS,
     Enroll,
-    EnrollAnswer,
+    EnrollResponse,
     Hello,
-    HelloAnswer,
+    HelloResponse,
     Members,
-    MembersAnswer,
+    MembersResponse,
 )
 from idunno.wire.calls import Actor, Call, Peer, Role
 from idunno.wire.certificates import fingerprint, key_fingerprint, make_ca, make_key_and_csr, server_context, sign
@@ -30,7 +30,7 @@ from idunno.wire.rpc import Server
 from idunno.wire.tokens import make_token
 
 
-class Door:
+class Endpoint:
     """One node's TCP door: Hello, Enroll, and something that only a known user may ask."""
 
     def __init__(self, folder: Path) -> None:
@@ -57,12 +57,12 @@ class Door:
         name = self.users.get(print_)
         return Peer(Actor(name, Role.USER)) if name is not None else None
 
-    async def _hello(self, call: Call[Hello]) -> HelloAnswer:
+    async def _hello(self, call: Call[Hello]) -> HelloResponse:
         if self.silent:
             await asyncio.Event().wait()
-        return HelloAnswer("c" * 32, self.ca_pem, "0.1.0")
+        return HelloResponse("c" * 32, self.ca_pem, "0.1.0")
 
-    async def _enroll(self, call: Call[Enroll]) -> EnrollAnswer:
+    async def _enroll(self, call: Call[Enroll]) -> EnrollResponse:
         self.tokens_heard.append(call.request.token)
         if call.request.token != self.token:
             raise Unauthenticated("this token has expired; ask an admin for `idunno token new`")
@@ -75,34 +75,34 @@ class Door:
         if self.answers_lost:
             self.answers_lost -= 1
             raise ConnectionLost("the connection broke")
-        return EnrollAnswer("c" * 32, pem, "user", name, [])
+        return EnrollResponse("c" * 32, pem, "user", name, [])
 
-    async def _members(self, call: Call[Members]) -> MembersAnswer:
+    async def _members(self, call: Call[Members]) -> MembersResponse:
         self.greeted.append(call.actor.name)
-        return MembersAnswer([])
+        return MembersResponse([])
 
 
-def play(tmp_path: Path, body: Callable[[Door, str, Path], Awaitable[Any]]) -> None:
+def play(tmp_path: Path, body: Callable[[Endpoint, str, Path], Awaitable[Any]]) -> None:
     async def story() -> None:
-        door = Door(tmp_path)
-        port = await door.server.listen_tcp("127.0.0.1", 0, door.context)
+        endpoint = Endpoint(tmp_path)
+        port = await endpoint.server.listen_tcp("127.0.0.1", 0, endpoint.context)
         try:
-            await body(door, f"127.0.0.1:{port}", tmp_path / "home")
+            await body(endpoint, f"127.0.0.1:{port}", tmp_path / "home")
         finally:
-            await door.server.close(1.0)
+            await endpoint.server.close(1.0)
 
     asyncio.run(story())
 
 
-def test_a_login_opens_the_door_from_then_on_and_is_for_this_user_alone(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        about = await login(address, door.token, "alice", home, 10)
+def test_a_login_opens_the_endpoint_from_then_on_and_is_for_this_user_alone(tmp_path: Path) -> None:
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        about = await login(address, endpoint.token, "alice", home, 10)
         assert (about.name, about.role) == ("alice", "user")
         place = locate(address, {"IDUNNO_HOME": str(home)})
-        link = await dialer(place)(place.doors[0], 5)
+        link = await dialer(place)(place.endpoints[0], 5)
         await link.call(MEMBERS, Members(), timeout_s=5)
         await link.close()
-        assert door.greeted == ["alice"]
+        assert endpoint.greeted == ["alice"]
         assert place.login is not None
         assert stat.S_IMODE(place.login.stat().st_mode) == 0o700
         assert {stat.S_IMODE(path.stat().st_mode) for path in place.login.iterdir()} == {0o600}
@@ -111,42 +111,42 @@ def test_a_login_opens_the_door_from_then_on_and_is_for_this_user_alone(tmp_path
 
 
 def test_who_logs_in_again_is_the_same_user_by_the_same_key(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        await login(address, door.token, "alice", home, 10)
-        key = door.keys["alice"]
-        await login(address, door.token, "alice", home, 10)  # the door refuses every other key
-        assert door.keys["alice"] == key
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        await login(address, endpoint.token, "alice", home, 10)
+        key = endpoint.keys["alice"]
+        await login(address, endpoint.token, "alice", home, 10)  # the door refuses every other key
+        assert endpoint.keys["alice"] == key
         assert [path.name for path in (home / "logins").iterdir()] == [address.replace(":", "_")]
         with pytest.raises(Conflict, match="--name alice-2"):
-            await login(address, door.token, "alice", tmp_path / "another laptop", 10)
+            await login(address, endpoint.token, "alice", tmp_path / "another laptop", 10)
 
     play(tmp_path, body)
 
 
 def test_a_revoked_key_is_not_used_again(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        await login(address, door.token, "alice", home, 10)
-        stolen = door.keys.pop("alice")  # an admin has revoked alice, and freed the name
-        door.users.clear()
-        await login(address, door.token, "alice", home, 10)
-        assert door.keys["alice"] != stolen
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        await login(address, endpoint.token, "alice", home, 10)
+        stolen = endpoint.keys.pop("alice")  # an admin has revoked alice, and freed the name
+        endpoint.users.clear()
+        await login(address, endpoint.token, "alice", home, 10)
+        assert endpoint.keys["alice"] != stolen
 
     play(tmp_path, body)
 
 
 def test_a_damaged_login_is_mended_by_another(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        await login(address, door.token, "alice", home, 10)
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        await login(address, endpoint.token, "alice", home, 10)
         (home / "logins" / address.replace(":", "_") / "cluster.json").write_text("{")
-        door.keys.clear()
-        assert (await login(address, door.token, "alice", home, 10)).name == "alice"
+        endpoint.keys.clear()
+        assert (await login(address, endpoint.token, "alice", home, 10)).name == "alice"
 
     play(tmp_path, body)
 
 
 def test_after_a_logout_nothing_is_left(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        await login(address, door.token, "alice", home, 10)
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        await login(address, endpoint.token, "alice", home, 10)
         with pytest.raises(NotFound, match=f"no login for 10.0.0.1:7400: you have logged in to {address}"):
             logout("10.0.0.1:7400", home)
         assert logout(address, home).name == "alice"
@@ -158,55 +158,55 @@ def test_after_a_logout_nothing_is_left(tmp_path: Path) -> None:
 
 
 def test_a_token_is_never_shown_to_another_cluster(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
         foreign = make_token(fingerprint(make_ca()[0]))[0]
         with pytest.raises(Unauthenticated, match="does not belong to the cluster that this token is for"):
             await login(address, foreign, "alice", home, 10)
-        assert door.tokens_heard == []
+        assert endpoint.tokens_heard == []
 
     play(tmp_path, body)
     assert not (tmp_path / "home").exists()
 
 
 def test_a_refused_token_leaves_no_login(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        expired = make_token(fingerprint(door.ca_pem))[0]
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        expired = make_token(fingerprint(endpoint.ca_pem))[0]
         with pytest.raises(Unauthenticated, match="has expired"):
             await login(address, expired, "alice", home, 10)
         with pytest.raises(InvalidArgument):
             await login(address, "idunno-nonsense", "alice", home, 10)
         with pytest.raises(InvalidArgument, match="cannot name a user"):
-            await login(address, door.token, "a/b", home, 10)
+            await login(address, endpoint.token, "a/b", home, 10)
 
     play(tmp_path, body)
     assert list((tmp_path / "home").glob("logins/*")) == []
 
 
 def test_a_revoked_user_is_refused_and_told_so(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        await login(address, door.token, "alice", home, 10)
-        door.users.clear()
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        await login(address, endpoint.token, "alice", home, 10)
+        endpoint.users.clear()
         place = locate(address, {"IDUNNO_HOME": str(home)})
         with pytest.raises(Unauthenticated):
-            await dialer(place)(place.doors[0], 5)
+            await dialer(place)(place.endpoints[0], 5)
 
     play(tmp_path, body)
 
 
 def test_nobody_there(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        await door.server.close(0)
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        await endpoint.server.close(0)
         with pytest.raises(Unavailable, match="cannot reach"):
-            await login(address, door.token, "alice", home, 5)
+            await login(address, endpoint.token, "alice", home, 5)
 
     play(tmp_path, body)
 
 
 def test_a_login_whose_answer_was_lost_asks_again_with_the_same_key(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        door.answers_lost = 1
-        assert (await login(address, door.token, "alice", home, 10)).name == "alice"
-        assert len(door.tokens_heard) == 2
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        endpoint.answers_lost = 1
+        assert (await login(address, endpoint.token, "alice", home, 10)).name == "alice"
+        assert len(endpoint.tokens_heard) == 2
 
     play(tmp_path, body)
 
@@ -220,15 +220,15 @@ def test_a_login_that_could_not_be_kept_is_not_lost_for_its_name(
     def full(directory: Path, files: dict[str, bytes]) -> None:
         raise OSError(28, "No space left on device", str(directory))
 
-    async def body(door: Door, address: str, home: Path) -> None:
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
         with monkeypatch.context() as patch:
             patch.setattr(dial, "_keep", full)
             with pytest.raises(OSError, match="No space left"):
-                await login(address, door.token, "alice", home, 10)
-        assert list(door.keys) == ["alice"]
+                await login(address, endpoint.token, "alice", home, 10)
+        assert list(endpoint.keys) == ["alice"]
         with pytest.raises(Conflict):
-            await login(address, door.token, "alice", tmp_path / "elsewhere", 10)
-        assert (await login(address, door.token, "alice", home, 10)).name == "alice"
+            await login(address, endpoint.token, "alice", tmp_path / "elsewhere", 10)
+        assert (await login(address, endpoint.token, "alice", home, 10)).name == "alice"
         assert [path.name for path in (home / "logins").iterdir()] == [address.replace(":", "_")]
 
     play(tmp_path, body)
@@ -238,19 +238,19 @@ def test_nobody_is_let_in_who_could_not_keep_a_key(tmp_path: Path, monkeypatch: 
     def full(path: Path, content: bytes) -> None:
         raise OSError(28, "No space left on device")
 
-    async def body(door: Door, address: str, home: Path) -> None:
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
         monkeypatch.setattr(dial, "_write", full)
         with pytest.raises(OSError, match=r"No space left on device: .*logins"):
-            await login(address, door.token, "alice", home, 10)
-        assert door.keys == {}
+            await login(address, endpoint.token, "alice", home, 10)
+        assert endpoint.keys == {}
 
     play(tmp_path, body)
 
 
 def test_a_node_that_does_not_even_greet_has_changed_nothing(tmp_path: Path) -> None:
-    async def body(door: Door, address: str, home: Path) -> None:
-        door.silent = True
+    async def body(endpoint: Endpoint, address: str, home: Path) -> None:
+        endpoint.silent = True
         with pytest.raises(Unavailable, match=r"join\.hello"):
-            await login(address, door.token, "alice", home, 0.3)
+            await login(address, endpoint.token, "alice", home, 0.3)
 
     play(tmp_path, body)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import Corrupt, InvalidArgument, Unauthenticated, Unavailable
-from idunno.client.connection.locate import SocketDoor, TcpDoor, home, locate, parse_address, remember
+from idunno.client.connection.locate import SocketEndpoint, TcpEndpoint, home, locate, parse_address, remember
 
 
 def node(path: Path, *, runs: bool = True) -> Path:
@@ -28,7 +28,7 @@ def local_cluster(at_home: Path, nodes: int = 3) -> None:
 
 
 def labels(where: str | Path | None, environ: dict[str, str]) -> list[str]:
-    return [door.label for door in locate(where, environ).doors]
+    return [endpoint.label for endpoint in locate(where, environ).endpoints]
 
 
 def test_the_directory_of_an_up_means_any_of_its_nodes_in_the_order_of_their_numbers(tmp_path: Path) -> None:
@@ -42,7 +42,7 @@ def test_the_directory_of_an_up_means_any_of_its_nodes_in_the_order_of_their_num
 def test_the_directory_of_a_node_means_that_node_alone(tmp_path: Path) -> None:
     for number in (1, 2):
         node(tmp_path / f"n{number}")
-    assert locate(tmp_path / "n2", {}).doors == (SocketDoor(tmp_path / "n2" / "node.sock", "n2"),)
+    assert locate(tmp_path / "n2", {}).endpoints == (SocketEndpoint(tmp_path / "n2" / "node.sock", "n2"),)
 
 
 def test_the_order_is_what_is_given_then_the_environment_then_the_local_cluster(tmp_path: Path) -> None:
@@ -117,10 +117,10 @@ def test_a_login_knows_the_other_members_too(tmp_path: Path) -> None:
     login = log_in(tmp_path, "10.0.0.1:7400", members=["10.0.0.1:7400", "10.0.0.2:7400"])
     place = locate("10.0.0.1:7400", {"IDUNNO_HOME": str(tmp_path)})
     assert place.login == login
-    assert place.doors == (TcpDoor("10.0.0.1", 7400, "10.0.0.1:7400"), TcpDoor("10.0.0.2", 7400, "n2"))
+    assert place.endpoints == (TcpEndpoint("10.0.0.1", 7400, "10.0.0.1:7400"), TcpEndpoint("10.0.0.2", 7400, "n2"))
     by_another = locate("10.0.0.2:7400", {"IDUNNO_HOME": str(tmp_path)})
     assert by_another.login == login
-    assert by_another.doors == (TcpDoor("10.0.0.2", 7400, "10.0.0.2:7400"), TcpDoor("10.0.0.1", 7400, "n1"))
+    assert by_another.endpoints == (TcpEndpoint("10.0.0.2", 7400, "10.0.0.2:7400"), TcpEndpoint("10.0.0.1", 7400, "n1"))
     (login / "cluster.json").write_text("{")
     with pytest.raises(Corrupt, match="is damaged"):
         locate("10.0.0.1:7400", {"IDUNNO_HOME": str(tmp_path)})
@@ -129,7 +129,7 @@ def test_a_login_knows_the_other_members_too(tmp_path: Path) -> None:
 def test_localhost_is_the_machine_that_one_has_logged_in_to_as_127_0_0_1(tmp_path: Path) -> None:
     login = log_in(tmp_path, "127.0.0.1:7400", members=["127.0.0.1:7400"])
     place = locate("localhost:7400", {"IDUNNO_HOME": str(tmp_path)})
-    assert (place.login, place.doors[0]) == (login, TcpDoor("localhost", 7400, "localhost:7400"))
+    assert (place.login, place.endpoints[0]) == (login, TcpEndpoint("localhost", 7400, "localhost:7400"))
     with pytest.raises(Unavailable, match="you have no cluster at localhost:7401"):
         locate("localhost:7401", {"IDUNNO_HOME": str(tmp_path)})
 

@@ -11,7 +11,7 @@ import pytest
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, NotFound
 from idunno.models.kinds import find_model
-from idunno.models.signature import DEFAULT, Contract, PictureRule, Port, contract_name, encode
+from idunno.models.signature import DEFAULT, ImagePreprocessing, Signature, TensorSpec, encode, signature_name
 from tests.unit.client.fake import FakeCluster, model
 from tests.unit.client.test_models_and_jobs import play
 from tests.unit.models.test_onnx_files import model as onnx_model
@@ -152,33 +152,33 @@ async def test_a_deploy_that_is_interrupted_leaves_no_files(folder: Path) -> Non
 
 # -- the contract ----------------------------------------------------------------------------------
 
-CONTRACT = Contract(
+SIGNATURE = Signature(
     kind="onnx",
-    inputs=(Port("x", "float32", (None, 3, 8, 8), 0, "picture"),),
-    outputs=(Port("y", "float32", (None,), 0),),
+    inputs=(TensorSpec("x", "float32", (None, 3, 8, 8), 0, "picture"),),
+    outputs=(TensorSpec("y", "float32", (None,), 0),),
     batched=False,
     why="the answers of two queries differ when they run together",
-    picture=PictureRule(scale=1 / 255),
+    picture=ImagePreprocessing(scale=1 / 255),
     sources={"picture": DEFAULT},
 )
 
 
-def test_a_models_contract_is_read_with_its_state() -> None:
+def test_a_models_signature_is_read_with_its_state() -> None:
     fake = FakeCluster()
     fake.world.models["dog"] = model("dog", version=2)
     with pytest.raises(NotFound, match="dog version 2 takes is not known yet"):
-        play(fake, lambda cluster: cluster.contract("dog"))
+        play(fake, lambda cluster: cluster.signature("dog"))
     for version in (1, 2):
-        fake.world.put(contract_name("dog", version), encode(msgspec.structs.replace(CONTRACT, top_k=version)))
-    found = play(fake, lambda cluster: cluster.contract("dog"))
+        fake.world.put(signature_name("dog", version), encode(msgspec.structs.replace(SIGNATURE, top_k=version)))
+    found = play(fake, lambda cluster: cluster.signature("dog"))
     assert (found.model, found.version, found.state, found.versions) == ("dog", 2, "deployed", [1, 2])
-    assert (found.inputs, found.top_k, found.picture) == (CONTRACT.inputs, 2, CONTRACT.picture)
+    assert (found.inputs, found.top_k, found.image) == (SIGNATURE.inputs, 2, SIGNATURE.image)
     assert dataclasses.asdict(found)["inputs"][0]["meaning"] == "picture"
 
 
 def test_a_deploy_tells_what_the_user_must_know(folder: Path, caplog: pytest.LogCaptureFixture) -> None:
     fake = FakeCluster()
-    fake.world.put(contract_name("dog", 1), encode(CONTRACT))
+    fake.world.put(signature_name("dog", 1), encode(SIGNATURE))
     fake.world.model_story = [model("dog")]
     play(fake, lambda cluster: cluster.deploy("dog", folder))
     assert "dog answers one query at a time: the answers of two queries differ" in caplog.text

@@ -25,7 +25,7 @@ from idunno.base.errors import (
 )
 from idunno.client.api import Cluster
 from idunno.client.serving.failures import FinishedJob, by_reason, failure_text
-from idunno.grep.messages import QUERY, Query, QueryAnswer
+from idunno.grep.messages import QUERY, Query, QueryResponse
 from idunno.scheduler.api.calls import ModelInfo, ModelWorker, OutputInfo, TaskCounts
 from idunno.wire.calls import Call
 from tests.unit.client import fake as support
@@ -381,9 +381,9 @@ def test_waiting_goes_on_through_an_election() -> None:
 
 
 def test_lines_that_cannot_be_read_are_an_error_and_not_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def nonsense(world: support.World, call: Call[Query]) -> QueryAnswer:
+    async def nonsense(world: support.World, call: Call[Query]) -> QueryResponse:
         await call.send(note=b"\xc1nonsense")
-        return QueryAnswer({}, {}, {}, 0.0, False)
+        return QueryResponse({}, {}, {}, 0.0, False)
 
     others = [pair for pair in support.HANDLERS if pair[0] is not QUERY]
     monkeypatch.setattr(support, "HANDLERS", [*others, (QUERY, nonsense)])

@@ -13,7 +13,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.client.serving.job_input import kind_of_file, kind_of_stored, pack_array, pack_folder, pack_paths
 from idunno.inputs.common.detection import kind_of_name
-from idunno.inputs.common.rows import Budget, Picture
+from idunno.inputs.common.rows import Budget, EncodedImage
 from idunno.inputs.formats import open_source
 
 
@@ -75,7 +75,7 @@ def test_a_folder_becomes_the_same_archive_every_time_in_sorted_order(tmp_path: 
         pack_folder(tmp_path / "empty")
 
 
-def test_a_folder_without_pictures_says_what_it_has(tmp_path: Path) -> None:
+def test_a_folder_without_images_says_what_it_has(tmp_path: Path) -> None:
     (tmp_path / "notes.doc").write_text("hello")
     with pytest.raises(InvalidArgument, match=r"contains no images, only notes\.doc: give a folder of images"):
         pack_folder(tmp_path)
@@ -115,7 +115,7 @@ def test_queries_are_named_by_the_paths_as_they_were_given(tmp_path: Path, monke
     source = open_source(str(target), "zip")  # as a worker reads it
     chunk = source.read(0, source.count(), Budget())
     assert chunk.ids == [str(path) for path in paths]
-    contents = [row.content.decode() for row in chunk.rows if isinstance(row, Picture)]
+    contents = [row.content.decode() for row in chunk.rows if isinstance(row, EncodedImage)]
     assert contents == [*given.values(), "y/1.png"]
     source.close()
 

@@ -23,22 +23,22 @@ from PIL import Image
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.serving.python_input import open_value
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 
 
-def contract(*inputs: Port) -> Contract:
-    return Contract(kind="onnx", inputs=inputs, outputs=(Port("y", "float32", (None,), 0),))
+def signature(*inputs: TensorSpec) -> Signature:
+    return Signature(kind="onnx", inputs=inputs, outputs=(TensorSpec("y", "float32", (None,), 0),))
 
 
-FOUR = contract(Port("x", "float32", (None, 4), 0))
-NAMED = contract(Port("x", "float32", (None, 2), 0, columns=("width", "length")))
-TEXT = contract(Port("text", "text", (None,), 0, "text"))
-MIXED = contract(Port("sex", "text", (None, 1), 0, "text"), Port("age", "float32", (None, 1), 0))
-TOKENS = contract(Port("input_ids", "int64", (None, None), 0), Port("mask", "int64", (None, None), 0))
-PICTURE = contract(Port("x", "float32", (None, 3, 8, 8), 0, "picture"))
+FOUR = signature(TensorSpec("x", "float32", (None, 4), 0))
+NAMED = signature(TensorSpec("x", "float32", (None, 2), 0, columns=("width", "length")))
+TEXT = signature(TensorSpec("text", "text", (None,), 0, "text"))
+MIXED = signature(TensorSpec("sex", "text", (None, 1), 0, "text"), TensorSpec("age", "float32", (None, 1), 0))
+TOKENS = signature(TensorSpec("input_ids", "int64", (None, None), 0), TensorSpec("mask", "int64", (None, None), 0))
+IMAGE = signature(TensorSpec("x", "float32", (None, 3, 8, 8), 0, "picture"))
 
 
-def sent(data: Any, to: Contract | None) -> tuple[str, Any]:
+def sent(data: Any, to: Signature | None) -> tuple[str, Any]:
     """The kind of what is sent, and its content as Python has it."""
     file, kind = open_value(data, to)
     with file:
@@ -105,7 +105,7 @@ def test_a_table_goes_by_its_names(make: Any, caplog: pytest.LogCaptureFixture) 
         [{"sex": "male", "age": 22}, {"sex": None, "age": 38}],
     )
     assert caplog.text == ""
-    two = contract(Port("x", "float32", (None, 2), 0))
+    two = signature(TensorSpec("x", "float32", (None, 2), 0))
     assert sent(make(COLUMNS), two) == ("npy", [[1.5, 3.0], [2.5, 4.0]])
     assert "length, width were taken in this order" in caplog.text
 
@@ -258,12 +258,12 @@ def test_a_list_of_str_is_texts_only_for_a_model_of_text(tmp_path: Path) -> None
     path.write_bytes(b"png")
     assert sent(["good", "bad"], TEXT) == ("jsonl", ["good", "bad"])
     assert sent(["male", "22"], MIXED) == ("json", ["male", "22"])
-    for model in (None, PICTURE):
+    for model in (None, IMAGE):
         assert sent([str(path)], model) == ("zip", {str(path): b"png"})
     assert sent([path], TEXT)[0] == "zip"
-    assert sent(tmp_path.glob("*.png"), PICTURE) == ("zip", {str(path): b"png"})
+    assert sent(tmp_path.glob("*.png"), IMAGE) == ("zip", {str(path): b"png"})
     with pytest.raises(InvalidArgument, match="is not an image: a list of paths names images"):
-        open_value([str(tmp_path / "a.csv")], PICTURE)
+        open_value([str(tmp_path / "a.csv")], IMAGE)
 
 
 def test_texts_for_a_model_of_tokens_are_no_paths() -> None:
@@ -323,10 +323,10 @@ def test_tensors_are_arrays_wherever_they_lie() -> None:
 # -- pictures --------------------------------------------------------------------------------------
 
 
-def test_a_picture_keeps_its_pixels_and_its_orientation() -> None:
+def test_an_image_keeps_its_pixels_and_its_orientation() -> None:
     for mode in ("RGB", "L", "P", "RGBA", "CMYK", "I;16", "1", "F"):
         image = Image.new(mode, (3, 2))
-        kind, content = sent(image, PICTURE)
+        kind, content = sent(image, IMAGE)
         with Image.open(io.BytesIO(content)) as back:
             assert (kind, back.mode, back.tobytes()) == ("image", mode, image.tobytes())
     photo = io.BytesIO()
@@ -334,24 +334,24 @@ def test_a_picture_keeps_its_pixels_and_its_orientation() -> None:
     exif[0x0112] = 3  # upside down
     Image.new("RGB", (3, 2)).save(photo, "JPEG", exif=exif)
     with Image.open(photo) as image:
-        assert Image.open(io.BytesIO(sent(image, PICTURE)[1])).getexif()[0x0112] == 3
+        assert Image.open(io.BytesIO(sent(image, IMAGE)[1])).getexif()[0x0112] == 3
 
 
-def test_a_picture_may_have_the_name_of_its_input() -> None:
+def test_an_image_may_have_the_name_of_its_input() -> None:
     image = Image.new("RGB", (3, 2))
-    assert sent({"x": image}, PICTURE) == sent(image, PICTURE)
+    assert sent({"x": image}, IMAGE) == sent(image, IMAGE)
     with pytest.raises(InvalidArgument, match=r"such as table\['path'\]"):
-        open_value(pd.DataFrame({"path": ["a.png"]}), PICTURE)
+        open_value(pd.DataFrame({"path": ["a.png"]}), IMAGE)
 
 
-def test_pictures_of_a_list_are_named_by_their_place() -> None:
+def test_images_of_a_list_are_named_by_their_place() -> None:
     file = io.BytesIO()
     Image.new("RGB", (3, 2)).save(file, "PNG")
-    assert sent(file.getvalue(), PICTURE) == ("image", file.getvalue())
-    kind, members = sent([Image.new("RGB", (3, 2)), file.getvalue()], PICTURE)
+    assert sent(file.getvalue(), IMAGE) == ("image", file.getvalue())
+    kind, members = sent([Image.new("RGB", (3, 2)), file.getvalue()], IMAGE)
     assert (kind, list(members), members["1"]) == ("zip", ["0", "1"], file.getvalue())
     with pytest.raises(InvalidArgument, match="item 1 of the list is of type str, but others are pictures"):
-        open_value([file.getvalue(), "a.png"], PICTURE)
+        open_value([file.getvalue(), "a.png"], IMAGE)
 
 
 # -- what cannot be sent ---------------------------------------------------------------------------

@@ -204,7 +204,7 @@ async def test_a_refusal_after_a_lost_answer_does_not_say_that_nothing_happened(
 
 
 @pytest.mark.parametrize("refusal", [Exhausted("node n1 has 1024 connections"), Unauthenticated("n1 knows nobody")])
-async def test_a_door_that_lets_nobody_in_is_passed_over_but_all_of_them_say_why(refusal: IdunnoError) -> None:
+async def test_a_endpoint_that_lets_nobody_in_is_passed_over_but_all_of_them_say_why(refusal: IdunnoError) -> None:
     fake = FakeCluster(3)
     fake.world.closed = {"n1": refusal, "n2": refusal}
     async with await fake.connect() as cluster:

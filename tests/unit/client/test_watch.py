@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.client.connection import session, watch
-from idunno.client.connection.locate import Door
+from idunno.client.connection.locate import Endpoint
 from idunno.coordinator.api import MEMBERS, Member
 from idunno.sdfs.core.api import LIST, List
 from idunno.wire.loopback import LocalCaller, LocalLink
@@ -68,20 +68,22 @@ async def test_a_slow_node_is_kept_and_nobody_else_is_asked_about_it(quick: pyte
     assert len(fake.dialled) == 1
 
 
-async def test_a_door_where_nobody_greets_does_not_keep_the_next_one_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_endpoint_where_nobody_greets_does_not_keep_the_next_one_waiting(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(session, "NEXT_DOOR_S", 0.02)
 
     fake = FakeCluster(3)
     dial, given_up = fake.dial(), list[str]()
 
-    async def silent_at_first(door: Door, timeout_s: float) -> session.Link:
+    async def silent_at_first(endpoint: Endpoint, timeout_s: float) -> session.Link:
         if fake.dialled:
-            return await dial(door, timeout_s)
-        fake.dialled.append(door.label)
+            return await dial(endpoint, timeout_s)
+        fake.dialled.append(endpoint.label)
         try:
             await asyncio.sleep(timeout_s)
         except asyncio.CancelledError:
-            given_up.append(door.label)
+            given_up.append(endpoint.label)
             raise
         raise AssertionError("it was waited for")
 

@@ -14,7 +14,7 @@ from idunno.base.errors import NotLeader, Unavailable
 from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus import log_readmission
 from idunno.consensus.core.log_claims import Claim, Run, Witness
-from idunno.consensus.core.messages import Readmit, ReadmitAnswer
+from idunno.consensus.core.messages import Readmit, ReadmitResponse
 from idunno.consensus.log_readmission import CLAIM_PATH, PATH, QUIET_MS, Readmission
 from tests.unit.consensus.test_driver import until
 from tests.unit.fakes import MemoryDisk
@@ -51,12 +51,12 @@ class Driver:
 
 
 class Shell:
-    def __init__(self, driver: Driver, answers: Callable[[int], ReadmitAnswer] | None = None) -> None:
+    def __init__(self, driver: Driver, answers: Callable[[int], ReadmitResponse] | None = None) -> None:
         self.driver, self.disk, self.witness = driver, MemoryDisk(), Witness()
         self.asked, self.boots, self.copies = 0, list[int](), list[str]()
         server: Any = SimpleNamespace(register=lambda method, handler: setattr(self, "handler", handler))
 
-        async def call(method: Any, request: Readmit, *, timeout_s: float) -> ReadmitAnswer:
+        async def call(method: Any, request: Readmit, *, timeout_s: float) -> ReadmitResponse:
             self.asked += 1
             if answers is None:
                 raise Unavailable("nobody there")
@@ -78,9 +78,9 @@ class Shell:
             is_copy=self.copies.append,
         )
 
-    async def asks(self, run: Run) -> ReadmitAnswer:
+    async def asks(self, run: Run) -> ReadmitResponse:
         call = SimpleNamespace(peer=SimpleNamespace(node=OLD), request=Readmit(run.number))
-        answer: ReadmitAnswer = await self.handler(call)  # type: ignore[attr-defined]
+        answer: ReadmitResponse = await self.handler(call)  # type: ignore[attr-defined]
         return answer
 
 
@@ -102,11 +102,11 @@ async def test_a_leader_hears_it_when_no_other_process_of_it_answers_and_its_boo
     for boot in (4, 5):
         assert (await shell.asks(Run(boot, 2))).boot == 5
     assert shell.witness.accepted(OLD) == Run(5, 1).number
-    assert await shell.asks(Run(6, 2)) == ReadmitAnswer(Term(4), Index(91))
+    assert await shell.asks(Run(6, 2)) == ReadmitResponse(Term(4), Index(91))
     assert (shell.witness.accepted(OLD), shell.driver.marked) == (Run(6, 2).number, 1)
 
     shell.driver.silent_ms = 0  # it is this process that answers now
-    assert await shell.asks(Run(6, 2)) == ReadmitAnswer(Term(4), Index(91))
+    assert await shell.asks(Run(6, 2)) == ReadmitResponse(Term(4), Index(91))
     assert (await shell.asks(Run(7, 3))).alive
 
     shell.driver.is_leader = False
@@ -134,7 +134,7 @@ async def marked_old(shell: Shell) -> None:
 
 
 async def test_it_counts_again_when_it_has_the_entry_and_not_before() -> None:
-    shell = Shell(Driver(), lambda asked: ReadmitAnswer(Term(4), Index(91)))
+    shell = Shell(Driver(), lambda asked: ReadmitResponse(Term(4), Index(91)))
     await marked_old(shell)
     work = asyncio.create_task(shell.it.become_whole(lambda: [ME, LEADER]))
     await asyncio.sleep(0.05)
@@ -151,7 +151,7 @@ async def test_it_counts_again_when_it_has_the_entry_and_not_before() -> None:
 
 
 async def test_the_term_that_it_was_in_as_others_know_is_remembered_for_the_next_process() -> None:
-    shell = Shell(Driver(), lambda asked: ReadmitAnswer(Term(4), Index(91)))
+    shell = Shell(Driver(), lambda asked: ReadmitResponse(Term(4), Index(91)))
     await marked_old(shell)
     shell.driver.held = True
     await shell.it.become_whole(lambda: [ME, LEADER])
@@ -159,7 +159,7 @@ async def test_the_term_that_it_was_in_as_others_know_is_remembered_for_the_next
 
 
 async def test_when_the_leader_changes_it_asks_anew_for_what_that_one_gave_may_be_cut_away() -> None:
-    shell = Shell(Driver(), lambda asked: ReadmitAnswer(Term(4), Index(91 if asked > 3 else 80)))
+    shell = Shell(Driver(), lambda asked: ReadmitResponse(Term(4), Index(91 if asked > 3 else 80)))
     work = asyncio.create_task(shell.it.become_whole(lambda: [ME, LEADER]))
     shell.driver.held = True
     for number in range(3):
@@ -170,7 +170,7 @@ async def test_when_the_leader_changes_it_asks_anew_for_what_that_one_gave_may_b
 
 
 async def test_when_nothing_comes_it_asks_anew_for_the_leader_may_hear_another_process_by_now() -> None:
-    shell = Shell(Driver(), lambda asked: ReadmitAnswer(Term(4), Index(91)))
+    shell = Shell(Driver(), lambda asked: ReadmitResponse(Term(4), Index(91)))
     work = asyncio.create_task(shell.it.become_whole(lambda: [ME, LEADER]))
     for index in range(51, 71):  # it takes longer, and it goes on
         await asyncio.sleep(0.04)
@@ -181,7 +181,7 @@ async def test_when_nothing_comes_it_asks_anew_for_the_leader_may_hear_another_p
 
 
 async def test_a_copy_of_a_node_that_runs_is_told_so() -> None:
-    shell = Shell(Driver(), lambda asked: ReadmitAnswer(why="boot 5 of it answered", alive=True))
+    shell = Shell(Driver(), lambda asked: ReadmitResponse(why="boot 5 of it answered", alive=True))
     work = asyncio.create_task(shell.it.become_whole(lambda: [ME, LEADER]))
     await until(lambda: shell.copies)
     work.cancel()
@@ -190,7 +190,7 @@ async def test_a_copy_of_a_node_that_runs_is_told_so() -> None:
 
 
 async def test_one_whose_boot_number_is_too_low_begins_again() -> None:
-    shell = Shell(Driver(), lambda asked: ReadmitAnswer(why="boot 9 of it was seen", boot=9))
+    shell = Shell(Driver(), lambda asked: ReadmitResponse(why="boot 9 of it was seen", boot=9))
     work = asyncio.create_task(shell.it.become_whole(lambda: [ME, LEADER]))
     await until(lambda: shell.boots)
     work.cancel()

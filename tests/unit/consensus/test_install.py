@@ -13,7 +13,7 @@ import pytest
 from idunno.base.errors import Corrupt, DecodeError, Unavailable
 from idunno.base.ids import Index, NodeId
 from idunno.consensus.core.config import RaftConfig
-from idunno.consensus.core.messages import Install, InstallAnswer, RaftMessage
+from idunno.consensus.core.messages import Install, InstallResponse, RaftMessage
 from idunno.consensus.core.voters import names_voters
 from idunno.consensus.driver import RaftDriver
 from idunno.consensus.storage import snapshot_file as files
@@ -243,7 +243,7 @@ async def test_lost_pieces_and_lost_answers_are_sent_again(monkeypatch: pytest.M
     async with Snapshotting() as cluster:
         late = await cluster.left_behind()
         rng = random.Random(1)
-        cluster.swallows = lambda to, m: isinstance(m, Install | InstallAnswer) and rng.random() < 0.3
+        cluster.swallows = lambda to, m: isinstance(m, Install | InstallResponse) and rng.random() < 0.3
         await cluster.start(late)
         await until(lambda: cluster.holders[late].restored)
         await cluster.same(late)
@@ -320,7 +320,7 @@ async def test_who_waits_with_a_snapshot_for_one_of_its_own_says_that_it_is_ther
 
         def heard(to: NodeId, message: RaftMessage) -> bool:
             nonlocal at_it
-            at_it += isinstance(message, InstallAnswer) and not message.done and message.offset > 0
+            at_it += isinstance(message, InstallResponse) and not message.done and message.offset > 0
             return False
 
         await cluster.start(late)

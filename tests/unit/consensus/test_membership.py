@@ -8,7 +8,15 @@ import pytest
 
 from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.core import events as e
-from idunno.consensus.core.messages import Append, AppendAnswer, Entry, Install, InstallAnswer, TimeoutNow, VoteAnswer
+from idunno.consensus.core.messages import (
+    Append,
+    AppendResponse,
+    Entry,
+    Install,
+    InstallResponse,
+    TimeoutNow,
+    VoteResponse,
+)
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.core.voters import encode_voters
 from tests.unit.consensus.test_raft import LATE, A, B, C, D, ack, append, core, lead, of, sync
@@ -91,14 +99,14 @@ def test_4_2_2_a_voter_whose_removal_may_be_known_to_itself_alone_still_stands_w
     raft = leading(voters=(ME, A), learners=(B,))
     change(raft, A)
     sync(raft)
-    raft.handle(e.Received(A, AppendAnswer(Term(9), False, Index(0), 0)), LATE)  # deposed; nobody else has the entry
+    raft.handle(e.Received(A, AppendResponse(Term(9), False, Index(0), 0)), LATE)  # deposed; nobody else has the entry
     raft.handle(e.Tick(), 2 * LATE)
     assert raft.role is e.RaftRole.PRE_CANDIDATE
-    raft.handle(e.Received(A, VoteAnswer(Term(10), True, pre=True)), 2 * LATE)
-    raft.handle(e.Received(B, VoteAnswer(Term(10), True)), 2 * LATE)
+    raft.handle(e.Received(A, VoteResponse(Term(10), True, pre=True)), 2 * LATE)
+    raft.handle(e.Received(B, VoteResponse(Term(10), True)), 2 * LATE)
     sync(raft, 2 * LATE)
     assert not raft.is_leader
-    raft.handle(e.Received(A, VoteAnswer(Term(10), True)), 2 * LATE)
+    raft.handle(e.Received(A, VoteResponse(Term(10), True)), 2 * LATE)
     assert raft.is_leader
 
 
@@ -112,11 +120,11 @@ def test_5_1_a_follower_behind_the_log_is_sent_a_snapshot_and_then_what_follows(
     raft = leading()
     raft.handle(e.Compacted(Index(2)), LATE)
     outputs = raft.handle(e.Propose((b"x",)), LATE)
-    refused = AppendAnswer(raft.term, False, Index(2), 0, Index(0), Term(0))
+    refused = AppendResponse(raft.term, False, Index(2), 0, Index(0), Term(0))
     outputs += [output for _ in range(3) for output in raft.handle(e.Received(C, refused), LATE)]
     assert of(e.SendSnapshot, outputs).count(e.SendSnapshot(C, raft.term)) == 1
     assert [o for o in outputs if isinstance(o, e.SendEntries) and o.to == C] == []
-    done = raft.handle(e.Received(C, InstallAnswer(raft.term, Index(2), 9, True)), LATE)
+    done = raft.handle(e.Received(C, InstallResponse(raft.term, Index(2), 9, True)), LATE)
     [entries] = of(e.SendEntries, done)
     assert isinstance(entries, e.SendEntries)
     assert (entries.to, entries.first, entries.last) == (C, 3, 3)
@@ -132,7 +140,7 @@ def test_5_1_an_installed_snapshot_takes_the_logs_place_with_its_voters() -> Non
     [persist] = of(e.Persist, outputs)
     assert isinstance(persist, e.Persist)
     assert persist.anew == 9
-    assert persist.then == (e.Send(A, InstallAnswer(Term(2), Index(9), 0, True)),)
+    assert persist.then == (e.Send(A, InstallResponse(Term(2), Index(9), 0, True)),)
     assert (raft.commit, raft.synced, raft.terms.last, raft.terms.last_term) == (9, 9, 9, 2)
     assert raft.voters == {ME, A, B, C}
     raft.handle(e.Persisted(raft._seq), 40)
@@ -159,7 +167,7 @@ def test_an_append_that_comes_late_and_begins_before_the_cut_is_taken_from_there
     assert isinstance(persist, e.Persist)
     assert (persist.first, len(persist.entries)) == (5, 1)
     again = raft.handle(e.Received(A, append(1, (1, 1), 1)), 30)
-    assert again == [e.Send(A, AppendAnswer(Term(1), True, Index(3), 0))]
+    assert again == [e.Send(A, AppendResponse(Term(1), True, Index(3), 0))]
 
 
 class NoErratum(Raft):

@@ -12,11 +12,11 @@ from idunno.consensus.core.config import RaftConfig
 from idunno.consensus.core.messages import (
     APPEND_BYTES_MAX,
     Append,
-    AppendAnswer,
+    AppendResponse,
     Entry,
     TimeoutNow,
-    VoteAnswer,
     VoteRequest,
+    VoteResponse,
 )
 from idunno.consensus.core.quorum import grants_vote, majority, reached
 from idunno.consensus.core.raft import Raft
@@ -43,16 +43,16 @@ def lead(raft: Raft, now_ms: int = LATE) -> list[e.Output]:
     raft.handle(e.Tick(), now_ms)
     if raft.role is e.RaftRole.PRE_CANDIDATE:
         for voter in sorted(raft.voters - {ME}):
-            raft.handle(e.Received(voter, VoteAnswer(Term(raft.term + 1), True, pre=True)), now_ms)
+            raft.handle(e.Received(voter, VoteResponse(Term(raft.term + 1), True, pre=True)), now_ms)
     outputs = raft.handle(e.Persisted(raft._seq), now_ms)
     for voter in sorted(raft.voters - {ME}):
-        outputs += raft.handle(e.Received(voter, VoteAnswer(raft.term, True)), now_ms)
+        outputs += raft.handle(e.Received(voter, VoteResponse(raft.term, True)), now_ms)
     assert raft.is_leader
     return outputs
 
 
 def ack(raft: Raft, sender: NodeId, index: int, now_ms: int = LATE, round_: int = 0) -> list[e.Output]:
-    return raft.handle(e.Received(sender, AppendAnswer(raft.term, True, Index(index), round_)), now_ms)
+    return raft.handle(e.Received(sender, AppendResponse(raft.term, True, Index(index), round_)), now_ms)
 
 
 def sync(raft: Raft, now_ms: int = LATE) -> list[e.Output]:
@@ -84,7 +84,7 @@ def test_9_6_pre_vote_changes_neither_term_nor_vote() -> None:
     raft.handle(e.Tick(), LATE)
     assert (raft.term, raft.voted_for, raft.role) == (1, None, e.RaftRole.PRE_CANDIDATE)
     answer = raft.handle(e.Received(A, VoteRequest(Term(2), Index(1), Term(1), pre=True)), LATE)
-    assert answer == [e.Send(A, VoteAnswer(Term(2), True, pre=True))]
+    assert answer == [e.Send(A, VoteResponse(Term(2), True, pre=True))]
     assert (raft.term, raft.voted_for) == (1, None)
 
 
@@ -123,7 +123,7 @@ def test_3_8_a_vote_leaves_only_behind_its_sync() -> None:
     [persist] = of(e.Persist, outputs)
     assert isinstance(persist, e.Persist)
     assert persist.hard == e.HardState(Term(2), A)
-    assert persist.then == (e.Send(A, VoteAnswer(Term(2), True)),)
+    assert persist.then == (e.Send(A, VoteResponse(Term(2), True)),)
     assert of(e.Send, outputs) == []
 
 
@@ -133,15 +133,15 @@ def test_3_8_a_repeated_answer_waits_for_the_same_sync() -> None:
     raft.handle(request, LATE)
     assert of(e.Send, raft.handle(request, LATE)) == []
     sync(raft)
-    assert raft.handle(request, LATE) == [e.Send(A, VoteAnswer(Term(2), True))]
+    assert raft.handle(request, LATE) == [e.Send(A, VoteResponse(Term(2), True))]
 
 
 def test_3_8_the_own_vote_counts_when_it_is_synced() -> None:
     raft = core(1)
     raft.handle(e.Tick(), LATE)
-    raft.handle(e.Received(A, VoteAnswer(Term(2), True, pre=True)), LATE)
-    raft.handle(e.Received(A, VoteAnswer(Term(2), True)), LATE)
-    raft.handle(e.Received(B, VoteAnswer(Term(2), True)), LATE)
+    raft.handle(e.Received(A, VoteResponse(Term(2), True, pre=True)), LATE)
+    raft.handle(e.Received(A, VoteResponse(Term(2), True)), LATE)
+    raft.handle(e.Received(B, VoteResponse(Term(2), True)), LATE)
     assert not raft.is_leader
     sync(raft)
     assert raft.is_leader
@@ -152,7 +152,7 @@ def test_3_4_one_vote_a_term() -> None:
     raft.handle(e.Received(A, VoteRequest(Term(2), Index(1), Term(1))), LATE)
     [persist] = of(e.Persist, raft.handle(e.Received(B, VoteRequest(Term(2), Index(5), Term(1))), LATE))
     assert isinstance(persist, e.Persist)
-    assert persist.then == (e.Send(B, VoteAnswer(Term(2), False)),)
+    assert persist.then == (e.Send(B, VoteResponse(Term(2), False)),)
 
 
 @pytest.mark.parametrize(
@@ -178,7 +178,7 @@ def test_4_2_2_a_vote_is_given_whoever_votes_by_the_own_log_since_the_askers_may
     raft = core(1, voters=voters)
     [persist] = of(e.Persist, raft.handle(e.Received(D, VoteRequest(Term(2), Index(1), Term(1))), LATE))
     assert isinstance(persist, e.Persist)
-    assert persist.then == (e.Send(D, VoteAnswer(Term(2), True)),)
+    assert persist.then == (e.Send(D, VoteResponse(Term(2), True)),)
 
 
 def test_6_4_a_new_leader_begins_with_a_no_op() -> None:
@@ -212,10 +212,10 @@ def test_6_2_a_leader_without_a_majority_steps_down_after_one_election_timeout()
 def test_3_3_a_leader_of_an_older_term_is_told_and_steps_down() -> None:
     raft = core(1, term=5)
     [answer] = raft.handle(e.Received(A, append(3, (1, 1))), 10)
-    assert answer == e.Send(A, AppendAnswer(Term(5), False, Index(1), 0))
+    assert answer == e.Send(A, AppendResponse(Term(5), False, Index(1), 0))
     old = core(1)
     lead(old)
-    old.handle(e.Received(A, AppendAnswer(Term(9), False, Index(1), 0)), LATE)
+    old.handle(e.Received(A, AppendResponse(Term(9), False, Index(1), 0)), LATE)
     assert (old.role, old.term, old.voted_for) == (e.RaftRole.FOLLOWER, 9, None)
 
 
@@ -267,22 +267,22 @@ def test_3_5_an_append_is_acknowledged_only_behind_its_sync() -> None:
     outputs = raft.handle(e.Received(A, append(1, (1, 1), 1, 1)), 10)
     [persist] = of(e.Persist, outputs)
     assert isinstance(persist, e.Persist)
-    assert persist.then == (e.Send(A, AppendAnswer(Term(1), True, Index(3), 0)),)
+    assert persist.then == (e.Send(A, AppendResponse(Term(1), True, Index(3), 0)),)
     assert of(e.Send, outputs) == []
 
 
 def test_3_5_a_heartbeat_acknowledges_only_what_is_synced() -> None:
     raft = core(1)
     raft.handle(e.Received(A, append(1, (1, 1), 1, 1)), 10)
-    assert raft.handle(e.Received(A, append(1, (3, 1))), 20) == [e.Send(A, AppendAnswer(Term(1), True, Index(1), 0))]
+    assert raft.handle(e.Received(A, append(1, (3, 1))), 20) == [e.Send(A, AppendResponse(Term(1), True, Index(1), 0))]
     sync(raft, 30)
-    assert raft.handle(e.Received(A, append(1, (3, 1))), 40) == [e.Send(A, AppendAnswer(Term(1), True, Index(3), 0))]
+    assert raft.handle(e.Received(A, append(1, (3, 1))), 40) == [e.Send(A, AppendResponse(Term(1), True, Index(3), 0))]
 
 
 def test_3_5_a_gap_is_refused_with_a_hint() -> None:
     raft = core(1, 1, 3)
     [answer] = [m for m in raft.handle(e.Received(A, append(5, (9, 5))), 10) if isinstance(m, e.Persist)]
-    assert answer.then == (e.Send(A, AppendAnswer(Term(5), False, Index(9), 0, Index(3), Term(3))),)
+    assert answer.then == (e.Send(A, AppendResponse(Term(5), False, Index(9), 0, Index(3), Term(3))),)
 
 
 def test_3_5_a_conflict_replaces_the_suffix_and_a_repetition_does_not() -> None:
@@ -293,7 +293,7 @@ def test_3_5_a_conflict_replaces_the_suffix_and_a_repetition_does_not() -> None:
     assert raft.terms.last == 3
     sync(raft, 20)
     assert raft.handle(e.Received(A, append(3, (1, 1), 2, 3)), 30) == [
-        e.Send(A, AppendAnswer(Term(3), True, Index(3), 0))
+        e.Send(A, AppendResponse(Term(3), True, Index(3), 0))
     ]
 
 
@@ -564,4 +564,4 @@ def test_a_notice_of_a_commit_is_answered_only_by_who_lacks_something() -> None:
     assert of(e.Send, outputs) == []
     further = Append(Term(1), Index(5), Term(1), Index(5), 0, notice=True)
     answers = [output.message for output in raft.handle(e.Received(A, further), 30) if isinstance(output, e.Send)]
-    assert [(answer.ok, answer.index) for answer in answers if isinstance(answer, AppendAnswer)] == [(False, 5)]
+    assert [(answer.ok, answer.index) for answer in answers if isinstance(answer, AppendResponse)] == [(False, 5)]

@@ -12,13 +12,13 @@ from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.core import events as e
 from idunno.consensus.core.messages import (
     Append,
-    AppendAnswer,
+    AppendResponse,
     Install,
-    InstallAnswer,
+    InstallResponse,
     RaftMessage,
     TimeoutNow,
-    VoteAnswer,
     VoteRequest,
+    VoteResponse,
 )
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.core.voters import decode_voters, names_voters
@@ -46,12 +46,12 @@ def test_who_only_copies_is_counted_as_a_copy_and_by_no_majority() -> None:
     lead(raft)
     sync(raft)
     for number in range(3):
-        silent(raft, A, AppendAnswer(raft.term, True, Index(2), raft._reads.round))
+        silent(raft, A, AppendResponse(raft.term, True, Index(2), raft._reads.round))
         assert (raft.commit, raft.copies()) == (0, [2, 2, 0]), number
     ack(raft, B, 2)
     assert raft.commit == 2
     raft.handle(e.Read(1), LATE)
-    assert of(e.ReadReady, silent(raft, A, AppendAnswer(raft.term, True, Index(2), raft._reads.round))) == []
+    assert of(e.ReadReady, silent(raft, A, AppendResponse(raft.term, True, Index(2), raft._reads.round))) == []
     assert of(e.ReadReady, ack(raft, B, 2, round_=raft._reads.round)) == [e.ReadReady((1,), Index(2))]
 
 
@@ -61,7 +61,7 @@ def test_a_leader_whom_only_such_a_node_answers_steps_down() -> None:
     now = LATE
     while raft.is_leader:
         now += raft.config.heartbeat_ms
-        raft.handle(e.Received(A, AppendAnswer(raft.term, True, Index(2), 0), counts=False), now)
+        raft.handle(e.Received(A, AppendResponse(raft.term, True, Index(2), 0), counts=False), now)
         raft.handle(e.Tick(), now)
         assert now < LATE + 10_000
 
@@ -71,12 +71,12 @@ def test_what_it_had_acknowledged_before_is_forgotten_and_sent_again_and_again_w
     lead(raft)
     ack(raft, A, 6)
     assert raft.peers[A].match == 6
-    silent(raft, A, AppendAnswer(raft.term, False, Index(6), 0, Index(2), Term(1)))
+    silent(raft, A, AppendResponse(raft.term, False, Index(6), 0, Index(2), Term(1)))
     assert (raft.peers[A].match, raft.peers[A].silent) == (0, True)
     for disk in (6, 4):
-        silent(raft, A, AppendAnswer(raft.term, True, Index(disk), 0))
+        silent(raft, A, AppendResponse(raft.term, True, Index(disk), 0))
         assert raft.peers[A].match == disk
-        silent(raft, A, AppendAnswer(raft.term, False, Index(6), 0, Index(3), Term(1)))
+        silent(raft, A, AppendResponse(raft.term, False, Index(6), 0, Index(3), Term(1)))
         assert raft.peers[A].match == 0
 
 
@@ -98,7 +98,7 @@ def test_once_it_says_so_itself_its_word_counts_again() -> None:
     raft = core(1)
     lead(raft)
     sync(raft)
-    silent(raft, A, AppendAnswer(raft.term, True, Index(2), 0))
+    silent(raft, A, AppendResponse(raft.term, True, Index(2), 0))
     assert raft.commit == 0
     ack(raft, A, 2)
     assert (raft.commit, raft.peers[A].silent) == (2, False)
@@ -108,7 +108,7 @@ def test_nothing_but_how_far_it_has_come_is_heard_of_it() -> None:
     raft = core(1)
     raft.handle(e.Tick(), LATE)
     for answer in (
-        VoteAnswer(Term(2), True, pre=True),
+        VoteResponse(Term(2), True, pre=True),
         VoteRequest(Term(9), Index(9), Term(9)),
         Append(Term(9), Index(1), Term(1), Index(0), 0),
     ):
@@ -123,7 +123,7 @@ def test_it_takes_the_leaders_log_in_and_promises_nothing() -> None:
     raft = copying(1, 1, 1)
     (persist,) = of(e.Persist, raft.handle(e.Received(A, append(2, (2, 1), 2, 2, commit=3)), 1))
     assert isinstance(persist, e.Persist)
-    assert persist.then == (e.Send(A, AppendAnswer(Term(2), True, Index(4), 0)),)
+    assert persist.then == (e.Send(A, AppendResponse(Term(2), True, Index(4), 0)),)
     assert (persist.hard, raft.commit) == (e.HardState(Term(2), A), 3)  # it may have voted in this term already
     assert of(e.Send, raft.handle(e.Received(B, VoteRequest(Term(9), Index(9), Term(9))), LATE)) == []
     raft.handle(e.Tick(), LATE)
@@ -136,7 +136,7 @@ def test_its_vote_in_the_leaders_term_is_used_up() -> None:
     raft.handle(e.Halt(False), 2)
     sync(raft)
     (answer,) = of(e.Send, raft.handle(e.Received(B, VoteRequest(Term(3), Index(9), Term(2))), LATE))
-    assert answer == e.Send(B, VoteAnswer(Term(3), False))
+    assert answer == e.Send(B, VoteResponse(Term(3), False))
 
 
 def test_it_takes_a_snapshot_in() -> None:
@@ -145,7 +145,7 @@ def test_it_takes_a_snapshot_in() -> None:
     assert of(e.TakeInstall, raft.handle(e.Received(A, offer), 1)) == [e.TakeInstall(A, offer)]
     (persist,) = of(e.Persist, raft.handle(e.Installed(A, Index(7), Term(2), raft.voters, Index(0)), 2))
     assert isinstance(persist, e.Persist)
-    assert persist.then == (e.Send(A, InstallAnswer(Term(2), Index(7), 0, True)),)
+    assert persist.then == (e.Send(A, InstallResponse(Term(2), Index(7), 0, True)),)
 
 
 def test_a_term_that_others_know_it_was_in_is_its_term_again() -> None:
@@ -158,10 +158,10 @@ def test_a_term_that_others_know_it_was_in_is_its_term_again() -> None:
     assert persist.hard == e.HardState(Term(5))
     sync(raft)
     (answer,) = of(e.Send, raft.handle(e.Received(A, append(2, (1, 1), 2)), 1))
-    assert answer == e.Send(A, AppendAnswer(Term(5), False, Index(1), 0))
+    assert answer == e.Send(A, AppendResponse(Term(5), False, Index(1), 0))
     leader = core(1)
     lead(leader)
-    silent(leader, A, AppendAnswer(Term(5), False, Index(1), 0))
+    silent(leader, A, AppendResponse(Term(5), False, Index(1), 0))
     assert (leader.role, leader.term) == (e.RaftRole.FOLLOWER, 5)
 
 
@@ -209,7 +209,7 @@ class Forgetful(World):
                 after_ms += self.rng.randint(500, 6_000)
             at(after_ms, lambda: self._deliver(sender, to, boot, silent_, message))
 
-        votes = isinstance(message, VoteAnswer) and message.granted and not message.pre
+        votes = isinstance(message, VoteResponse) and message.granted and not message.pre
         forgets = votes and self.forgotten and self.rng.random() < self.forgotten
         if forgets and sender in self.images and to not in self.frozen:
             self.at(0, lambda: self.freeze(to))
@@ -413,7 +413,7 @@ def forgotten_vote(fence: Callable[[Forgetful, NodeId], tuple[Term, Index]]) -> 
     world.freeze(candidate)
     world.cut = {(voter, name) for name in world.nodes if name != candidate}
     world.step(voter, e.Received(candidate, requests[0]))
-    world.run_until(lambda: world.sent[-1][0] == voter and world.sent[-1][2] == VoteAnswer(Term(3), True))
+    world.run_until(lambda: world.sent[-1][0] == voter and world.sent[-1][2] == VoteResponse(Term(3), True))
     world.put_back(voter)
     world.heal()
     while world.old:

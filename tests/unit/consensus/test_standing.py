@@ -9,7 +9,14 @@ import pytest
 from idunno.base.errors import Corrupt
 from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.core.log_claims import Claim, Run, Witness
-from idunno.consensus.core.messages import Append, AppendAnswer, InstallAnswer, RaftMessage, VoteAnswer, VoteRequest
+from idunno.consensus.core.messages import (
+    Append,
+    AppendResponse,
+    InstallResponse,
+    RaftMessage,
+    VoteRequest,
+    VoteResponse,
+)
 from tests.unit.consensus.world import World
 
 X = NodeId("x")
@@ -21,7 +28,7 @@ def claim(term: int, index: int) -> Claim:
 
 def acknowledged(term: int, index: int) -> Witness:
     witness = Witness()
-    witness.heard(X, AppendAnswer(Term(term), True, Index(index), 0))
+    witness.heard(X, AppendResponse(Term(term), True, Index(index), 0))
     return witness
 
 
@@ -80,15 +87,15 @@ def test_the_boot_in_the_roster_counts_too() -> None:
 @pytest.mark.parametrize(
     ("message", "mark"),
     [
-        (AppendAnswer(Term(4), True, Index(7), 0), (4, 7)),
-        (InstallAnswer(Term(4), Index(7), 9, done=True), (4, 7)),
-        (VoteAnswer(Term(4), True), (4, 0)),
+        (AppendResponse(Term(4), True, Index(7), 0), (4, 7)),
+        (InstallResponse(Term(4), Index(7), 9, done=True), (4, 7)),
+        (VoteResponse(Term(4), True), (4, 0)),
         (VoteRequest(Term(4), Index(7), Term(3)), (4, 0)),
         (Append(Term(4), Index(7), Term(3), Index(7), 0), (4, 0)),
-        (AppendAnswer(Term(4), False, Index(7), 0), (0, 0)),
-        (InstallAnswer(Term(4), Index(7), 3), (0, 0)),
-        (VoteAnswer(Term(4), False), (0, 0)),
-        (VoteAnswer(Term(4), True, pre=True), (0, 0)),  # the asker's next term, which nobody has synced
+        (AppendResponse(Term(4), False, Index(7), 0), (0, 0)),
+        (InstallResponse(Term(4), Index(7), 3), (0, 0)),
+        (VoteResponse(Term(4), False), (0, 0)),
+        (VoteResponse(Term(4), True, pre=True), (0, 0)),  # the asker's next term, which nobody has synced
         (VoteRequest(Term(4), Index(7), Term(3), pre=True), (0, 0)),
     ],
 )

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.core import events as e
 from idunno.consensus.core.config import RaftConfig
-from idunno.consensus.core.messages import Append, AppendAnswer, Entry, Install, RaftMessage, VoteAnswer
+from idunno.consensus.core.messages import Append, AppendResponse, Entry, Install, RaftMessage, VoteResponse
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.core.terms import Terms
 from idunno.consensus.core.voters import Voters, decode_voters, names_voters
@@ -363,10 +363,10 @@ class World:
         """What a message promises is on its sender's disk (3.8)."""
         store, core = node.store, node.core
         match message:
-            case VoteAnswer(term, True, False):
+            case VoteResponse(term, True, False):
                 kept = (store.hard.term, store.hard.voted_for) == (term, to) or store.hard.term > term
                 assert kept, f"seed {self.seed}: {node.name} votes for {to} in term {term}, its disk says {store.hard}"
-            case AppendAnswer(term, True, index) if core is not None and term == core.term:
+            case AppendResponse(term, True, index) if core is not None and term == core.term:
                 end = max(store.base + len(store.entries), store.snapshot.index if store.snapshot is not None else 0)
                 assert index <= end, f"seed {self.seed}: {node.name} acknowledges {index}, synced up to {end}"
 

@@ -14,7 +14,7 @@ from idunno.base.errors import IdunnoError, NotLeader, Unavailable
 from idunno.base.ids import Index, NodeId, Term
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import Coordinator
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.wire.calls import A, Actor, Caller, Lane, Method, Peer, Q, Role
 from tests.unit.coordinator.world import SYSTEM, genesis
@@ -23,7 +23,7 @@ from tests.unit.coordinator.world import SYSTEM, genesis
 class FakeDriver:
     def __init__(self, cluster: FakeCluster, me: NodeId) -> None:
         self.cluster, self.me = cluster, me
-        self.machine = Machine()
+        self.machine = ClusterStateMachine()
         self.apply = Applier(self.machine)
         self.on_leader: list[Callable[[NodeId | None, Term], None]] = []
         self.leader: NodeId | None = None

@@ -9,11 +9,11 @@ import sys
 from blake3 import blake3
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.names import output_name
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, MACHINE_VERSION_LEAST, ModelFile
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, STATE_MACHINE_VERSION_MIN, ModelFile
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Actor
 from tests.unit.coordinator.world import (
@@ -105,7 +105,7 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
         (c.RemoveNode(nodes[-1]), ADMIN),
         (c.PauseNode(who, rng.random() < 0.7, rng.choice([0, world.machine.now_ms + 5_000])), ADMIN),
         (c.RenewClusterKey(bytes([i]) * 32), SYSTEM),
-        (c.RaiseVersion(min(MACHINE_VERSION, MACHINE_VERSION_LEAST + at // 300)), ADMIN),
+        (c.RaiseVersion(min(STATE_MACHINE_VERSION, STATE_MACHINE_VERSION_MIN + at // 300)), ADMIN),
         (c.TakeDigest(), SYSTEM),
         (c.ConfirmDigest(at, bytes(32)), SYSTEM),
         (c.AddUser(user(f"u{i}", i=i), "t-user"), SYSTEM),
@@ -163,7 +163,7 @@ def main(seed: int, length: int) -> None:
     counted = world.machine.recount()
     assert counted == world.machine.references
     snapshot = world.machine.snapshot()
-    assert Machine.restore(snapshot).snapshot() == snapshot
+    assert ClusterStateMachine.restore(snapshot).snapshot() == snapshot
     log = blake3(b"".join(world.log)).hexdigest()
     sys.stdout.write(f"{log} {world.machine.digest().hex()} {blake3(snapshot).hexdigest()}\n")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged
@@ -36,7 +36,7 @@ def test_a_named_version_stays_until_nobody_names_it() -> None:
     assert effects == (ModelChanged("digits"), ApplicationChanged("app"))
     for _ in range(VERSIONS_KEPT + 2):
         world.deployed()
-    restored = Machine.restore(world.machine.snapshot())
+    restored = ClusterStateMachine.restore(world.machine.snapshot())
     assert restored.digest() == world.machine.digest()
     assert (kept(world)[0], restored.asked_versions("digits")) == (1, [1])
     with pytest.raises(Conflict, match="application app names version 1 of model digits"):
@@ -103,7 +103,7 @@ def test_a_version_on_trial_serves_only_when_it_is_promoted() -> None:
     assert on_trial(world, 10) == 2
     assert (registry.get("digits").version, world.machine.asked_versions("digits")) == (1, [2])
     world.do(c.Promote("digits", 50))
-    assert Machine.restore(world.machine.snapshot()).registry.trial("digits") == Trial(2, 50)
+    assert ClusterStateMachine.restore(world.machine.snapshot()).registry.trial("digits") == Trial(2, 50)
     world.do(c.Promote("digits", 100))
     assert (registry.get("digits").version, registry.get("digits").before, registry.trial("digits")) == (2, 1, None)
     with pytest.raises(NotFound, match="no version of digits is on trial"):

@@ -9,7 +9,7 @@ import pytest
 
 from idunno.base.errors import Corrupt, IdunnoError, Incompatible, InvalidArgument, Unauthenticated
 from idunno.coordinator import backup_file as b
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.sdfs.core.block_id import block_id
 from tests.unit.coordinator.world import ADMIN, SYSTEM, World, token, user
@@ -32,7 +32,7 @@ def a_world() -> World:
     return world
 
 
-def written(machine: Machine, *, passphrase: str | None = None) -> bytes:
+def written(machine: ClusterStateMachine, *, passphrase: str | None = None) -> bytes:
     """A backup as the client writes it."""
     writer = b.Writer()
     head = b.Head(b.FORMAT, machine.roster.cluster, machine.index, machine.now_ms, 1, "test", passphrase is not None)
@@ -58,7 +58,7 @@ def read(data: bytes) -> list[tuple[bytes, bytes]]:
 def test_what_was_written_is_read() -> None:
     machine = a_world().machine
     found = read(written(machine))
-    back = Machine.restore(b"".join(payload for kind, payload in found if kind == b.MACHINE))
+    back = ClusterStateMachine.restore(b"".join(payload for kind, payload in found if kind == b.MACHINE))
     assert back.digest() == b.without_secrets(machine).digest()
     assert [name for name, _ in back.namespace.each()] == [name for name, _ in machine.namespace.each()]
     (smalls,) = (payload for kind, payload in found if kind == b.SMALL)

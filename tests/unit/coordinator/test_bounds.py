@@ -12,7 +12,7 @@ import pytest
 from idunno.base.errors import Exhausted, InvalidArgument
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, ModelFile
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, ModelFile
 from tests.unit.coordinator.test_permissions import COMMANDS, alices_world, tag
 from tests.unit.coordinator.world import ADMIN, ALICE, N1, SYSTEM, World, block
 
@@ -41,7 +41,7 @@ def test_no_text_of_a_command_is_kept_at_any_length(command: c.Command) -> None:
     for one, request in given:
         for actor in (ADMIN, SYSTEM, ALICE):
             world = alices_world()
-            world.do(c.RaiseVersion(MACHINE_VERSION), ADMIN)
+            world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
             size = len(world.machine.snapshot())
             world.apply(one, actor, request)
             assert len(world.machine.snapshot()) < size + 10_000, (actor.name, request[:5])
@@ -60,7 +60,7 @@ def test_apply_looks_at_lengths_too() -> None:
 
 
 def test_pages_are_cut_by_their_bytes() -> None:
-    head = snapshots.Head(snapshots.FORMAT, MACHINE_VERSION, 1, 0)
+    head = snapshots.Head(snapshots.FORMAT, STATE_MACHINE_VERSION, 1, 0)
     long = [f"{number}".ljust(10_000) for number in range(500)]
     pages = list(snapshots.encode(head, [("answered", text, 1) for text in long]))
     assert max(map(len, pages)) <= snapshots.PAGE_BYTES + 100
@@ -73,7 +73,7 @@ def test_pages_are_cut_by_their_bytes() -> None:
 def test_a_snapshot_that_nobody_could_read_is_not_written(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its error keeps the log: a snapshot counts when all of it was written."""
     monkeypatch.setattr(snapshots, "PAGE_BYTES_MAX", 1_000)
-    head = snapshots.Head(snapshots.FORMAT, MACHINE_VERSION, 1, 0)
+    head = snapshots.Head(snapshots.FORMAT, STATE_MACHINE_VERSION, 1, 0)
     small = b"".join(snapshots.encode(head, [("answered", "a" * 900, 1)]))
     snapshots.Reader().feed(small)
     with pytest.raises(Exhausted, match="a row of kind answered has 1014 bytes"):

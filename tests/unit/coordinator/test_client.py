@@ -30,7 +30,7 @@ from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import is_idempotent
 from idunno.coordinator.messages import PROPOSE, Propose
 from idunno.coordinator.service import CoordinatorService
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import Effect
 from idunno.coordinator.state_machine.schema.names import output_name
@@ -293,7 +293,7 @@ def test_results_convert_or_say_they_do_not() -> None:
 
 def test_followers_hear_every_effect_in_order_and_a_bad_one_stops_nobody(caplog: pytest.LogCaptureFixture) -> None:
     world, heard = World(), list[tuple[int, Effect]]()
-    applier = Applier(Machine())
+    applier = Applier(ClusterStateMachine())
 
     def bad(index: int, effect: Effect) -> None:
         raise ValueError("a bug")

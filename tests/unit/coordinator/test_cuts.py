@@ -4,9 +4,9 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.coordinator.state_machine.state.ledger import Counts
 from tests.unit.coordinator.test_ledger import fail
 from tests.unit.coordinator.world import ADMIN, SYSTEM, World, done
@@ -29,7 +29,7 @@ def test_a_job_that_is_cut_anew_answers_each_query_once() -> None:
         world.do(c.CutJob("job1", 1, 0, 0), SYSTEM)
     world.do(c.CutJob("job1", 1, 27, 20), SYSTEM)
     world.do(done("job1", 29, 8), SYSTEM)
-    for machine in (world.machine, Machine.restore(world.machine.snapshot())):
+    for machine in (world.machine, ClusterStateMachine.restore(world.machine.snapshot())):
         ledger = machine.ledger
         tasks = [(task.task, task.first, task.last) for task in ledger.tasks("job1")]
         assert tasks == [(0, 0, 4), (1, 4, 8), (2, 8, 12), (25, 12, 42), (26, 42, 72), (28, 72, 92), (29, 92, 100)]
@@ -45,5 +45,5 @@ def test_a_job_that_is_cut_anew_answers_each_query_once() -> None:
 def test_a_job_in_the_form_of_the_first_release_is_not_cut_anew() -> None:
     world = World()
     world.planned(100, 4)
-    world.do(c.RaiseVersion(MACHINE_VERSION), ADMIN)
+    world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
     assert not world.do(c.CutJob("job1", 0, 0, 30), SYSTEM).changed

@@ -18,9 +18,9 @@ from hypothesis import strategies as st
 from idunno.base.errors import Corrupt, DecodeError, Incompatible
 from idunno.base.ids import Index
 from idunno.coordinator.state_machine import snapshot as snapshots
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from tests.unit.coordinator.replay import history
 from tests.unit.coordinator.world import World
 
@@ -28,7 +28,7 @@ SNAPSHOT = history(5, 200).machine.snapshot()
 
 
 def test_the_random_log_does_something_of_every_kind() -> None:
-    seen, machine = Counter[str](), Machine()
+    seen, machine = Counter[str](), ClusterStateMachine()
     for index, payload in enumerate(history(9, 2_000).log, 1):
         command = c.decode_entry(payload).command
         if machine.apply(Index(index), payload).error is None:
@@ -40,10 +40,10 @@ def test_the_random_log_does_something_of_every_kind() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_two_machines_and_one_restored_half_way_are_equal(seed: int) -> None:
     world = history(seed, 600)
-    other = Machine()
+    other = ClusterStateMachine()
     for index, payload in enumerate(world.log, 1):
         if index % 97 == 0:
-            other = Machine.restore(other.snapshot())
+            other = ClusterStateMachine.restore(other.snapshot())
         other.apply(Index(index), payload)
     assert other.digest() == world.machine.digest()
     assert other.snapshot() == world.machine.snapshot()
@@ -81,15 +81,15 @@ def test_a_damaged_snapshot_is_refused() -> None:
         bad = bytearray(good)
         bad[at] ^= 1
         with pytest.raises((Corrupt, DecodeError)):
-            Machine.restore(bytes(bad))
+            ClusterStateMachine.restore(bytes(bad))
     with pytest.raises(Corrupt):
-        Machine.restore(good[:-1])
+        ClusterStateMachine.restore(good[:-1])
 
 
 @given(st.binary(max_size=200))
 def test_what_is_no_snapshot_or_entry_is_a_decode_error(data: bytes) -> None:
     with pytest.raises((DecodeError, Corrupt)):
-        Machine.restore(data)
+        ClusterStateMachine.restore(data)
     with pytest.raises(DecodeError):
         c.decode_entry(data)
     with pytest.raises(DecodeError):
@@ -97,23 +97,23 @@ def test_what_is_no_snapshot_or_entry_is_a_decode_error(data: bytes) -> None:
 
 
 def test_a_newer_snapshot_is_incompatible() -> None:
-    head = snapshots.Head(snapshots.FORMAT, MACHINE_VERSION, 1, 0)
+    head = snapshots.Head(snapshots.FORMAT, STATE_MACHINE_VERSION, 1, 0)
     with pytest.raises(Incompatible, match="upgrade"):
-        Machine.restore(b"".join(snapshots.encode(head, [("colour", "red", 1)])))
+        ClusterStateMachine.restore(b"".join(snapshots.encode(head, [("colour", "red", 1)])))
     for changed in (msgspec.structs.replace(head, format=3), msgspec.structs.replace(head, machine_version=99)):
         with pytest.raises(Incompatible, match="upgrade"):
-            Machine.restore(b"".join(snapshots.encode(changed, [])))
+            ClusterStateMachine.restore(b"".join(snapshots.encode(changed, [])))
     data = b"".join(snapshots.encode(head, [("roster", {"cluster": "x", "colour": "red"}, 1)]))
     with pytest.raises(DecodeError, match="not one that this version knows"):
-        Machine.restore(data)
+        ClusterStateMachine.restore(data)
     with pytest.raises(DecodeError, match="0 rows of kind roster, not one"):
-        Machine.restore(b"".join(snapshots.encode(head, [])))
+        ClusterStateMachine.restore(b"".join(snapshots.encode(head, [])))
 
 
 def test_a_capture_gives_the_machine_as_it_was_whatever_is_applied_meanwhile() -> None:
     """With every kind of command between any two pieces."""
     rng = random.Random(3)
-    machine, plain, log = Machine(), Machine(), list(enumerate(history(11, 1_500).log, 1))
+    machine, plain, log = ClusterStateMachine(), ClusterStateMachine(), list(enumerate(history(11, 1_500).log, 1))
 
     def apply(count: int) -> None:
         for index, payload in log[:count]:
@@ -137,13 +137,13 @@ def test_a_snapshot_comes_in_pieces_of_any_size(cuts: list[int]) -> None:
     reader = snapshots.Reader()
     for begin, end in pairwise([0, *sorted(cuts), len(SNAPSHOT)]):
         reader.feed(SNAPSHOT[begin:end])
-    assert Machine.restored(reader).snapshot() == SNAPSHOT
+    assert ClusterStateMachine.restored(reader).snapshot() == SNAPSHOT
 
 
 @given(st.binary(max_size=300), st.integers(0, 10_000))
 def test_whatever_follows_a_good_beginning_is_refused_with_a_known_error(rest: bytes, cut_at: int) -> None:
     with pytest.raises((Corrupt, DecodeError, Incompatible)):
-        Machine.restore(SNAPSHOT[: cut_at % len(SNAPSHOT)] + rest + b"x")
+        ClusterStateMachine.restore(SNAPSHOT[: cut_at % len(SNAPSHOT)] + rest + b"x")
 
 
 @pytest.mark.slow
@@ -154,7 +154,7 @@ def test_files_with_many_versions_and_jobs_with_many_tasks_are_cut_into_pages_an
     pieces = list(world.machine.capture())
     assert len(pieces) >= 4
     assert max(len(piece) for piece in pieces) < 1024 * 1024
-    restored = Machine.restore(b"".join(pieces))
+    restored = ClusterStateMachine.restore(b"".join(pieces))
     assert restored.namespace.state() == world.machine.namespace.state()
     assert len(restored.namespace.history("one/file")) == 5_000
 

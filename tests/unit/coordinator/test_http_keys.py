@@ -6,7 +6,7 @@ import pytest
 
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
 from idunno.coordinator.backup_file import for_a_report, without_secrets
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
 from idunno.coordinator.state_machine.state import roster as r
@@ -25,7 +25,7 @@ def test_a_key_brings_its_user_whose_name_nobody_else_gets() -> None:
         world.do(c.AddUser(user("shop", i=62), "t-user"), SYSTEM)
     with pytest.raises(Conflict, match="shop has the role user here"):
         world.do(c.AddKey(key("k3", "shop"), user("shop", "admin")), ADMIN)
-    back = Machine.restore(world.machine.snapshot()).roster
+    back = ClusterStateMachine.restore(world.machine.snapshot()).roster
     assert [(one.token, one.user, one.created_by) for one in back.tokens()[2:]] == [
         ("k1", "shop", "root"),
         ("k2", "shop", "root"),

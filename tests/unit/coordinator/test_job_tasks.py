@@ -6,11 +6,11 @@ import pytest
 from hypothesis import settings
 
 from idunno.base.errors import Conflict
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import FileDeleted, JobChanged
 from idunno.coordinator.state_machine.schema.names import output_name
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, TaskRecord
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import KEPT_MS
 from tests.unit.coordinator.test_ledger import Jobs, fail
 from tests.unit.coordinator.world import ADMIN, N2, SYSTEM, World, block, done
@@ -39,7 +39,7 @@ def test_a_task_that_succeeded_at_once_costs_a_byte_and_others_keep_what_they_ha
                 world.do(done("job1", task, 2, errors=int(task == 9)), SYSTEM)
         assert world.machine.ledger.counts("job1") == old.machine.ledger.counts("job1")
         assert world.machine.ledger.job("job1").reason == "1 of 1000 tasks failed: bad"
-    for machine in (new.machine, Machine.restore(new.machine.snapshot())):
+    for machine in (new.machine, ClusterStateMachine.restore(new.machine.snapshot())):
         [job] = machine.ledger.state().jobs
         assert [task.task for task in job.tasks] == [7, 8, 9]
         assert len(job.states) == 1_000
@@ -49,7 +49,7 @@ def test_a_task_that_succeeded_at_once_costs_a_byte_and_others_keep_what_they_ha
     assert now < 2_000 < 200_000 < before
 
 
-@pytest.mark.parametrize("version", [4, MACHINE_VERSION])
+@pytest.mark.parametrize("version", [4, STATE_MACHINE_VERSION])
 def test_a_completion_that_comes_too_late_is_told_the_same(version: int) -> None:
     world = World()
     world.do(c.RaiseVersion(version), ADMIN)
@@ -64,7 +64,7 @@ def test_a_completion_that_comes_too_late_is_told_the_same(version: int) -> None
 def test_a_job_that_was_submitted_before_the_version_was_raised_keeps_its_form_and_is_not_forgotten() -> None:
     world = World()
     world.planned(8, 4)
-    world.do(c.RaiseVersion(MACHINE_VERSION), ADMIN)
+    world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
     for task in (0, 1):
         world.do(done("job1", task, 4), SYSTEM)
     assert world.machine.ledger.task("job1", 1).output is not None

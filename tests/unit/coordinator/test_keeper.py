@@ -13,7 +13,7 @@ from idunno.base.ids import BlockId, Index, NodeId
 from idunno.consensus.core.voters import encode_voters
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.machine_snapshots import Keeper
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import Effect, JobsReplaced, ModelChanged, RosterChanged
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
@@ -60,7 +60,7 @@ class Smalls:
 
 
 class Fixture:
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: ClusterStateMachine) -> None:
         self.smalls = Smalls()
         self.asked: list[tuple[list[BlockId], list[NodeId]]] = []
         self.applier = Applier(machine)
@@ -179,7 +179,7 @@ async def test_what_a_snapshot_refers_to_stays_when_it_counts_and_nothing_goes_b
 
 async def test_a_received_snapshot_is_completed_from_its_leader_first_and_then_takes_the_machines_place() -> None:
     there = with_small_files().machine
-    here = Machine()
+    here = ClusterStateMachine()
     fixture = Fixture(here)
     told: list[Effect] = []
     fixture.applier.subscribe(lambda index, effect: told.append(effect))

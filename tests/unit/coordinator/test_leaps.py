@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.errors import Conflict, PermissionDenied, Unauthenticated
 from idunno.base.ids import Index
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.state.leaps import (
     LEAP_MS,
@@ -155,7 +155,7 @@ def test_a_time_that_was_set_back_goes_on_however_long_the_cluster_is_idle(ahead
 def test_a_snapshot_from_any_moment_around_it_makes_the_same_machine() -> None:
     world = ahead()
     world.do(c.SetTimeBack(101 * DAY), ADMIN)
-    restored = Machine.restore(world.machine.snapshot())
+    restored = ClusterStateMachine.restore(world.machine.snapshot())
     at = len(world.log)
     world.put("f", "on its way")
     world.now_ms = 102 * DAY

@@ -13,7 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady, PermissionDenied
 from idunno.base.latency import Timing
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import (
     FileDeleted,
@@ -234,7 +234,7 @@ def test_totals_are_of_the_unfinished_jobs_of_all_models() -> None:
     world = World()
 
     def totals() -> tuple[int, int, int, int, int]:
-        ledger = Machine.restore(world.machine.snapshot()).ledger
+        ledger = ClusterStateMachine.restore(world.machine.snapshot()).ledger
         assert ledger.unfinished_tasks() == world.machine.ledger.unfinished_tasks()
         assert ledger.unanswered("digits") == world.machine.ledger.unanswered("digits")
         tasks = ledger.unfinished_tasks()
@@ -285,7 +285,7 @@ def test_the_newest_jobs_of_all_and_of_one_client() -> None:
     world.do(c.SubmitJob("bobs", "digits", "in", 1, "lines"), BOB)
     world.do(c.CancelJob("job3"))
     world.do(c.ForgetJob("job3"), request="f1")
-    for ledger in (world.machine.ledger, Machine.restore(world.machine.snapshot()).ledger):
+    for ledger in (world.machine.ledger, ClusterStateMachine.restore(world.machine.snapshot()).ledger):
         assert ledger.newest(3) == ["job2", "job4", "bobs"]
         assert (ledger.newest(2, "alice"), ledger.newest(9, "bob")) == (["job2", "job4"], ["bobs"])
         assert ledger.newest(9, "nobody") == []
@@ -371,7 +371,7 @@ def test_a_submit_that_comes_again_when_its_job_was_forgotten_runs_nothing() -> 
     for _ in range(2):
         assert world.do(submit, request="J") == JobResult("J", "", changed=False)
         assert world.machine.ledger.find("J") is None
-        world.machine = Machine.restore(world.machine.snapshot())
+        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
     assert world.do(msgspec.structs.replace(submit, job="K"), request="K").changed
 
 
@@ -483,7 +483,7 @@ class Jobs(RuleBasedStateMachine):
 
     @rule()
     def restart_from_a_snapshot(self) -> None:
-        restored = Machine.restore(self.world.machine.snapshot())
+        restored = ClusterStateMachine.restore(self.world.machine.snapshot())
         assert restored.digest() == self.world.machine.digest()
         for job in restored.ledger.jobs():
             assert restored.ledger.counts(job.job) == self.world.machine.ledger.counts(job.job)

@@ -8,9 +8,9 @@ import pytest
 
 from idunno.base.errors import NotFound, PermissionDenied
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, ModelFile
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, ModelFile
 from idunno.coordinator.state_machine.state.registry import VERSIONS_KEPT
 from tests.seeds import seeds
 from tests.unit.coordinator.world import ADMIN, ALICE, BOB, N1, N2, N3, SYSTEM, World, block, done
@@ -156,7 +156,7 @@ def test_a_model_from_before_the_upgrade_rolls_like_any_other() -> None:
     world = World()
     served(world, 2)
     assert kept(world) == [2]
-    world.do(c.RaiseVersion(MACHINE_VERSION), ADMIN)
+    world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
     deploy(world, "d3")
     assert serving(world) == 2
     report(world, 3)
@@ -195,4 +195,4 @@ def test_once_a_model_serves_nothing_but_lost_workers_or_an_undeploy_ends_that(s
         assert kept(world) == sorted(versions)
     assert world.machine.references == world.machine.recount()
     snapshot = world.machine.snapshot()
-    assert Machine.restore(snapshot).snapshot() == snapshot
+    assert ClusterStateMachine.restore(snapshot).snapshot() == snapshot

@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from idunno.base.errors import Conflict, DecodeError, Exhausted, InvalidArgument, NotFound
 from idunno.base.ids import BlockId, Index
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import FileDeleted, KeepSmall, VersionMade
 from idunno.coordinator.state_machine.schema.records import Block
@@ -70,7 +70,7 @@ def test_a_retry_of_any_of_the_last_puts_before_a_delete_finds_its_version(count
     world = World.newest()
     made = [world.do(small(f"p{number}", "a")) for number in range(count)]
     world.do(c.DeleteFile("a"), request="r1")
-    restored = Machine.restore(world.machine.snapshot())
+    restored = ClusterStateMachine.restore(world.machine.snapshot())
     for number, done in enumerate(made):
         assert world.do(small(f"p{number}", "a")) == done
         assert restored.namespace.made(f"p{number}") == ("a", done.version)
@@ -92,7 +92,7 @@ def test_a_retried_put_whose_version_has_expired_is_not_done_again() -> None:
     first = world.do(small("p1", "a"))
     world.put("a")
     world.do(c.Expire("a", (1,)), SYSTEM)
-    for machine in (world.machine, Machine.restore(world.machine.snapshot())):
+    for machine in (world.machine, ClusterStateMachine.restore(world.machine.snapshot())):
         world.machine = machine
         assert world.do(small("p1", "a")) == first
         assert world.do(c.BeginPut("p1", "a")).committed.blocks == ()
@@ -268,7 +268,7 @@ def test_nobody_takes_the_open_puts_or_rules_of_the_others(monkeypatch: pytest.M
             world.do(c.SetRetention("a9", 1, 0))
         world.do(c.BeginPut("b1", "b"), BOB)
         world.do(c.SetRetention("b", 1, 0), BOB)
-        world.machine = Machine.restore(world.machine.snapshot())
+        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
     world.do(c.AbortPut("p0", ""))
     world.do(c.BeginPut("p9", "a"))
     world.do(c.SetRetention("a0", 0, 0))
@@ -445,7 +445,7 @@ class Histories(RuleBasedStateMachine):
 
     @rule()
     def restart_from_a_snapshot(self) -> None:
-        restored = Machine.restore(self.world.machine.snapshot())
+        restored = ClusterStateMachine.restore(self.world.machine.snapshot())
         assert restored.digest() == self.world.machine.digest()
         self.world.machine = restored
 

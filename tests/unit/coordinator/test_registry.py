@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import BlocksFreed, FileDeleted, ModelChanged
 from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord
@@ -207,7 +207,7 @@ def test_a_model_is_of_any_kind_from_version_five_on() -> None:
     with pytest.raises(InvalidArgument, match="`idunno upgrade` raises it"):
         old.do(later)
     new.do(later)
-    restored = Machine.restore(new.machine.snapshot())
+    restored = ClusterStateMachine.restore(new.machine.snapshot())
     assert restored.registry.get("digits").runtime == "cobol"
 
 
@@ -236,8 +236,8 @@ def test_the_model_undeployed_the_longest_time_ago_makes_room_and_versions_go_on
         world.deploy("d")
     for model in ("b", "a"):
         world.do(c.Undeploy(model), request=f"u-{model}")
-    world.machine = Machine.restore(world.machine.snapshot())
+    world.machine = ClusterStateMachine.restore(world.machine.snapshot())
     assert world.deploy("d") == 3  # behind b's: workers may hold files of version 2 of any name
     assert [state.model for state in world.machine.registry.state().models] == ["c", "a", "d"]
-    world.machine = Machine.restore(world.machine.snapshot())
+    world.machine = ClusterStateMachine.restore(world.machine.snapshot())
     assert (world.deploy("b"), world.deploy("c")) == (3, 2)

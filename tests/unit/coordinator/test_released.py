@@ -10,7 +10,7 @@ import msgspec
 
 from idunno.base.ids import Index
 from idunno.consensus.core.voters import names_voters
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 
 LOG = Path(__file__).parent / "data" / "version-4.log.xz"
@@ -31,20 +31,20 @@ def _log() -> list[bytes]:
 
 
 def test_a_log_of_version_4_makes_the_machine_that_its_own_release_made() -> None:
-    whole, restored = Machine(), Machine()
+    whole, restored = ClusterStateMachine(), ClusterStateMachine()
     for index, payload in enumerate(_log(), 1):
         whole.apply(Index(index), payload)
         restored.apply(Index(index), payload)
         if index in DIGESTS:
             assert whole.digest().hex() == DIGESTS[index], f"behind entry {index}"
-            restored = Machine.restore(restored.snapshot())
+            restored = ClusterStateMachine.restore(restored.snapshot())
             assert restored.digest().hex() == DIGESTS[index], f"restored behind entry {index}"
     assert whole.index == max(DIGESTS)
     assert whole.roster.machine_version == 4
 
 
 def test_that_log_has_every_command_of_its_release_done_and_refused() -> None:
-    done, refused, machine = Counter[type[c.Command]](), Counter[type[c.Command]](), Machine()
+    done, refused, machine = Counter[type[c.Command]](), Counter[type[c.Command]](), ClusterStateMachine()
     for index, payload in enumerate(_log(), 1):
         applied = machine.apply(Index(index), payload)
         if payload and not names_voters(payload):
@@ -54,7 +54,7 @@ def test_that_log_has_every_command_of_its_release_done_and_refused() -> None:
 
 
 def test_that_log_leaves_keys_of_repeated_requests_of_every_kind() -> None:
-    machine = Machine()
+    machine = ClusterStateMachine()
     for index, payload in enumerate(_log(), 1):
         machine.apply(Index(index), payload)
     kinds = {key.split("\n")[0] for key in machine.recent.state().answered}

@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.errors import Conflict, IdunnoError, Incompatible, InvalidArgument, NotFound, Unauthenticated
 from idunno.base.ids import Index, NodeId
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
 from idunno.coordinator.state_machine.schema.records import NodeRecord
@@ -30,7 +30,7 @@ def test_genesis_begins_the_log_once() -> None:
 
 
 def test_genesis_of_a_newer_machine_stops_this_one() -> None:
-    machine = Machine()
+    machine = ClusterStateMachine()
     newer = msgspec.structs.replace(genesis(), machine_version=99)
     entry = c.encode_entry(c.Entry(c.FORMAT, 1, N1, "node", "", newer))
     with pytest.raises(Incompatible, match="upgrade"):
@@ -173,7 +173,7 @@ def test_a_revoked_name_and_its_files_are_nobody_elses_until_it_is_freed() -> No
     for _ in range(2):
         with pytest.raises(Conflict, match="a second time"):
             world.do(c.AddUser(thief, "t-user"), SYSTEM)
-        world.machine = Machine.restore(world.machine.snapshot())
+        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
     assert [(u.name, u.fingerprint) for u in world.machine.roster.users() if u.name == "carol"] == [("carol", b"")]
     assert world.machine.roster.peer(b"") is None
     assert world.do(c.RevokeUser("carol"), ADMIN, "r2").changed
@@ -244,4 +244,4 @@ def test_copies_count_present_nodes_of_the_roster() -> None:
     assert (roster.acknowledge_copies(), roster.copies_wanted(), roster.present) == (1, 4, 0)
     world.do(c.SetPresence(N2, "present", 1, "heard again"), SYSTEM)
     assert roster.present == 1
-    assert Machine.restore(world.machine.snapshot()).roster.present == 1
+    assert ClusterStateMachine.restore(world.machine.snapshot()).roster.present == 1

@@ -43,7 +43,7 @@ def cluster(ca_key: bytes | None = CA_KEY_PEM) -> FakeCluster:
     return made
 
 
-async def new_token(world: FakeCluster, role: str, ttl_s: int = 60, at: NodeId = N2) -> api.NewTokenAnswer:
+async def new_token(world: FakeCluster, role: str, ttl_s: int = 60, at: NodeId = N2) -> api.NewTokenResponse:
     return await world.nodes[at].ask(api.TOKEN_NEW, api.NewToken(role, ttl_s, "r1"), ADMIN)
 
 
@@ -53,7 +53,7 @@ def joining(token: str, i: int = 4, name: str = "n4") -> api.Enroll:
 
 async def test_hello_shows_the_ca() -> None:
     answer = await cluster().nodes[N3].ask(api.HELLO, api.Hello(), NOBODY)
-    assert answer == api.HelloAnswer("c" * 32, CA_PEM, "0.1.0")
+    assert answer == api.HelloResponse("c" * 32, CA_PEM, "0.1.0")
 
 
 async def test_a_majority_says_who_is_a_member_and_without_one_nobody_does() -> None:

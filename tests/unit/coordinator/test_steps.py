@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.tables import in_slices
 from idunno.coordinator.tables.in_slices import free, in_order
 from tests.unit.coordinator.replay import history
@@ -56,9 +56,9 @@ def test_what_is_freed_is_empty() -> None:
 
 def test_a_machine_whose_place_was_taken_is_not_the_one_that_is_freed() -> None:
     wanted = history(1, 300).machine.snapshot()
-    machine = Machine()
-    assert machine.become(Machine.restore(wanted)).namespace.files == 0
-    was = machine.become(Machine.restore(wanted))
+    machine = ClusterStateMachine()
+    assert machine.become(ClusterStateMachine.restore(wanted)).namespace.files == 0
+    was = machine.become(ClusterStateMachine.restore(wanted))
     was.free()
     assert machine.snapshot() == wanted
     assert (len(was.references), list(was.namespace.each())) == (0, [])

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from idunno.base.errors import NotFound, PermissionDenied
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import BlocksFreed, RetentionChanged
 from idunno.coordinator.state_machine.state import namespace as ns
@@ -50,7 +50,7 @@ def test_one_gets_back_what_is_ones_own_whoever_used_the_name_since() -> None:
     assert world.do(c.RestoreTrash("notes"), BOB, "r3").versions == 1
     world.do(c.DeleteFile("notes"), BOB, "d4")
     assert world.do(c.RestoreTrash("notes"), ADMIN, "r4").versions == 2  # everybody's
-    assert Machine.restore(world.machine.snapshot()).digest() == world.machine.digest()
+    assert ClusterStateMachine.restore(world.machine.snapshot()).digest() == world.machine.digest()
 
 
 def test_the_puts_that_deletions_know_are_bounded_and_one_that_was_forgotten_counts_once() -> None:
@@ -79,7 +79,7 @@ def test_a_put_that_is_retried_when_its_version_has_expired_and_was_purged_overw
         assert world.do(small("p1", "a")) == old
         assert world.do(c.BeginPut("p1", "a")).committed.version == 1
         assert world.machine.namespace.latest("a").version == new.version
-        world.machine = Machine.restore(world.machine.snapshot())
+        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
     world.do(c.DeleteFile("a"), request="r1")
     assert world.do(small("p1", "a")) == old
     world.do(c.RestoreTrash("a"), request="r2")
@@ -106,7 +106,7 @@ def test_the_puts_of_purged_versions_are_bounded_the_oldest_versions_are_forgott
     world.do(c.Expire("a", tuple(range(2, ns.PUTS_BURIED + 3))), SYSTEM)
     world.do(c.Purge((2,)))
     world.do(c.Purge((1,)))  # younger ones went before
-    made = Machine.restore(world.machine.snapshot()).namespace.made
+    made = ClusterStateMachine.restore(world.machine.snapshot()).namespace.made
     assert [made(f"p{number}") for number in range(4)] == [None, None, ("a", 3), ("a", 4)]
     assert [world.machine.namespace.made(f"p{number}") for number in range(3)] == [None, None, ("a", 3)]
 

@@ -8,10 +8,10 @@ import pytest
 from idunno.base.errors import Conflict, Incompatible
 from idunno.base.ids import Index
 from idunno.coordinator.state_machine import snapshot as snapshots
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION_LEAST
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION_MIN
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.coordinator.state_machine.state.roster import RosterState
 from tests.unit.coordinator.replay import history
@@ -34,7 +34,7 @@ def test_what_came_later_is_refused_until_the_version_is_raised() -> None:
 @pytest.mark.parametrize("command", [c.RaiseVersion(5), c.SetTimeBack(1), c.RaiseVersion(9)])
 def test_a_release_that_does_not_know_a_command_applies_nothing_of_it(command: c.Command) -> None:
     world = World()
-    old = Machine(supports=4)
+    old = ClusterStateMachine(supports=4)
     for index, payload in enumerate(world.log, 1):
         old.apply(Index(index), payload)
     before = old.digest()
@@ -47,11 +47,11 @@ def test_a_release_that_does_not_know_a_command_applies_nothing_of_it(command: c
 def test_a_newer_cluster_is_refused_from_its_first_entry_and_from_its_snapshot() -> None:
     world = World.newest()
     with pytest.raises(Incompatible, match="machine version 5"):
-        Machine.restored(_read(world.machine.snapshot()), supports=4)
-    assert Machine.restored(_read(world.machine.snapshot()), supports=5).roster.machine_version == 5
+        ClusterStateMachine.restored(_read(world.machine.snapshot()), supports=4)
+    assert ClusterStateMachine.restored(_read(world.machine.snapshot()), supports=5).roster.machine_version == 5
     first = c.Entry(c.FORMAT, 0, "init", "node", "", msgspec.structs.replace(genesis(), machine_version=5))
     with pytest.raises(Incompatible):
-        Machine(supports=4).apply(Index(1), c.encode_entry(first))
+        ClusterStateMachine(supports=4).apply(Index(1), c.encode_entry(first))
 
 
 def _read(snapshot: bytes) -> snapshots.Reader:
@@ -60,10 +60,10 @@ def _read(snapshot: bytes) -> snapshots.Reader:
     return reader
 
 
-@pytest.mark.parametrize("version", range(MACHINE_VERSION_LEAST))
+@pytest.mark.parametrize("version", range(STATE_MACHINE_VERSION_MIN))
 def test_what_is_older_than_the_least_version_is_refused_with_what_to_do(version: int) -> None:
     first = c.Entry(c.FORMAT, 0, "init", "node", "", msgspec.structs.replace(genesis(), machine_version=version))
-    machine = Machine()
+    machine = ClusterStateMachine()
     with pytest.raises(Incompatible) as log:
         machine.apply(Index(1), c.encode_entry(first))
     assert machine.index == 0
@@ -78,7 +78,7 @@ def test_what_is_older_than_the_least_version_is_refused_with_what_to_do(version
 def test_what_a_snapshot_leaves_out_means_the_same_for_every_release() -> None:
     """A default that followed the release would raise the version of a machine by restarting it."""
     assert RosterState().machine_version == 0
-    assert b"machine_version" in msgspec.msgpack.encode(RosterState(machine_version=MACHINE_VERSION_LEAST))
+    assert b"machine_version" in msgspec.msgpack.encode(RosterState(machine_version=STATE_MACHINE_VERSION_MIN))
 
 
 def test_every_command_that_came_later_is_known_as_such() -> None:
@@ -86,7 +86,7 @@ def test_every_command_that_came_later_is_known_as_such() -> None:
     it."""
     first = {kind.__name__ for kind in c.Command.__args__} - {kind.__name__ for kind in c.SINCE}
     assert len(first) == 35, sorted(first)
-    assert min(c.SINCE.values()) > MACHINE_VERSION_LEAST
+    assert min(c.SINCE.values()) > STATE_MACHINE_VERSION_MIN
 
 
 def test_keys_of_repeated_requests_never_change_whatever_commands_are_called() -> None:
@@ -122,7 +122,7 @@ def test_a_put_that_is_retried_behind_two_deletes_makes_no_second_version() -> N
             world.do(c.DeleteFile("f"), BOB)
         world.do(put("last"), BOB)
         versions.append(world.do(put("lost"), BOB).version)
-        world.machine = Machine.restore(world.machine.snapshot())
+        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
         versions.append(world.do(put("lost"), BOB).version)
         world.do(c.RestoreTrash("f"), BOB)
         versions.append(world.do(put("lost"), BOB).version)
@@ -134,12 +134,12 @@ def test_a_put_that_is_retried_behind_two_deletes_makes_no_second_version() -> N
 @pytest.mark.slow
 def test_who_replayed_the_raise_and_who_has_a_snapshot_from_behind_it_agree() -> None:
     log = history(7, 3_000).log
-    whole, restored = Machine(), Machine()
+    whole, restored = ClusterStateMachine(), ClusterStateMachine()
     for index, payload in enumerate(log, 1):
         version = whole.roster.machine_version
         whole.apply(Index(index), payload)
         restored.apply(Index(index), payload)
         if whole.roster.machine_version != version:
-            restored = Machine.restore(whole.snapshot())
-    assert whole.roster.machine_version > MACHINE_VERSION_LEAST
+            restored = ClusterStateMachine.restore(whole.snapshot())
+    assert whole.roster.machine_version > STATE_MACHINE_VERSION_MIN
     assert restored.digest() == whole.digest()

@@ -9,12 +9,12 @@ from blake3 import blake3
 
 from idunno.base.ids import BlockId, Index, NodeId
 from idunno.base.latency import Timing, timing_of
-from idunno.coordinator.state_machine.machine import Applied, Machine
+from idunno.coordinator.state_machine.machine import Applied, ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import (
     KEY_ROLE,
-    MACHINE_VERSION,
-    MACHINE_VERSION_LEAST,
+    STATE_MACHINE_VERSION,
+    STATE_MACHINE_VERSION_MIN,
     Block,
     ModelFile,
     NodeRecord,
@@ -59,7 +59,7 @@ def genesis(nodes: int = 3) -> c.Genesis:
         nodes=tuple(node(i, voter=True) for i in range(1, nodes + 1)),
         cluster_key=b"k" * 32,
         tokens=(token("t-node", "node"), token("t-user", "user")),
-        machine_version=MACHINE_VERSION_LEAST,
+        machine_version=STATE_MACHINE_VERSION_MIN,
     )
 
 
@@ -67,7 +67,7 @@ class World:
     """Gives commands to a machine and keeps its log. It begins with the least machine version."""
 
     def __init__(self, *, begun: bool = True) -> None:
-        self.machine = Machine()
+        self.machine = ClusterStateMachine()
         self.log: list[bytes] = []
         self.now_ms = 1_000
         if begun:
@@ -77,7 +77,7 @@ class World:
     def newest(cls) -> World:
         """Of the newest machine version, as every cluster is in the end."""
         world = cls()
-        world.do(c.RaiseVersion(MACHINE_VERSION), ADMIN)
+        world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
         return world
 
     def apply(self, command: c.Command, actor: Actor = ALICE, request: str = "") -> Applied:

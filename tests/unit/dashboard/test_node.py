@@ -13,7 +13,7 @@ from idunno.features.dashboard.service.history import LOOK_S, History
 from idunno.features.dashboard.service.metrics import of_cluster, of_models
 from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.gateway.inference.core.request import Load
-from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, Figures
+from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, RequestStats
 from idunno.gateway.protocols.common import metrics
 from idunno.node.services.status_report import members, status
 from tests.unit.coordinator.world import World
@@ -26,7 +26,7 @@ class Others:
     def __init__(self):
         self.facts = seen(*(record(at) for at in range(1, 101)))
         self.members = members(self.facts.roster, self.facts.view, self.facts.me, self.facts.leader, 0)
-        self.calls, self.files, self.figures = [], {}, Figures()
+        self.calls, self.files, self.figures = [], {}, RequestStats()
 
     def to(self, node):
         async def call(method, request, **_):
@@ -89,7 +89,7 @@ async def test_a_killed_node_loses_a_minute_at_most_and_one_that_was_away_tells_
     others.figures.add(1, 0.0005, 0.0)
     await asyncio.sleep(LOOK_S + 1)
     running.cancel()  # without `save`
-    now_s, others.figures = others.now_s(), Figures()
+    now_s, others.figures = others.now_s(), RequestStats()
     history = others.history()
     running = asyncio.create_task(history.run())
     await asyncio.sleep(STEP_S + 1)
@@ -129,7 +129,7 @@ def test_the_series_of_a_node_are_bounded(models, most):
     world = World.newest()
     world.planned(8, 4)
     per_model = len([sample for metric in of_models(world.machine, {}) for sample in metric.samples])
-    figures = Figures(failures=dict.fromkeys("abcdefgh", 1))  # eight kinds of error, of each model
+    figures = RequestStats(failures=dict.fromkeys("abcdefgh", 1))  # eight kinds of error, of each model
     served = [metrics.Served(f"m{at}", 1, figures, Load(0, 0)) for at in range(models)]
     text = metrics.written(served, of_cluster(status(seen(record(1), record(2))))).decode()
     series = [line.rpartition(" ")[0] for line in text.splitlines() if not line.startswith("#")]

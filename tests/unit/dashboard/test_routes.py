@@ -13,7 +13,7 @@ from idunno.features.dashboard.api import LINK, WATCH
 from idunno.features.dashboard.service.sign_in import SignIns
 from idunno.gateway.control.messages import Address
 from idunno.gateway.server import HttpServer
-from idunno.node.gateway.user_calls import PeopleCalls
+from idunno.node.gateway.user_calls import UserCalls
 from idunno.wire.calls import Actor, Empty, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.rpc import Server, connect_socket
@@ -25,7 +25,7 @@ class Site:
     def __init__(self):
         self.world, self.node = World.newest(), Server(lambda fingerprint: None, name="n1")
         self.world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
-        self.calls = PeopleCalls(None, lambda: self.world.machine.roster, self.node.serve_socket)
+        self.calls = UserCalls(None, lambda: self.world.machine.roster, self.node.serve_socket)
         origins = ["http://127.0.0.1:8000", "https://gpu-box:8443"]
         SignIns(
             self.world.machine,

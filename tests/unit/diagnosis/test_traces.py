@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from idunno.base.errors import NotFound
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.tracing.api import TRACE, GetTrace
 from idunno.features.tracing.cli import drawn
 from idunno.features.tracing.core.spans import parse_traceparent
@@ -53,7 +53,7 @@ class Node:
             SimpleNamespace(register=lambda method, it: self.handlers.update({method.name: it})),
             SimpleNamespace(to=lambda node: SimpleNamespace(call=call)),
             lambda: members,
-            Machine(),
+            ClusterStateMachine(),
             read=lambda timeout_s: asyncio.sleep(0),
             tasks=list,
             requests=requests,

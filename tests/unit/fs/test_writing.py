@@ -21,7 +21,7 @@ from idunno.fs import ConflictError, IdunnoFileSystem, connection
 from idunno.fs.connection import Connection
 from idunno.fs.streams import Writer
 from idunno.sdfs.client.upload import Source
-from idunno.sdfs.core.api import PutAnswer
+from idunno.sdfs.core.api import PutResponse
 from tests.unit.client.fake import FakeCluster
 
 pytestmark = pytest.mark.filterwarnings(
@@ -84,10 +84,10 @@ def test_an_exception_inside_with_leaves_nothing(
     "door", [lambda fs: fs.open("a", "w"), lambda fs: fsspec.open("idunno://a", "w", where="/fake")]
 )
 def test_an_exception_inside_with_leaves_no_text_either(
-    fake: FakeCluster, fs: IdunnoFileSystem, door: Callable[[IdunnoFileSystem], Any]
+    fake: FakeCluster, fs: IdunnoFileSystem, endpoint: Callable[[IdunnoFileSystem], Any]
 ) -> None:
     with pytest.raises(KeyError):
-        write_and_fail(door(fs), "half a li")
+        write_and_fail(endpoint(fs), "half a li")
     assert fake.world.files == {}
 
 
@@ -319,11 +319,11 @@ async def test_a_writer_waits_while_its_piece_before_is_not_taken() -> None:
     gate = asyncio.Event()
     taken: list[bytes] = []
 
-    async def put(source: Source) -> PutAnswer:
+    async def put(source: Source) -> PutResponse:
         await gate.wait()
         while len(piece := await source(4)):
             taken.append(bytes(piece))
-        return PutAnswer("a", 7, 0, 1, [], False, 1)
+        return PutResponse("a", 7, 0, 1, [], False, 1)
 
     writer = Writer(put)
     await writer.write(b"123456")

@@ -16,33 +16,33 @@ import numpy as np
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.http.tls import http_context
-from idunno.gateway.inference.core.request import Body, Load, Outputs, Packed, Prediction, Route, Tensor
+from idunno.gateway.inference.core.request import Body, InferenceRequest, Load, ModelRoute, Outputs, PackedRows, Tensor
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 from idunno.scheduler.api.applications import SPREAD_NEWS
 from idunno.scheduler.api.calls import LOAD, ModelInfo
 from idunno.wire import certificates
 from idunno.wire.calls import Actor, Empty, Method, Role
 from idunno.wire.http_keys import hash_key, make_key
 
-DIGITS = Contract(
+DIGITS = Signature(
     "onnx",
-    (Port("image", "float32", (None, 1, 2, 2), 0),),
-    (Port("label", "int64", (None,), 0), Port("scores", "float32", (None, 3), 0)),
+    (TensorSpec("image", "float32", (None, 1, 2, 2), 0),),
+    (TensorSpec("label", "int64", (None,), 0), TensorSpec("scores", "float32", (None, 3), 0)),
 )
-WORDS = Contract("onnx", (Port("text", "text", (None, 1), 0),), (Port("upper", "text", (None, 1), 0),))
-TOKENS = Contract(
+WORDS = Signature("onnx", (TensorSpec("text", "text", (None, 1), 0),), (TensorSpec("upper", "text", (None, 1), 0),))
+TOKENS = Signature(
     "onnx",
-    (Port("ids", "int64", (None, None), 0), Port("mask", "int64", (None, None), 0)),
-    (Port("sum", "int64", (None,), 0),),
+    (TensorSpec("ids", "int64", (None, None), 0), TensorSpec("mask", "int64", (None, None), 0)),
+    (TensorSpec("sum", "int64", (None,), 0),),
 )
-STEPS = Contract(  # time first, as recurrent nets have it
-    "onnx", (Port("x", "float32", (3, None, 2), 1),), (Port("y", "float32", (3, None, 2), 1),)
+STEPS = Signature(  # time first, as recurrent nets have it
+    "onnx", (TensorSpec("x", "float32", (3, None, 2), 1),), (TensorSpec("y", "float32", (3, None, 2), 1),)
 )
 
-SUM = Contract("onnx", (Port("x", "float32", (3,)),), (Port("y", "float32"),))
+SUM = Signature("onnx", (TensorSpec("x", "float32", (3,)),), (TensorSpec("y", "float32"),))
 
 Arrays = dict[str, Any]
 
@@ -53,7 +53,7 @@ def digits(rows: Arrays) -> Arrays:
     return {"label": flat[:, 0].astype("int64"), "scores": flat[:, 1:].astype("float32")}
 
 
-MODELS: dict[str, tuple[Contract, Callable[[Arrays], Arrays]]] = {
+MODELS: dict[str, tuple[Signature, Callable[[Arrays], Arrays]]] = {
     "digits": (DIGITS, digits),
     "words": (WORDS, lambda rows: {"upper": np.array([[t.upper() for t in row] for row in rows["text"]], object)}),
     "tokens": (TOKENS, lambda rows: {"sum": (rows["ids"] * rows["mask"]).sum(axis=1)}),
@@ -70,42 +70,42 @@ class FakePredictions:
 
     def __init__(self, *, holds: bool = False) -> None:
         self.routes = {
-            name: Route(model=name, version=3, state="deployed", contract=contract, digest=f"{name}-3")
-            for name, (contract, _) in MODELS.items()
+            name: ModelRoute(model=name, version=3, state="deployed", signature=signature, digest=f"{name}-3")
+            for name, (signature, _) in MODELS.items()
         }
-        self.routes["old"] = Route(model="old", version=1, state="undeployed")
-        self.routes["broken"] = Route(model="broken", version=1, state="failed", reason="it has no .onnx file")
-        self.asked: list[Prediction] = []
-        self.cancelled: list[Prediction] = []
+        self.routes["old"] = ModelRoute(model="old", version=1, state="undeployed")
+        self.routes["broken"] = ModelRoute(model="broken", version=1, state="failed", reason="it has no .onnx file")
+        self.asked: list[InferenceRequest] = []
+        self.cancelled: list[InferenceRequest] = []
         self.error: IdunnoError | None = None
         self._holds = holds
 
     def load(self, model: str) -> Load:
         return Load(len(self.asked), 0)
 
-    def submit(self, prediction: Prediction) -> None:
+    def submit(self, prediction: InferenceRequest) -> None:
         self.asked.append(prediction)
         if not self._holds:
             self.go(prediction)
 
-    def cancel(self, prediction: Prediction) -> None:
+    def cancel(self, prediction: InferenceRequest) -> None:
         self.cancelled.append(prediction)
 
-    def go(self, prediction: Prediction) -> None:
+    def go(self, prediction: InferenceRequest) -> None:
         try:
             answer = self._answer(prediction)
         except IdunnoError as error:
             return prediction.failed(error)
         return prediction.done(answer)
 
-    def _answer(self, prediction: Prediction) -> Outputs:
+    def _answer(self, prediction: InferenceRequest) -> Outputs:
         if self.error is not None:
             raise self.error
         if prediction.model not in MODELS:
             raise NotFound(f"there is no model {prediction.model!r}")
-        contract, run = MODELS[prediction.model]
+        signature, run = MODELS[prediction.model]
         content = prediction.content
-        rows = _unpacked(content, contract) if isinstance(content, Packed) else _read(content, contract)
+        rows = _unpacked(content, signature) if isinstance(content, PackedRows) else _read(content, signature)
         found = run(rows)
         if not prediction.values:
             return Outputs(3, tensors=tuple(_tensor(name, array) for name, array in found.items()))
@@ -116,20 +116,20 @@ class FakePredictions:
         return Outputs(3, values=tuple(json.dumps(answer).encode() for answer in answers))
 
 
-def _unpacked(content: Packed, contract: Contract) -> Arrays:
+def _unpacked(content: PackedRows, signature: Signature) -> Arrays:
     found = {}
-    for port, data in zip(contract.inputs, content.inputs, strict=True):
+    for port, data in zip(signature.inputs, content.inputs, strict=True):
         array = np.frombuffer(data, port.type).reshape(content.rows, *port.row_shape)
         found[port.name] = array
     return found
 
 
-def _read(body: Body, contract: Contract) -> Arrays:
+def _read(body: Body, signature: Signature) -> Arrays:
     with tempfile.NamedTemporaryFile() as file:
         file.write(body.content)
         file.flush()
-        source = open_source(file.name, body.kind, rules="2", contract=contract)
-        groups, bad = feeds(source.read(0, source.count(), Budget()), contract)
+        source = open_source(file.name, body.kind, rules="2", signature=signature)
+        groups, bad = feeds(source.read(0, source.count(), Budget()), signature)
         source.close()
     if bad:
         from idunno.base.errors import InvalidArgument

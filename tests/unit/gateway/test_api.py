@@ -12,13 +12,13 @@ import pytest
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotReady
 from idunno.features.durable.routes import Durable
 from idunno.gateway.access.access import Access
-from idunno.gateway.access.clients import People, no_node
+from idunno.gateway.access.clients import UserClients, no_node
 from idunno.gateway.access.core.keys import Keys
 from idunno.gateway.http.connection import Site
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.router import Router
-from idunno.gateway.inference.core.request import Body, Packed, Trip
+from idunno.gateway.inference.core.request import Body, PackedRows, Trip
 from idunno.gateway.protocols.common.models import Models
 from idunno.gateway.protocols.native.openapi import SUMMARIES
 from idunno.gateway.protocols.native.routes import PACKED_BYTES_MAX
@@ -38,7 +38,7 @@ class World:
         models = self.models = Models(self.predictions, lambda: self.now)
         access = Access(Keys(), lambda: self.now, lambda client, server: None)
         router = Router(
-            own_routes(models, People(access, no_node), FakeNode(self.predictions), Durable(access, no_node)),
+            own_routes(models, UserClients(access, no_node), FakeNode(self.predictions), Durable(access, no_node)),
             Guard(["gpu-box"]),
         )
         self.site = Site(router, Memory(10**9), lambda: self.now)
@@ -106,10 +106,10 @@ def test_only_small_plain_rows_are_packed_here(world: World) -> None:
     world.ask("POST", "/models/digits", b"[1, 2, 3, 4]")
     world.ask("POST", "/models/digits", b"[1, 2, 3, null]")
     world.ask("POST", "/models/digits", b"[1, 2, 3, 4]" + b" " * PACKED_BYTES_MAX)
-    assert [type(asked.content) for asked in world.predictions.asked] == [Packed, Body, Body]
+    assert [type(asked.content) for asked in world.predictions.asked] == [PackedRows, Body, Body]
 
 
-def test_pictures_go_on_as_they_are(world: World) -> None:
+def test_images_go_on_as_they_are(world: World) -> None:
     world = World(holds=True)
     world.send("POST", "/models/digits", PNG, content_type="image/png")
     whole, kind = form(("", b"a field beside it"), ("cat.png", PNG))
@@ -270,7 +270,7 @@ def test_health_has_a_body_for_clients_that_read_one(world: World) -> None:
     assert world.ask("GET", "/v2/")[1]["name"] == "idunno"
 
 
-def test_a_models_metadata_is_its_contract(world: World) -> None:
+def test_a_models_metadata_is_its_signature(world: World) -> None:
     assert world.ask("GET", "/v2/models/steps/versions/3") == (
         200,
         {
@@ -326,7 +326,7 @@ def test_gaps_and_infinities_are_taken_as_python_writes_them(world: World) -> No
         status, answer = world.ask("POST", "/v2/models/steps/infer", data % values)
         assert (status, answer["id"]) == (200, "a NaN")
         (content,) = (one.content for one in world.predictions.asked[-1:])
-        assert isinstance(content, Packed)
+        assert isinstance(content, PackedRows)
         packed = np.frombuffer(content.inputs[0], "float32")
         np.testing.assert_array_equal(packed, [1, np.nan, np.nan, np.inf, -np.inf, 2])
 

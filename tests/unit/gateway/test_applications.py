@@ -15,7 +15,7 @@ from idunno.gateway.applications.core import runs
 from idunno.gateway.applications.core.runs import Applications
 from idunno.gateway.applications.core.stage_rows import difference, differences, likely_rows, typed
 from idunno.gateway.inference.core.cache import Cache
-from idunno.gateway.inference.core.request import Body, Outputs, Prediction, Route, Tensor
+from idunno.gateway.inference.core.request import Body, InferenceRequest, ModelRoute, Outputs, Tensor
 from idunno.scheduler.api.applications import Application, Stage, Variant
 
 MODELS = {
@@ -31,7 +31,7 @@ class Gateway:
     """Implements Predictions. What is submitted waits until `work`."""
 
     def __init__(self, *stages, **more):
-        self.routes = {name: Route(model=name, version=1, state="deployed") for name in MODELS}
+        self.routes = {name: ModelRoute(model=name, version=1, state="deployed") for name in MODELS}
         self.second("deployed")
         self.waiting, self.timers, self.asked = [], [], []
         self.applications = Applications(self, Cache(self, lambda: 0.0), lambda: 0.0, self.later)
@@ -40,7 +40,7 @@ class Gateway:
         self.plan = self.applications.plans["app"]
 
     def second(self, state, trial=None):
-        other = Route(model="total", version=2, state=state)
+        other = ModelRoute(model="total", version=2, state=state)
         self.routes["total"] = msgspec.structs.replace(self.routes["total"], others=(other,), trial=trial)
 
     def later(self, after_s, call):
@@ -87,7 +87,7 @@ class Gateway:
         return client.outputs
 
 
-class Client(Prediction):
+class Client(InferenceRequest):
     outcome = None
 
     def done(self, answer):

@@ -8,7 +8,7 @@ import pytest
 
 from idunno.gateway.inference.core.request import Body
 from idunno.gateway.protocols.common.bodies import FORM, body_of
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 
 
 @pytest.mark.parametrize(
@@ -28,6 +28,8 @@ from idunno.models.signature import Contract, Port
     ],
 )
 def test_a_typed_line_is_one_text(meaning, body, text):
-    contract = Contract("python", (Port("x", "text" if meaning == "text" else "json", (None,), 0, meaning),), ())
-    found = body_of(SimpleNamespace(body=body, headers={b"content-type": FORM}), contract)
+    signature = Signature(
+        "python", (TensorSpec("x", "text" if meaning == "text" else "json", (None,), 0, meaning),), ()
+    )
+    found = body_of(SimpleNamespace(body=body, headers={b"content-type": FORM}), signature)
     assert found == (Body(body) if text is None else Body(json.dumps(text).encode(), "json"))

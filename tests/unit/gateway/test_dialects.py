@@ -9,25 +9,25 @@ import pytest
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.gateway.control.messages import Address
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import Route
+from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.protocols.common.models import Models
-from idunno.gateway.protocols.registry import DIALECTS
+from idunno.gateway.protocols.registry import PROTOCOLS
 from idunno.gateway.server import HttpServer
 from idunno.node.directory.config import http_addresses
 from tests.unit.gateway.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 
 
-def routes(models: Models, people: object) -> Iterator[Route]:
+def routes(models: Models, people: object) -> Iterator[HttpRoute]:
     def answer(text: bytes) -> object:
         return lambda request: request.answer(text, kind=b"text/plain")
 
     def failing(request: Request) -> None:
         raise InvalidArgument("no such moon")
 
-    yield Route("GET", "/", answer(b"lunar"))  # type: ignore[arg-type]
-    yield Route("GET", "/metrics", answer(b"moons %d" % len(models.predictions.routes)))  # type: ignore[arg-type]
-    yield Route("POST", "/land", failing)
+    yield HttpRoute("GET", "/", answer(b"lunar"))  # type: ignore[arg-type]
+    yield HttpRoute("GET", "/metrics", answer(b"moons %d" % len(models.predictions.routes)))  # type: ignore[arg-type]
+    yield HttpRoute("POST", "/land", failing)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -36,7 +36,7 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 
 @pytest.fixture(autouse=True)
 def lunar(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(DIALECTS, "lunar", __name__)
+    monkeypatch.setitem(PROTOCOLS, "lunar", __name__)
 
 
 def ask(server: HttpServer, method: str, path: str) -> tuple[int, str, bytes]:

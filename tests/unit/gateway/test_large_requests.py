@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.gateway.inference.core.request import Route
+from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.reader_process import ReaderProcess
 from tests.unit.gateway.fake_models import DIGITS, WORDS
@@ -54,9 +54,9 @@ async def test_others_are_answered_while_a_large_request_is_read_and_it_gets_the
 
 
 def test_only_tensors_that_go_on_as_they_are_are_quick() -> None:
-    def is_quick(contract: Any, tensor: dict[str, Any]) -> bool:
+    def is_quick(signature: Any, tensor: dict[str, Any]) -> bool:
         head = json.dumps({"inputs": [tensor | {"parameters": {"binary_data_size": 32}}]}).encode()
-        reader = oip.Reader(Route(model="m", version=1, state="deployed", contract=contract))
+        reader = oip.Reader(ModelRoute(model="m", version=1, state="deployed", signature=signature))
         return reader.is_quick(head + struct.pack("<8f", *range(8)), len(head))
 
     assert is_quick(DIGITS, IMAGE)
@@ -68,7 +68,7 @@ def test_only_tensors_that_go_on_as_they_are_are_quick() -> None:
 def test_a_small_request_cannot_make_a_million_empty_lists() -> None:
     body = json.dumps({"inputs": [IMAGE | {"shape": [1, 10**6, 0], "data": []}]}).encode()
     with pytest.raises(InvalidArgument, match="has no values"):
-        oip.Reader(Route(model="m", version=1, state="deployed")).read(body, None)
+        oip.Reader(ModelRoute(model="m", version=1, state="deployed")).read(body, None)
 
 
 def test_a_connection_that_stays_open_does_not_keep_its_last_body() -> None:

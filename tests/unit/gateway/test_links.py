@@ -12,8 +12,8 @@ import pytest
 from idunno.gateway.channels import outbound
 from idunno.gateway.channels.links import End
 from idunno.gateway.control.messages import Meet, Predict, encode, from_gateway
-from idunno.gateway.inference.core.request import Body, Outputs, Route
-from idunno.ipc.inference import Answered, Ask
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
+from idunno.ipc.inference import BatchResponse, RowsRequest
 from tests.unit.gateway.test_predictions import Process, Request, World, hang, next_of, world
 from tests.unit.worker.helpers import until
 
@@ -29,7 +29,7 @@ async def linked() -> AsyncIterator[tuple[World, World, Process]]:
     """n1, n2, and the process of n2."""
     async with world() as here, world() as there:
         process = Process(there)
-        here.dispatcher.change_routes([Route(model="m", version=1, state="deployed", holders=("n2",))], [])
+        here.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", holders=("n2",))], [])
         await invite(here, there)
         await until(lambda: has_replica(here))
         yield here, there, process
@@ -48,7 +48,7 @@ async def passed_to_node(w: World) -> bytes:
 
 async def test_a_gateway_without_the_model_asks_for_a_link_and_does_not_wait_for_it() -> None:
     async with world() as w:
-        w.dispatcher.change_routes([Route(model="m", version=1, state="deployed", holders=("n2",))], [])
+        w.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", holders=("n2",))], [])
         w.submit(content=b"aaaa")
         assert from_gateway((await next_of(w.node)).head) == Meet("n2")
         assert await passed_to_node(w) == b"aaaa"
@@ -66,7 +66,7 @@ async def test_small_and_large_requests_go_straight_to_the_other_gateway() -> No
         here.dispatcher.submit(large)
         question, data = await process.question()
         assert data == content
-        process.packets.send(encode(Answered(question.id, [1], 0.001)), [content + b"\n"])
+        process.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [content + b"\n"])
         await large.ended()
         assert large.answer == Outputs(1, (content,))
 
@@ -87,11 +87,11 @@ async def test_what_another_node_asks_waits_for_the_busy_process_here() -> None:
         near = Process(here)
         here.submit(content=b"slow")
         question, _ = await near.question()
-        here.tell(Predict(3, "m", 1, encode(Ask(5, "rules", [1], [4], False, 9.0))), b"from")
+        here.tell(Predict(3, "m", 1, encode(RowsRequest(5, "rules", [1], [4], False, 9.0))), b"from")
         await until(lambda: here.dispatcher.load("m").waiting == 1)
         here.submit(content=b"mine")
         assert (await far.question())[1] == b"mine"
-        near.packets.send(encode(Answered(question.id, [1], 0.001)), [b"1\n"])
+        near.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b"1\n"])
         assert (await near.question())[1] == b"from"
 
 

@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import DecodeError, InvalidArgument
-from idunno.gateway.inference.core.request import Body, Outputs, Packed, Route, Tensor
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows, Tensor
 from idunno.gateway.protocols.oip.core.requests import AXES_MAX, DATATYPES, Reader, read
 from idunno.gateway.protocols.oip.core.responses import Writer
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 
 TYPES = sorted(set(DATATYPES) - {"float16"})  # in JSON it is refused by clients
 
@@ -36,8 +36,10 @@ def test_tensors_go_to_a_model_and_back(
 ) -> None:
     array, axis = tensor
     shape = tuple(None if at == axis or is_open else n for at, n in enumerate(array.shape))
-    port = Port("x", array.dtype.name, shape, axis)
-    route = Route(model="m", version=1, state="deployed", contract=Contract("onnx", (port,), (port,)), digest="d")
+    port = TensorSpec("x", array.dtype.name, shape, axis)
+    route = ModelRoute(
+        model="m", version=1, state="deployed", signature=Signature("onnx", (port,), (port,)), digest="d"
+    )
     said = {"name": "x", "shape": array.shape, "datatype": DATATYPES[array.dtype.name]}
     if binary:
         said["parameters"] = {"binary_data_size": array.nbytes}
@@ -48,8 +50,8 @@ def test_tensors_go_to_a_model_and_back(
     request, content = Reader(route).read(body, json_size)
 
     rows = np.moveaxis(array, axis, 0)
-    if isinstance(content, Packed):
-        assert content == Packed((rows.tobytes(),), len(rows), "d")
+    if isinstance(content, PackedRows):
+        assert content == PackedRows((rows.tobytes(),), len(rows), "d")
     else:
         assert is_open
         assert array.ndim > 1
@@ -70,7 +72,7 @@ def test_a_text_without_an_end_is_read_once() -> None:
 
 
 def test_a_shape_has_a_bounded_number_of_axes() -> None:
-    route = Route(model="m", version=1, state="deployed")
+    route = ModelRoute(model="m", version=1, state="deployed")
     for axes in (AXES_MAX, AXES_MAX + 1):
         said = {"name": "x", "shape": [1] * axes, "datatype": "FP32", "data": [1.0]}
         body = json.dumps({"inputs": [said]}).encode()

@@ -12,29 +12,29 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
 from idunno.gateway.inference.core.packing import CODES, packer
-from idunno.gateway.inference.core.request import ROWS_MAX, Packed, Route
+from idunno.gateway.inference.core.request import ROWS_MAX, ModelRoute, PackedRows
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 
 
-def route(*ports: Port) -> Route:
-    return Route(model="m", version=1, state="deployed", contract=Contract("onnx", ports, ()), digest="d")
+def route(*ports: TensorSpec) -> ModelRoute:
+    return ModelRoute(model="m", version=1, state="deployed", signature=Signature("onnx", ports, ()), digest="d")
 
 
-def port(type_: str, *row_shape: int | None, batch_axis: int | None = 0) -> Port:
+def port(type_: str, *row_shape: int | None, batch_axis: int | None = 0) -> TensorSpec:
     shape = (*row_shape[: batch_axis or 0], None, *row_shape[batch_axis or 0 :])
-    return Port("x", type_, shape, batch_axis)
+    return TensorSpec("x", type_, shape, batch_axis)
 
 
-def read(body: bytes, contract: Contract, path: Path) -> bytes | None:
+def read(body: bytes, signature: Signature, path: Path) -> bytes | None:
     """The rows as a job reads them; None if that refuses one."""
     path.write_bytes(body)
     try:
-        source = open_source(str(path), "", rules="2", contract=contract)
+        source = open_source(str(path), "", rules="2", signature=signature)
         count = source.count()
-        groups, bad = feeds(source.read(0, count, Budget()), contract)
+        groups, bad = feeds(source.read(0, count, Budget()), signature)
         source.close()
     except InvalidArgument:
         return None
@@ -81,13 +81,13 @@ def test_packed_rows_are_those_of_jobs(
 ) -> None:
     shape, value = request_
     here = route(port(type_, *shape))
-    assert here.contract is not None
+    assert here.signature is not None
     pack = packer(here)
     assert pack is not None
     body = json.dumps(value, indent=indent).encode()
     packed = pack.pack(body)
     if packed is not None:
-        assert read(body, here.contract, tmp_path_factory.getbasetemp() / "body") == b"".join(packed.inputs)
+        assert read(body, here.signature, tmp_path_factory.getbasetemp() / "body") == b"".join(packed.inputs)
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_rows_may_be_flat_or_nested(body: bytes, rows: int) -> None:
     assert packed is not None
     assert (packed.rows, packed.digest) == (rows, "d")
     flat = np.asarray(json.loads(body), "<f4").tobytes()
-    assert packed == Packed((flat,), rows, "d")
+    assert packed == PackedRows((flat,), rows, "d")
 
 
 @pytest.mark.parametrize(
@@ -132,8 +132,8 @@ def test_everything_else_is_read_by_the_model(body: bytes) -> None:
         (port("bool", 2),),
         (port("float32", 2, None),),
         (port("float32", 2), port("float32", 2)),
-        (Port("x", "float32", (2,), None),),
+        (TensorSpec("x", "float32", (2,), None),),
     ],
 )
-def test_some_models_read_everything(ports: tuple[Port, ...]) -> None:
+def test_some_models_read_everything(ports: tuple[TensorSpec, ...]) -> None:
     assert packer(route(*ports)) is None

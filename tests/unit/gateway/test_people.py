@@ -6,8 +6,8 @@ import socket
 import pytest
 
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unauthenticated
-from idunno.gateway.access.clients import People, folder_of
-from idunno.node.gateway.user_calls import PeopleCalls
+from idunno.gateway.access.clients import UserClients, folder_of
+from idunno.node.gateway.user_calls import UserCalls
 from idunno.scheduler.api.calls import UNDEPLOY
 from idunno.wire.calls import Empty
 from idunno.wire.rpc import Server, connect_socket
@@ -17,7 +17,7 @@ from tests.unit.coordinator.world import SYSTEM, World, c, user
 async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_the_person() -> None:
     world, server, heard = World.newest(), Server(lambda fingerprint: None, name="n1"), []
     world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
-    calls = PeopleCalls(None, lambda: world.machine.roster, server.serve_socket)
+    calls = UserCalls(None, lambda: world.machine.roster, server.serve_socket)
 
     async def undeploy(call):
         heard.append((call.actor.name, call.actor.role.value, call.peer.local))
@@ -29,7 +29,7 @@ async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_
         return await connect_socket(here, "this node", timeout_s)
 
     server.register(UNDEPLOY, undeploy)
-    people = People(None, connect)
+    people = UserClients(None, connect)
     async with people.cluster_of("ada") as cluster:
         await cluster.undeploy("digits")
     with pytest.raises(PermissionDenied):

@@ -11,25 +11,27 @@ import pytest
 
 from idunno.base.errors import IdunnoError
 from idunno.gateway.channels.node_link import NodeLink
-from idunno.gateway.control.messages import DoorFree, Predict, Predicted, encode, from_gateway
+from idunno.gateway.control.messages import ChannelFree, Predict, Predicted, encode, from_gateway
 from idunno.gateway.inference import dispatcher as predictions
-from idunno.gateway.inference.core.request import Body, Outputs, Packed, Prediction, Route
+from idunno.gateway.inference.core.request import Body, InferenceRequest, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.core.routing import Pace
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.pool import LONE
 from idunno.ipc.chunk_size import FIRST
-from idunno.ipc.inference import Answered, Ask, AskBody, Output, Refusal, decode_question
+from idunno.ipc.inference import BatchResponse, BodyRequest, Output, Refusal, RowsRequest, decode_request
 from idunno.ipc.packets import Ended, Packet, Packets, pair
 from idunno.models.timeouts import TIMED_OUT
 from tests.unit.worker.helpers import until
 
 
-class Request(Prediction):
+class Request(InferenceRequest):
     __slots__ = ("answer", "error")
 
     def __init__(self, content: bytes = b"row1", *, in_s: float = 20.0, **more: Any) -> None:
         deadline = asyncio.get_running_loop().time() + in_s
-        super().__init__("m", Packed((content,), len(content) // 4, "rules"), client=self, deadline=deadline, **more)
+        super().__init__(
+            "m", PackedRows((content,), len(content) // 4, "rules"), client=self, deadline=deadline, **more
+        )
         self.answer: Outputs | None = None
         self.error: IdunnoError | None = None
 
@@ -49,19 +51,19 @@ class Process:
     """The process's end of a door. It answers each row of 4 bytes with itself."""
 
     def __init__(self, world: World) -> None:
-        world.doors += 1
-        self.number, (gateway, mine) = world.doors, pair()
+        world.channels += 1
+        self.number, (gateway, mine) = world.channels, pair()
         self.packets = Packets(mine)
         world.dispatcher.open(self.number, ("m", 1), Packets(gateway))
 
-    async def question(self) -> tuple[Ask | AskBody, bytes]:
+    async def question(self) -> tuple[RowsRequest | BodyRequest, bytes]:
         packet = await next_of(self.packets)
-        return decode_question(packet.head), bytes(packet.data)
+        return decode_request(packet.head), bytes(packet.data)
 
     async def answer(self, refused: list[Refusal] | None = None, **more: Any) -> int:
         """Answer the next question. Returns how many requests it had."""
         question, data = await self.question()
-        assert isinstance(question, Ask)
+        assert isinstance(question, RowsRequest)
         bad = {refusal.request for refusal in refused or ()}
         rows = [0 if at in bad else count for at, count in enumerate(question.rows)]
         lines, at = b"", 0
@@ -69,7 +71,7 @@ class Process:
             for _ in range(count):
                 lines += msgspec.json.encode(data[at : at + 4].decode()) + b"\n" if left else b""
                 at += 4
-        head = Answered(**{"id": question.id, "rows": rows, "took_s": 0.001, "refused": refused or [], **more})
+        head = BatchResponse(**{"id": question.id, "rows": rows, "took_s": 0.001, "refused": refused or [], **more})
         assert self.packets.send(encode(head), [lines])
         return len(rows)
 
@@ -93,11 +95,11 @@ class World:
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
         here, there = pair()
-        self.link, self.node, self.doors = NodeLink(Packets(here), loop.time), Packets(there), 0
+        self.link, self.node, self.channels = NodeLink(Packets(here), loop.time), Packets(there), 0
         self.dispatcher = Dispatcher(loop, self.link)
         self.link.gateway = self.dispatcher  # type: ignore[assignment]
         loop.add_reader(self.link.fileno(), self.link.readable)
-        self.dispatcher.change_routes([Route(model="m", version=1, state="deployed")], [])
+        self.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed")], [])
 
     def submit(self, **more: Any) -> Request:
         request = Request(**more)
@@ -157,7 +159,7 @@ async def test_who_is_late_does_not_wait_for_another_node(monkeypatch: pytest.Mo
         asked, _ = await w.asked()
         await late.ended()
         assert "had not answered when the time was over; it may still be loading" in str(late.error)
-        w.tell(Predicted(asked.id, encode(Answered(1, [1, 1], 0.001))), b"1\n2\n")
+        w.tell(Predicted(asked.id, encode(BatchResponse(1, [1, 1], 0.001))), b"1\n2\n")
         await patient.ended()
         assert patient.answer == Outputs(1, (b"2",))
 
@@ -165,28 +167,28 @@ async def test_who_is_late_does_not_wait_for_another_node(monkeypatch: pytest.Mo
 async def test_what_was_in_a_process_that_died_is_asked_again_alone_and_what_kills_twice_is_refused() -> None:
     async with world() as w:
         first, second = Process(w), Process(w)
-        good, deadly = w.submit(content=b"good"), w.submit(content=b"evil")
+        good, poison = w.submit(content=b"good"), w.submit(content=b"evil")
         victim = second if (await next_question(first, second)) is second else first
         other = first if victim is second else second
         victim.die()
         for _ in range(2):
             question, data = await other.question()
-            assert isinstance(question, Ask)
+            assert isinstance(question, RowsRequest)
             assert question.rows == [1]  # alone
             if data == b"evil":
-                other.packets.send(encode(Answered(0, [], 0.0, died="exit status 3; last lines: a secret")), [])
+                other.packets.send(encode(BatchResponse(0, [], 0.0, died="exit status 3; last lines: a secret")), [])
                 other.die()
                 break
-            other.packets.send(encode(Answered(question.id, [1], 0.001)), [b'"good"\n'])
+            other.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b'"good"\n'])
         await good.ended()
-        await deadly.ended()
+        await poison.ended()
         assert good.answer == Outputs(1, (b'"good"',))
-        assert "died of this request" in str(deadly.error)
+        assert "died of this request" in str(poison.error)
         Process(w)
         again = w.submit(content=b"evil")
         await again.ended()
         assert "is refused for 10 minutes" in str(again.error)
-        for error in map(str, (deadly.error, again.error)):
+        for error in map(str, (poison.error, again.error)):
             assert ("exit status 3" in error, "`idunno predict " in error, "secret" in error) == (True, True, False)
 
 
@@ -195,7 +197,7 @@ async def test_a_request_that_ran_into_the_models_timeout_costs_no_second_proces
         first, request = Process(w), w.submit()
         await first.question()
         second = Process(w)
-        first.packets.send(encode(Answered(0, [], 0.0, died=f"{TIMED_OUT} 60 s")), [])
+        first.packets.send(encode(BatchResponse(0, [], 0.0, died=f"{TIMED_OUT} 60 s")), [])
         first.die()
         await request.ended()
         assert "60 s" in str(request.error)
@@ -220,9 +222,9 @@ async def test_what_is_stuck_in_a_process_has_one_more_try_and_the_first_answer_
         hang(w, monkeypatch)
         if then == "it dies":
             first.die()
-            await until(lambda: first.number not in w.dispatcher._served["m", 1].doors)
+            await until(lambda: first.number not in w.dispatcher._served["m", 1].channels)
         elif then == "it answers":
-            first.packets.send(encode(Answered(question.id, [1], 0.001)), [b'"aaaa"\n'])
+            first.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b'"aaaa"\n'])
             await request.ended()
         await second.answer()
         await request.ended()
@@ -257,7 +259,7 @@ async def test_what_killed_processes_is_refused_as_a_whole_and_by_that_version_a
         assert "died of this request" in str(request.error)
         request = w.submit(content=content)
         assert "is refused for 10 minutes" in str(request.error)
-        w.dispatcher.change_routes([Route(model="m", version=2, state="deployed")], [])
+        w.dispatcher.change_routes([ModelRoute(model="m", version=2, state="deployed")], [])
         assert w.submit(content=content).error is None  # the new version may have mended that
 
 
@@ -311,7 +313,9 @@ async def test_a_process_cannot_make_the_gateway_take_any_memory(monkeypatch, mo
         process = Process(w)
         request = w.submit()
         question, _ = await process.question()
-        process.packets.send(encode(Answered(**{"id": question.id, "rows": [1], "took_s": 0, **more})), [b"\n" * size])
+        process.packets.send(
+            encode(BatchResponse(**{"id": question.id, "rows": [1], "took_s": 0, **more})), [b"\n" * size]
+        )
         await request.ended()
         assert said in str(request.error)
         request = w.submit()
@@ -354,7 +358,7 @@ async def test_a_model_without_a_process_here_is_asked_through_the_node() -> Non
         one, two = w.submit(content=b"aaaa"), w.submit(content=b"bbbb")
         asked, data = await w.asked()
         assert (asked.model, asked.version, data) == ("m", 1, b"aaaabbbb")
-        answer = encode(Answered(77, [1, 1], 0.001))
+        answer = encode(BatchResponse(77, [1, 1], 0.001))
         w.tell(Predicted(asked.id, answer), b"1\n2\n")
         await two.ended()
         assert (one.answer, two.answer) == (Outputs(1, (b"1",)), Outputs(1, (b"2",)))
@@ -380,8 +384,8 @@ async def test_an_answer_to_an_earlier_gateway_is_given_to_nobody() -> None:
         earlier, _ = await before.asked()
         request = w.submit(content=b"your")
         asked, _ = await w.asked()
-        w.tell(Predicted(earlier.id, encode(Answered(1, [1], 0.001))), b'"mine"\n')
-        w.tell(Predicted(asked.id, encode(Answered(1, [1], 0.001))), b'"your"\n')
+        w.tell(Predicted(earlier.id, encode(BatchResponse(1, [1], 0.001))), b'"mine"\n')
+        w.tell(Predicted(asked.id, encode(BatchResponse(1, [1], 0.001))), b'"your"\n')
         await request.ended()
         assert request.answer == Outputs(1, (b'"your"',))
 
@@ -389,7 +393,7 @@ async def test_an_answer_to_an_earlier_gateway_is_given_to_nobody() -> None:
 async def test_a_question_of_another_node_is_asked_as_it_is_and_never_passed_on() -> None:
     async with world() as w:
         process = Process(w)
-        question = encode(Ask(5, "rules", [1, 1], [8], False, 9.0))
+        question = encode(RowsRequest(5, "rules", [1, 1], [8], False, 9.0))
         w.tell(Predict(3, "m", 1, question), b"aaaabbbb")
         assert await process.answer() == 2
         packet = await next_of(w.node)
@@ -413,15 +417,15 @@ async def test_no_answer_to_another_node_is_lost_when_this_one_is_slow_to_read()
     async with world() as w:
         process, row = Process(w), b"a" * 90_000
         for number in range(6):
-            w.tell(Predict(number, "m", 1, encode(Ask(0, "rules", [1], [4], False, 9.0))), b"aaaa")
+            w.tell(Predict(number, "m", 1, encode(RowsRequest(0, "rules", [1], [4], False, 9.0))), b"aaaa")
             question, _ = await process.question()
-            assert process.packets.send(encode(Answered(question.id, [1], 0.001)), [row, b"\n"])
+            assert process.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [row, b"\n"])
             await until(lambda: w.dispatcher.load("m").waiting == 0 and process.packets.receive() is None)
         answers = [from_gateway((await next_of(w.node)).head) for _ in range(6)]
         assert [answer.id for answer in answers if isinstance(answer, Predicted)] == list(range(6))
 
 
-async def test_a_door_that_closes_answers_what_is_under_way_and_gets_nothing_more() -> None:
+async def test_a_channel_that_closes_answers_what_is_under_way_and_gets_nothing_more() -> None:
     async with world() as w:
         old, new = Process(w), None
         request = w.submit()
@@ -432,15 +436,15 @@ async def test_a_door_that_closes_answers_what_is_under_way_and_gets_nothing_mor
         await new.answer()
         await other.ended()
         assert w.node.receive() is None  # not free yet
-        old.packets.send(encode(Answered(question.id, [1], 0.001)), [b"1\n"])
+        old.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b"1\n"])
         await request.ended()
         assert request.answer == Outputs(1, (b"1",))
-        assert from_gateway((await next_of(w.node)).head) == DoorFree(old.number)
+        assert from_gateway((await next_of(w.node)).head) == ChannelFree(old.number)
         w.dispatcher.withdraw(new.number)  # idle
-        assert from_gateway((await next_of(w.node)).head) == DoorFree(new.number)
+        assert from_gateway((await next_of(w.node)).head) == ChannelFree(new.number)
 
 
-async def test_a_door_that_is_told_again_is_still_one_and_loses_no_answer() -> None:
+async def test_a_channel_that_is_told_again_is_still_one_and_loses_no_answer() -> None:
     async with world() as w:
         process = Process(w)
         here, there = pair()
@@ -466,7 +470,7 @@ async def test_a_door_that_is_told_again_is_still_one_and_loses_no_answer() -> N
 )
 async def test_what_does_not_serve_is_said_at_once(model: str, version: int, state: str, told: str) -> None:
     async with world() as w:
-        w.dispatcher.change_routes([Route(model="m", version=1, state=state, reason="no memory")], [])
+        w.dispatcher.change_routes([ModelRoute(model="m", version=1, state=state, reason="no memory")], [])
         request = Request(version=version)
         request.model = model
         w.dispatcher.submit(request)
@@ -481,7 +485,7 @@ async def test_files_of_one_kind_are_asked_together() -> None:
             request.content = Body(b"picture", "image")
             w.dispatcher.submit(request)
         question, data = await process.question()
-        assert isinstance(question, AskBody)
+        assert isinstance(question, BodyRequest)
         assert (question.kind, question.sizes, data) == ("image", [7, 7], b"picturepicture")
 
 
@@ -493,7 +497,7 @@ async def test_tables_of_many_rows_are_asked_by_what_a_table_takes() -> None:
             request.content = Body(b"table")
         w.dispatcher.submit(first)
         question, _ = await process.question()
-        assert process.packets.send(encode(Answered(question.id, [1000], 1.0, [])), [b"1\n" * 1000])
+        assert process.packets.send(encode(BatchResponse(question.id, [1000], 1.0, [])), [b"1\n" * 1000])
         await first.ended()
         for request in others:
             w.dispatcher.submit(request)
@@ -516,9 +520,9 @@ def test_nothing_waits_for_a_batch_to_fill() -> None:
 
     here, _there = pair()
     dispatcher = Dispatcher(Loop(), NodeLink(Packets(here), lambda: 0.0))  # type: ignore[arg-type]
-    dispatcher.change_routes([Route(model="m", version=1, state="deployed")], [])
+    dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed")], [])
     for _ in range(3):
-        dispatcher.submit(Prediction("m", Body(b"x"), client=1, deadline=1.0))
+        dispatcher.submit(InferenceRequest("m", Body(b"x"), client=1, deadline=1.0))
     assert len(calls) == 1  # in this turn of the loop, for all of them
 
 
@@ -550,7 +554,7 @@ async def test_a_row_is_not_thought_to_take_as_long_as_the_table_before_it() -> 
         w.dispatcher.submit(table)
         question, _ = await process.question()
         row = w.submit(in_s=100)
-        assert process.packets.send(encode(Answered(question.id, [1000], 500.0, [])), [b"1\n" * 1000])
+        assert process.packets.send(encode(BatchResponse(question.id, [1000], 500.0, [])), [b"1\n" * 1000])
         await table.ended()
         assert row.error is None
         await process.answer()

@@ -7,20 +7,22 @@ from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, ModelFai
 from idunno.gateway.inference.core import queue as queueing
 from idunno.gateway.inference.core.parts import Whole
 from idunno.gateway.inference.core.queue import Queue
-from idunno.gateway.inference.core.request import Body, Outputs, Packed, Prediction, Tensor
-from idunno.models.signature import Contract
+from idunno.gateway.inference.core.request import Body, InferenceRequest, Outputs, PackedRows, Tensor
+from idunno.models.signature import Signature
 
 
-def rows(client: str, count: int = 1, digest: str = "d", *, values: bool = True, deadline: float = 30.0) -> Prediction:
-    content = Packed((bytes(4 * count),), count, digest)
-    return Prediction("m", content, client=client, deadline=deadline, values=values)
+def rows(
+    client: str, count: int = 1, digest: str = "d", *, values: bool = True, deadline: float = 30.0
+) -> InferenceRequest:
+    content = PackedRows((bytes(4 * count),), count, digest)
+    return InferenceRequest("m", content, client=client, deadline=deadline, values=values)
 
 
-def file(client: str, kind: str) -> Prediction:
-    return Prediction("m", Body(b"content", kind), client=client, deadline=30.0)
+def file(client: str, kind: str) -> InferenceRequest:
+    return InferenceRequest("m", Body(b"content", kind), client=client, deadline=30.0)
 
 
-def drained(queue: Queue) -> list[list[Prediction]]:
+def drained(queue: Queue) -> list[list[InferenceRequest]]:
     batches = []
     while batch := queue.take()[0]:
         batches.append(batch)
@@ -39,7 +41,7 @@ def test_the_queue_goes_round_by_client(monkeypatch: pytest.MonkeyPatch) -> None
 @pytest.mark.parametrize(("merged", "sizes"), [(True, [3]), (None, [3]), (False, [1, 1, 1])])
 def test_requests_that_may_not_share_a_call_are_asked_one_by_one(merged: bool | None, sizes: list[int]) -> None:
     queue = Queue()
-    queue.contract = Contract("python", (), (), merged=merged)
+    queue.signature = Signature("python", (), (), merged=merged)
     for client in "abc":
         queue.put(rows(client))
     assert list(map(len, drained(queue))) == sizes
@@ -48,7 +50,7 @@ def test_requests_that_may_not_share_a_call_are_asked_one_by_one(merged: bool | 
 @pytest.mark.parametrize(("took_s", "size"), [(0.0001, 3), (0.005, 1)])
 def test_they_travel_together_only_if_they_are_very_quick(took_s: float, size: int) -> None:
     queue = Queue()
-    queue.contract = Contract("python", (), (), merged=False)
+    queue.signature = Signature("python", (), (), merged=False)
     for client in "abcd":
         queue.put(rows(client))
     _, line = queue.take()
@@ -59,7 +61,7 @@ def test_they_travel_together_only_if_they_are_very_quick(took_s: float, size: i
 
 def test_a_request_for_table_code_is_not_cut() -> None:
     queue, request = Queue(), rows("a", 1000)
-    queue.contract = Contract("python", (), (), merged=False, whole=True)
+    queue.signature = Signature("python", (), (), merged=False, whole=True)
     queue.put(request)
     assert drained(queue) == [[request]]
 
@@ -91,18 +93,18 @@ def test_a_batch_takes_about_the_time_that_it_should() -> None:
 
 def test_what_was_in_a_process_that_died_goes_first_and_alone() -> None:
     queue = Queue()
-    others, deadly = [rows("a"), rows("b")], rows("c")
-    deadly.deaths = 1
-    for prediction in (*others, deadly):
+    others, poison = [rows("a"), rows("b")], rows("c")
+    poison.deaths = 1
+    for prediction in (*others, poison):
         queue.put(prediction)
-    assert drained(queue) == [[deadly], others]
+    assert drained(queue) == [[poison], others]
 
 
-class Large(Prediction):
+class Large(InferenceRequest):
     """40 rows, the numbers from 0 on."""
 
     def __init__(self, *, values: bool = True) -> None:
-        numbers = Packed((bytes(range(40)), bytes(range(80))), 40, "d")
+        numbers = PackedRows((bytes(range(40)), bytes(range(80))), 40, "d")
         super().__init__("m", numbers, client="large", deadline=30.0, values=values)
         self.answer: Outputs | None = None
         self.error: IdunnoError | None = None
@@ -123,7 +125,7 @@ def test_others_are_answered_between_the_parts_of_a_large_request() -> None:
     assert small in batches[1]
     parts = [part for batch in batches for part in batch if part is not small]
     for part in reversed(parts):
-        assert isinstance(part.content, Packed)
+        assert isinstance(part.content, PackedRows)
         first, second = part.content.inputs
         assert second == bytes(range(2 * first[0], 2 * first[0] + 2 * len(first)))
         part.done(Outputs(1, tuple(b"%d" % number for number in first)))
@@ -134,7 +136,7 @@ def test_the_tensors_of_parts_are_one_tensor() -> None:
     queue, large = Queue(), Large(values=False)
     queue.put(large)
     for (part,) in drained(queue):
-        assert isinstance(part.content, Packed)
+        assert isinstance(part.content, PackedRows)
         first, count = part.content.inputs[0], part.content.rows
         texts = b"[" + b",".join(b'"%d"' % number for number in first) + b"]"
         part.done(Outputs(1, (), (Tensor("x", "uint8", (count, 1), first), Tensor("t", "text", (count,), texts))))
@@ -147,7 +149,7 @@ def test_the_tensors_of_parts_are_one_tensor() -> None:
 @pytest.mark.parametrize(("size", "said", "told"), [(8, "row 3: no", "row 19: no"), (1, "no", "row 2: no")])
 def test_a_rejected_row_has_its_number_in_the_whole_request(size: int, said: str, told: str) -> None:
     large = Large()
-    assert isinstance(large.content, Packed)
+    assert isinstance(large.content, PackedRows)
     Whole(large, large.content, size).parts[2].failed(ModelFailed(said))
     assert str(large.error) == told
 
@@ -183,7 +185,7 @@ def test_what_its_client_gave_up_is_passed_by_and_a_full_queue_refuses(monkeypat
     assert drained(queue) == [[kept]]
 
 
-class Answerless(Prediction):
+class Answerless(InferenceRequest):
     """Keeps why it failed."""
 
     error: IdunnoError | None = None
@@ -195,7 +197,7 @@ class Answerless(Prediction):
 
 def test_an_answer_in_parts_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.gateway.inference.core.parts.ANSWER_BYTES_MAX", 10)
-    content = Packed((bytes(16),), 4, "d")
+    content = PackedRows((bytes(16),), 4, "d")
     prediction = Answerless("m", content, client="a", deadline=30.0)
     first, second, third, _ = Whole(prediction, content, 1).parts
     first.done(Outputs(1, (b"123456",)))

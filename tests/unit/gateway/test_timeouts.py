@@ -1,15 +1,15 @@
 # What a model's own timeout means for requests.
 from __future__ import annotations
 
-from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, Route, deadline_s
+from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, ModelRoute, deadline_s
 from idunno.gateway.protocols.grpc.calls import CALLS
 from idunno.gateway.protocols.grpc.messages import MESSAGES
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 
 
-def route(timeout_s: float, *others: Route) -> Route:
-    contract = Contract("python", (), (), timeout_s=timeout_s)
-    return Route(model="m", version=1, state="deployed", contract=contract, others=others)
+def route(timeout_s: float, *others: ModelRoute) -> ModelRoute:
+    signature = Signature("python", (), (), timeout_s=timeout_s)
+    return ModelRoute(model="m", version=1, state="deployed", signature=signature, others=others)
 
 
 def test_a_request_has_time_for_each_call_that_its_models_allow() -> None:

@@ -44,7 +44,7 @@ async def test_a_version_is_that_of_the_archive():
     models = FakePredictions()
     assert ask(models, "POST", "/predictions/digits/3.0", ROW)[0] == 200
     route = models.routes["digits"]
-    models.routes["digits"] = replace(route, contract=replace(route.contract, stated_version="1.0"))
+    models.routes["digits"] = replace(route, signature=replace(route.signature, stated_version="1.0"))
     assert ask(models, "POST", "/predictions/digits/1.0", ROW)[0] == 200
     assert models.asked[-1].version == 3
     assert refused(models, "POST", "/predictions/digits/3.0", ROW) == (404, "ModelVersionNotFoundException")

@@ -26,7 +26,7 @@ from idunno.base.errors import (
     Unavailable,
 )
 from idunno.base.ids import NodeId
-from idunno.grep.messages import QUERY, SEARCH, Line, LineBatch, NodeResult, Order, Query, QueryAnswer
+from idunno.grep.messages import QUERY, SEARCH, Line, LineBatch, NodeResult, Order, Query, QueryResponse
 from idunno.grep.process import Child, Spawn, spawn_child
 from idunno.grep.service import QUERIES_MAX, SEARCH_S_MAX, SEARCHES_MAX, GrepService
 from idunno.membership.core.messages import MemberView
@@ -128,7 +128,7 @@ class Ring:
         path = self.base / f"n{number}" / "logs" / name
         path.write_bytes(gzip.compress(data) if name.endswith(".gz") else data)
 
-    async def ask(self, query: Query, at: int = 1, timeout_s: float = 20.0) -> tuple[list[Line], QueryAnswer]:
+    async def ask(self, query: Query, at: int = 1, timeout_s: float = 20.0) -> tuple[list[Line], QueryResponse]:
         call = FakeCall(query, timeout_s)
         answer = await self.handlers[at, QUERY.name](cast(Call[Query], call))
         return call.lines(), answer

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from idunno.models.configs import Configs, read_configs
-from idunno.models.signature import PictureRule
+from idunno.models.signature import ImagePreprocessing
 
 IMAGENET = {"image_mean": [0.485, 0.456, 0.406], "image_std": [0.229, 0.224, 0.225]}
 HALF = {"image_mean": [0.5, 0.5, 0.5], "image_std": [0.5, 0.5, 0.5]}
@@ -18,16 +18,16 @@ def read(preprocessor: dict[str, Any] | None = None, config: dict[str, Any] | No
     return read_configs({name: json.dumps(said).encode() for name, said in files.items() if said is not None})
 
 
-def rule(preprocessor: dict[str, Any], config: dict[str, Any] | None = None) -> PictureRule:
+def rule(preprocessor: dict[str, Any], config: dict[str, Any] | None = None) -> ImagePreprocessing:
     found = read(preprocessor, config)
     assert (found.refusal, found.sources.get("picture")) == ("", "preprocessor_config.json")
-    return PictureRule(**found.picture)
+    return ImagePreprocessing(**found.image)
 
 
 def test_vit_stretches_to_a_square() -> None:
     old = rule({"do_normalize": True, "do_resize": True, "size": 224, **HALF}, {"model_type": "vit"})
     new = rule({"image_processor_type": "ViTImageProcessorFast", "size": {"height": 224, "width": 224}, "resample": 2})
-    assert old == new == PictureRule(size=(224, 224), scale=1 / 255, mean=(0.5,) * 3, deviation=(0.5,) * 3)
+    assert old == new == ImagePreprocessing(size=(224, 224), scale=1 / 255, mean=(0.5,) * 3, deviation=(0.5,) * 3)
 
 
 def test_resnet_and_convnext_cut_what_crop_pct_says() -> None:
@@ -63,7 +63,7 @@ def test_the_rest_of_the_family_has_its_ways() -> None:
     )
     assert (efficient.mean, efficient.deviation) == ((1.5,) * 3, (0.25,) * 3)
     plain = rule({"image_processor_type": "ViTImageProcessor", "do_resize": False, "do_normalize": False})
-    assert plain == PictureRule(scale=1 / 255)
+    assert plain == ImagePreprocessing(scale=1 / 255)
 
 
 def test_a_number_as_size_is_a_square_unless_it_is_cut() -> None:
@@ -75,10 +75,10 @@ def test_timm_says_it_in_its_config() -> None:
     said: dict[str, Any] = {"input_size": [3, 224, 224], "interpolation": "bicubic", "crop_pct": 0.95}
     found = read(config={"architecture": "resnet18", "pretrained_cfg": said})
     assert found.sources == {"picture": "config.json"}
-    made = PictureRule(**found.picture)
+    made = ImagePreprocessing(**found.image)
     assert (made.shortest_edge, made.crop, made.crop_down) == (235, (224, 224), False)
     assert made.mean == (0.485, 0.456, 0.406)
-    squashed = read(config={"pretrained_cfg": {**said, "crop_mode": "squash", "crop_pct": 1.0}}).picture
+    squashed = read(config={"pretrained_cfg": {**said, "crop_mode": "squash", "crop_pct": 1.0}}).image
     assert squashed["size"] == (224, 224)
     assert "crop_mode = border" in read(config={"pretrained_cfg": {**said, "crop_mode": "border"}}).refusal
 
@@ -97,7 +97,7 @@ def test_timm_says_it_in_its_config() -> None:
 )
 def test_what_no_rule_can_say_is_refused_by_name(said: dict[str, Any], named: str) -> None:
     found = read(said)
-    assert not found.picture
+    assert not found.image
     assert named in found.refusal
 
 
@@ -105,7 +105,7 @@ def test_settings_that_ask_for_nothing_are_no_reason_to_refuse() -> None:
     assert rule({"image_processor_type": "DPTImageProcessor", "ensure_multiple_of": 1, "keep_aspect_ratio": False})
 
 
-def test_a_model_of_sound_or_text_has_no_pictures() -> None:
+def test_a_model_of_sound_or_text_has_no_images() -> None:
     sound = {"feature_extractor_type": "Wav2Vec2FeatureExtractor", "sampling_rate": 16000, "feature_size": 1}
     assert read(sound) == Configs()
     assert read(config={"model_type": "bert"}) == Configs()

@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
-from idunno.models.parts import Parts, PortParts
-from idunno.models.signature import Contract, PictureRule, Port
+from idunno.models.parts import Parts, TensorSpecParts
+from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec
 
 
 def test_one_line_is_enough_for_a_model_of_one_input() -> None:
     said = model_toml.read(b'columns = ["age", "income"]\nbatch_axis = 1\n')
-    assert said == Parts(inputs=(PortParts(batch_axis=1, columns=("age", "income")),))
+    assert said == Parts(inputs=(TensorSpecParts(batch_axis=1, columns=("age", "income")),))
 
 
 def test_everything_can_be_said() -> None:
@@ -39,9 +39,9 @@ def test_everything_can_be_said() -> None:
         """
     )
     assert said == Parts(
-        inputs=(PortParts(name="a", batch_axis=False, meaning="picture"),),
-        outputs=(PortParts(name="b", batch_axis=0),),
-        picture={"channels": "BGR", "size": (224, 224), "mean": (0.5,), "deviation": (1.0, 2.0, 3.5)},
+        inputs=(TensorSpecParts(name="a", batch_axis=False, meaning="picture"),),
+        outputs=(TensorSpecParts(name="b", batch_axis=0),),
+        image={"channels": "BGR", "size": (224, 224), "mean": (0.5,), "deviation": (1.0, 2.0, 3.5)},
         labels_file="names.txt",
         top_k=5,
         batch=False,
@@ -85,22 +85,24 @@ def test_a_file_in_another_encoding_is_refused_with_its_line() -> None:
         model_toml.read("top_k = 1\nlabels = ['Käse']".encode("latin-1"))
 
 
-def test_every_field_of_a_picture_rule_is_explained() -> None:
-    for field in PictureRule.__struct_fields__:
+def test_every_field_of_an_image_rule_is_explained() -> None:
+    for field in ImagePreprocessing.__struct_fields__:
         assert field in model_toml.POSSIBLE or field in model_toml.CHOICES, field
 
 
 def test_many_labels_are_written_in_lines_of_usual_length() -> None:
     labels = tuple(f"kind {n}, or so" for n in range(1000))
-    contract = Contract("onnx", (Port("x", "float32", (None, 4), 0),), (Port("y", "float32"),), labels=labels)
-    text = model_toml.write(contract)
+    signature = Signature(
+        "onnx", (TensorSpec("x", "float32", (None, 4), 0),), (TensorSpec("y", "float32"),), labels=labels
+    )
+    text = model_toml.write(signature)
     assert max(map(len, text.splitlines())) <= 100
     assert len(text.splitlines()) < 250
     assert model_toml.read(text.encode()).labels == labels
 
 
 def test_an_output_that_is_no_array_is_said_in_words() -> None:
-    port = Port("output_probability", "seq(map(string,tensor(float)))", (), 0)
+    port = TensorSpec("output_probability", "seq(map(string,tensor(float)))", (), 0)
     assert str(port) == "output_probability object with a number for each class"
 
 
@@ -111,18 +113,18 @@ TEXTS = st.text(min_size=1, max_size=8)
     st.lists(TEXTS, min_size=1, max_size=3, unique=True),
     st.lists(TEXTS, max_size=4, unique=True),
     st.sampled_from([None, 0, 1]),
-    st.builds(PictureRule, size=st.sampled_from([None, (3, 4)]), mean=st.sampled_from([(), (0.1, 1e-9, 3.0)])),
+    st.builds(ImagePreprocessing, size=st.sampled_from([None, (3, 4)]), mean=st.sampled_from([(), (0.1, 1e-9, 3.0)])),
 )
-def test_what_is_written_reads_back(names: list[str], texts: list[str], axis: Any, rule: PictureRule) -> None:
-    inputs = tuple(Port(name, "float32", (None, None), axis, columns=tuple(texts)) for name in names)
-    outputs = (Port("y", "float32", (3, None), 1),)
-    contract = Contract(
+def test_what_is_written_reads_back(names: list[str], texts: list[str], axis: Any, rule: ImagePreprocessing) -> None:
+    inputs = tuple(TensorSpec(name, "float32", (None, None), axis, columns=tuple(texts)) for name in names)
+    outputs = (TensorSpec("y", "float32", (3, None), 1),)
+    signature = Signature(
         "onnx", inputs, outputs, batched=False, why=names[0], picture=rule, labels=tuple(texts), top_k=3
     )
-    said = model_toml.read(model_toml.write(contract).encode("utf-8", "surrogatepass"))
+    said = model_toml.read(model_toml.write(signature).encode("utf-8", "surrogatepass"))
     none = False if axis is None else axis
-    assert said.inputs == tuple(PortParts(port.name, none, port.columns, port.meaning) for port in inputs)
-    assert said.outputs == (PortParts("y", 1),)
+    assert said.inputs == tuple(TensorSpecParts(port.name, none, port.columns, port.meaning) for port in inputs)
+    assert said.outputs == (TensorSpecParts("y", 1),)
     assert said.batch is False
-    assert (said.labels, said.top_k) == (contract.labels, 3)
-    assert PictureRule(**said.picture) == rule
+    assert (said.labels, said.top_k) == (signature.labels, 3)
+    assert ImagePreprocessing(**said.image) == rule

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
-from idunno.models.signature import Contract
-from idunno.runner.interface.signature import contract_of
+from idunno.models.signature import Signature
+from idunno.runner.interface.signature import signature_of
 
 
 @dataclass
@@ -23,7 +23,7 @@ class Argument:
     shape: list[int | str | None]
 
 
-PICTURE = Argument("x", "tensor(float)", ["N", 3, None, None])
+IMAGE = Argument("x", "tensor(float)", ["N", 3, None, None])
 BYTES = Argument("b", "tensor(uint8)", ["N", 8, 8, 1])
 SQUARE = Argument("s", "tensor(float)", ["N", 64])
 WORDS = Argument("w", "tensor(string)", [None, 3])
@@ -60,7 +60,7 @@ PORT = {
     "type": ['"float32"', '"text"'],
     "shape": ["[64]", "[3, -1, -1]"],
 }
-PICTURES = {
+IMAGES = {
     "channels": ['"RGB"', '"BGR"', '"L"'],
     "shortest_edge": ["64"],
     "longest_edge": ["80"],
@@ -85,34 +85,34 @@ def some(keys: dict[str, list[str]]) -> st.SearchStrategy[str]:
     )
 
 
-def written(text: str, inputs: list[Argument], files: dict[str, bytes]) -> tuple[Contract, str]:
-    contract, _ = contract_of(inputs, [SCORES, CLASSES], {**files, "model.toml": text.encode()})
-    return contract, model_toml.write(contract)
+def written(text: str, inputs: list[Argument], files: dict[str, bytes]) -> tuple[Signature, str]:
+    signature, _ = signature_of(inputs, [SCORES, CLASSES], {**files, "model.toml": text.encode()})
+    return signature, model_toml.write(signature)
 
 
-def same(contract: Contract) -> Any:
-    return msgspec.structs.replace(contract, sources={}, why="")
+def same(signature: Signature) -> Any:
+    return msgspec.structs.replace(signature, sources={}, why="")
 
 
 def test_every_key_is_tried() -> None:
     assert {*TOP, *PORT, "inputs", "outputs", "picture"} == set(model_toml._TOP) - {"example"}  # no contract has it
     assert {*PORT, "name"} == set(model_toml._INPUT)
-    assert set(PICTURES) == set(model_toml._PICTURE)
+    assert set(IMAGES) == set(model_toml._IMAGE)
 
 
 @given(
-    st.sampled_from([[PICTURE], [BYTES], [SQUARE], [WORDS], [SQUARE, WORDS]]),
+    st.sampled_from([[IMAGE], [BYTES], [SQUARE], [WORDS], [SQUARE, WORDS]]),
     some(TOP),
     some(PORT),
-    some(PICTURES),
+    some(IMAGES),
     st.booleans(),
 )
-@example([PICTURE], "batch = true\n", "", "", True)
-@example([PICTURE], "", "", 'scale = 1\nresample = "bilinear"\nmean = []\n', True)
+@example([IMAGE], "batch = true\n", "", "", True)
+@example([IMAGE], "", "", 'scale = 1\nresample = "bilinear"\nmean = []\n', True)
 def test_what_a_user_says_comes_back_whole(
-    inputs: list[Argument], top: str, port: str, picture: str, with_configs: bool
+    inputs: list[Argument], top: str, port: str, image: str, with_configs: bool
 ) -> None:
-    text = f'{top}[[inputs]]\nname = "{inputs[-1].name}"\n{port}[picture]\n{picture}'
+    text = f'{top}[[inputs]]\nname = "{inputs[-1].name}"\n{port}[picture]\n{image}'
     files = FILES if with_configs else {"l.txt": FILES["l.txt"]}
     try:
         first, text = written(text, inputs, files)

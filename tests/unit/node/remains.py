@@ -17,7 +17,7 @@ from idunno.consensus.core.messages import Entry as LogEntry
 from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.state_machine import snapshot as snapshots
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.node.admin.init_and_join import make_cluster
@@ -93,7 +93,7 @@ def put_small(name: str, content: bytes) -> bytes:
     return entry(c.PutSmall(f"put-{name}", name, block_id(content), content))
 
 
-def machine_of(directory: Path) -> tuple[Machine, int]:
+def machine_of(directory: Path) -> tuple[ClusterStateMachine, int]:
     """What a node that starts here begins with, snapshot and log, and the term of the last
     entry."""
     return asyncio.run(_machine_of(directory))
@@ -130,16 +130,16 @@ async def _keep_small(directory: Path, content: bytes) -> None:
     offload.close()
 
 
-async def _machine_of(directory: Path) -> tuple[Machine, int]:
+async def _machine_of(directory: Path) -> tuple[ClusterStateMachine, int]:
     offload = ThreadOffload(1, "test")
     disk = RealDisk(str(directory), offload)
-    machine, place = Machine(), None
+    machine, place = ClusterStateMachine(), None
     try:
         reader = await snapshot_file.Reader.open(disk, snapshot_file.PATH)
         content = snapshots.Reader()
         async for piece in reader.content():
             content.feed(piece)
-        machine, place = Machine.restored(content), (reader.head.index, reader.head.term)
+        machine, place = ClusterStateMachine.restored(content), (reader.head.index, reader.head.term)
         await reader.close()
     except LookupError:
         pass

@@ -9,7 +9,7 @@ import pytest
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
-from idunno.coordinator.api import EnrollAnswer, MemberAddress
+from idunno.coordinator.api import EnrollResponse, MemberAddress
 from idunno.node.admin import adopt as adopting
 from idunno.node.admin.adopt import adopt
 from idunno.node.admin.init_and_join import Newcomer, _newcomer
@@ -37,12 +37,12 @@ def token(monkeypatch: pytest.MonkeyPatch) -> str:
 
     async def enroll(
         address: str, token: str, directory: Path, config: NodeConfig, *, before: str
-    ) -> tuple[Newcomer, bytes, EnrollAnswer]:
+    ) -> tuple[Newcomer, bytes, EnrollResponse]:
         assert len(before) == 32
         who = _newcomer(directory, fingerprint(ca_pem))
         certificate = sign(ca_pem, ca_key_pem, who.csr_pem, common_name=who.node, role=Role.NODE)
         members = [MemberAddress(NodeId("1" * 16), "first", address, bytes(32), True)]
-        return who, ca_pem, EnrollAnswer(NEW, certificate, "node", config.name, members, bytes(32))
+        return who, ca_pem, EnrollResponse(NEW, certificate, "node", config.name, members, bytes(32))
 
     monkeypatch.setattr(adopting, "enroll", enroll)
     text, _, _ = make_token(fingerprint(ca_pem))

@@ -13,7 +13,7 @@ import pytest
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import MemberAddress
-from idunno.node.services.announcements import News, announce, silent, to_terminal, waits_for
+from idunno.node.services.announcements import Announcements, announce, silent, to_terminal, waits_for
 
 N1, N2, N3 = (NodeId(str(number) * 16) for number in (1, 2, 3))
 
@@ -43,7 +43,7 @@ def test_what_a_node_waits_for(told: str, text: str) -> None:
 
 
 def test_a_state_is_told_once_and_only_when_it_lasts() -> None:
-    news = News()
+    news = Announcements()
     states = ["", "", "election", "", *["election"] * 9, "", ""]
     said = [news.heard(state, 0.5 * at) for at, state in enumerate(states)]
     assert [(at, text) for at, text in enumerate(said) if text] == [

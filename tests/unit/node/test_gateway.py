@@ -14,7 +14,7 @@ import pytest
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotReady, Unavailable
 from idunno.base.ids import Index, NodeId
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.effects import ModelChanged, RosterChanged
 from idunno.coordinator.state_machine.schema.records import ModelRecord, WorkerRecord
@@ -22,9 +22,9 @@ from idunno.gateway.access.core.keys import Key
 from idunno.gateway.control.messages import (
     Call,
     Called,
-    DoorCloses,
-    DoorFree,
-    DoorOpened,
+    ChannelCloses,
+    ChannelFree,
+    ChannelOpened,
     FromNode,
     Listen,
     Predict,
@@ -34,14 +34,14 @@ from idunno.gateway.control.messages import (
     encode,
     from_node,
 )
-from idunno.ipc.inference import Answered, AskBody, decode_answer
+from idunno.ipc.inference import BatchResponse, BodyRequest, decode_response
 from idunno.ipc.inference import encode as encode_question
 from idunno.ipc.packets import Packet, Packets, close_all
 from idunno.node.gateway import sockets, supervisor
-from idunno.node.gateway.predictions import ModelQuestions
-from idunno.node.gateway.supervisor import GatewayProcess
-from idunno.node.gateway.user_calls import PeopleCalls
-from idunno.worker.hosting.channels import Door, Doors
+from idunno.node.gateway.predictions import RpcPredictions
+from idunno.node.gateway.supervisor import GatewaySupervisor
+from idunno.node.gateway.user_calls import UserCalls
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from tests.unit.worker.helpers import until
 
 ME, OTHER, THIRD = NodeId("1" * 16), NodeId("2" * 16), NodeId("3" * 16)
@@ -75,10 +75,10 @@ class Registry:
         return self.record if version == self.record.version else None
 
 
-def machine_with(registry: Registry) -> Machine:
+def machine_with(registry: Registry) -> ClusterStateMachine:
     roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get)
     parts = {"registry": registry, "roster": roster, "applications": Applications()}
-    return cast(Machine, SimpleNamespace(**parts, asked_versions=lambda model: ()))
+    return cast(ClusterStateMachine, SimpleNamespace(**parts, asked_versions=lambda model: ()))
 
 
 class Gateways:
@@ -123,24 +123,24 @@ class Gateways:
 
 
 class World:
-    def __init__(self, people: PeopleCalls | None = None) -> None:
-        self.registry, self.doors, self.gateways = Registry(), Doors(), Gateways()
+    def __init__(self, people: UserCalls | None = None) -> None:
+        self.registry, self.channels, self.gateways = Registry(), ProcessChannels(), Gateways()
         self.machine = machine_with(self.registry)
         self.asked: list[Predict] = []
-        self.process = GatewayProcess(
-            "n1", self.machine, self.doors, self.gateways, lambda asked, data: self.asked.append(asked), people
+        self.process = GatewaySupervisor(
+            "n1", self.machine, self.channels, self.gateways, lambda asked, data: self.asked.append(asked), people
         )
 
-    def load(self) -> Door:
-        door = Door()
-        door.inherited()
-        door.model, door.version = "m", 1
-        self.doors.opened(door, None)
-        return door
+    def load(self) -> ProcessChannel:
+        channel = ProcessChannel()
+        channel.inherited()
+        channel.model, channel.version = "m", 1
+        self.channels.opened(channel, None)
+        return channel
 
 
 @asynccontextmanager
-async def world(monkeypatch: pytest.MonkeyPatch, people: PeopleCalls | None = None) -> AsyncIterator[World]:
+async def world(monkeypatch: pytest.MonkeyPatch, people: UserCalls | None = None) -> AsyncIterator[World]:
     monkeypatch.setattr(supervisor, "AGAIN_S", 0.001)
     made = World(people)
     made.process.start([])
@@ -151,12 +151,12 @@ async def world(monkeypatch: pytest.MonkeyPatch, people: PeopleCalls | None = No
 
 async def test_each_new_gateway_is_told_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     async with world(monkeypatch) as w:
-        door = w.load()
+        channel = w.load()
         for _ in range(2):
             assert await next_kind(w, Listen) == Listen("n1", [])
             routes = await next_kind(w, Routes)
             assert [(route.model, route.version, route.state) for route in routes.changed] == [("m", 1, "deployed")]
-            assert await next_kind(w, DoorOpened) == DoorOpened(door.number, "m", 1)
+            assert await next_kind(w, ChannelOpened) == ChannelOpened(channel.number, "m", 1)
             await w.gateways.crash()
         w.registry.record = record(2, "failed")
         w.process.follow(Index(1), ModelChanged("m"))
@@ -183,7 +183,7 @@ async def test_a_node_without_models_has_no_gateway_until_somebody_connects(monk
 
 async def test_a_gateway_is_told_nothing_of_the_past_while_the_log_is_replayed() -> None:
     people = SimpleNamespace(valid_keys=lambda: ValidKeys([Key("revoked", b"", "shop", "user")]))
-    w = World(cast(PeopleCalls, people))
+    w = World(cast(UserCalls, people))
     w.process.start([])
     w.load()
     assert await next_kind(w, Listen) == Listen("n1", [])
@@ -214,7 +214,7 @@ async def test_a_gateway_knows_the_present_keys_and_what_a_call_has_changed(monk
             return Called(call.id)
 
     people = People()
-    async with world(monkeypatch, cast(PeopleCalls, people)) as w:
+    async with world(monkeypatch, cast(UserCalls, people)) as w:
         w.load()
         assert await next_kind(w, ValidKeys) == ValidKeys([])
         people.keys = ValidKeys([Key("k1", b"", "shop", "user")])
@@ -267,17 +267,17 @@ async def test_no_answer_is_lost_when_the_gateway_is_slow_to_read(monkeypatch: p
         assert (await next_kind(w, Predicted)).id == 99  # what the last one asked is not for this one
 
 
-async def test_a_process_ends_when_the_gateway_has_left_its_door(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_process_ends_when_the_gateway_has_left_its_channel(monkeypatch: pytest.MonkeyPatch) -> None:
     async with world(monkeypatch) as w:
-        door = w.load()
-        await next_kind(w, DoorOpened)
-        closing = asyncio.create_task(w.doors.withdraw(door))
-        assert await next_kind(w, DoorCloses) == DoorCloses(door.number)
+        channel = w.load()
+        await next_kind(w, ChannelOpened)
+        closing = asyncio.create_task(w.channels.withdraw(channel))
+        assert await next_kind(w, ChannelCloses) == ChannelCloses(channel.number)
         assert not closing.done()
-        w.gateways.say(DoorFree(door.number))
+        w.gateways.say(ChannelFree(channel.number))
         await closing
-        closing = asyncio.create_task(w.doors.withdraw(door))
-        await next_kind(w, DoorCloses)
+        closing = asyncio.create_task(w.channels.withdraw(channel))
+        await next_kind(w, ChannelCloses)
         await w.gateways.crash()  # it will not say so any more
         await closing
 
@@ -354,7 +354,7 @@ class _Stream:
 
 async def passed(nodes: Nodes, registry: Registry, *, left_s: float = 5.0) -> Predicted:
     machine = machine_with(registry)
-    questions = ModelQuestions(
+    questions = RpcPredictions(
         ME,
         machine,
         nodes,  # type: ignore[arg-type]
@@ -363,7 +363,7 @@ async def passed(nodes: Nodes, registry: Registry, *, left_s: float = 5.0) -> Pr
         wake=nodes.wake,
         rng=random.Random(3),
     )
-    questions.pass_on(Predict(9, "m", 1, encode_question(AskBody(1, "", [1], False, left_s))), b"x")
+    questions.pass_on(Predict(9, "m", 1, encode_question(BodyRequest(1, "", [1], False, left_s))), b"x")
     await until(lambda: bool(nodes.told))
     return nodes.told[0]
 
@@ -391,8 +391,8 @@ async def test_a_request_is_told_how_long_it_waited_for_its_model(monkeypatch: p
     registry = Registry()
     registry.record = record(on=(OTHER,))
     asleep = Predicted(0, code="not-ready", text="it has no process")
-    answer = Predicted(0, encode_question(Answered(1, [1, 1], 0.0, notes={1: "guessed"})))
-    notes = decode_answer((await passed(Nodes(other=[asleep, answer]), registry)).answer).notes
+    answer = Predicted(0, encode_question(BatchResponse(1, [1, 1], 0.0, notes={1: "guessed"})))
+    notes = decode_response((await passed(Nodes(other=[asleep, answer]), registry)).answer).notes
     assert notes[0].endswith(" s for the model to be loaded")
     assert notes[1] == f"guessed; {notes[0]}"
     assert (await passed(Nodes(other=[answer]), registry)).answer == answer.answer

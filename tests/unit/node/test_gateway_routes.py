@@ -11,32 +11,34 @@ from idunno.base.errors import Unavailable
 from idunno.models.signature import encode
 from idunno.node.gateway import routes as gateway_routes
 from idunno.node.gateway.routes import GatewayRoutes
-from idunno.worker.hosting.channels import Doors
+from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.storage.signatures import digest
 from tests.unit.gateway.fake_models import DIGITS
 from tests.unit.node.test_gateway import ME, OTHER, Registry, machine_with, record
 from tests.unit.worker.helpers import until
 
 
-async def test_the_contract_is_read_from_the_store_and_nobody_waits_for_a_second_try(
+async def test_the_signature_is_read_from_the_store_and_nobody_waits_for_a_second_try(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(gateway_routes, "READ_AGAIN_S", 0.0)
-    contract, registry, reads, told = msgspec.structs.replace(DIGITS, files=digest(())), Registry(), [], []
+    signature, registry, reads, told = msgspec.structs.replace(DIGITS, files=digest(())), Registry(), [], []
     registry.record = record(on=(ME, OTHER))
 
     async def get(name: str, sink: Any, *, timeout_s: float) -> Any:
         reads.append(name)
         if len(reads) == 1:
             raise Unavailable("no copy answers")
-        await sink(0, encode(contract))
+        await sink(0, encode(signature))
         return SimpleNamespace(version=1)
 
     store = SimpleNamespace(get=get)
-    routes = GatewayRoutes("n1", machine_with(registry), Doors(), store, lambda model: told.append(routes.of(model)))
+    routes = GatewayRoutes(
+        "n1", machine_with(registry), ProcessChannels(), store, lambda model: told.append(routes.of(model))
+    )
     first = routes.of("m")
-    assert (first.contract, first.contract_comes, first.holders) == (None, True, ("n2",))
+    assert (first.signature, first.signature_comes, first.holders) == (None, True, ("n2",))
     await until(lambda: len(told) == 2)
-    assert [(route.contract, route.contract_comes) for route in told] == [(None, False), (contract, False)]
+    assert [(route.signature, route.signature_comes) for route in told] == [(None, False), (signature, False)]
     assert len(reads) == 2
     await routes.stop()

@@ -9,7 +9,7 @@ import pytest
 
 from idunno.base.errors import Conflict, ConnectionLost, Unavailable
 from idunno.base.ids import NodeId
-from idunno.coordinator.api import HELLO, Enroll, EnrollAnswer, HelloAnswer, MemberAddress
+from idunno.coordinator.api import HELLO, Enroll, EnrollResponse, HelloResponse, MemberAddress
 from idunno.node.admin import init_and_join
 from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import load_identity, load_secrets
@@ -26,13 +26,13 @@ class Member:
     roster does."""
 
     def __init__(self) -> None:
-        self.enrolled: dict[NodeId, tuple[bytes, EnrollAnswer]] = {}
+        self.enrolled: dict[NodeId, tuple[bytes, EnrollResponse]] = {}
         self.loses = 0  # so many of the next answers
         self.refuses = False
 
     async def call(self, method: Any, request: Any, *, timeout_s: float) -> Any:
         if method is HELLO:
-            return HelloAnswer("c" * 32, CA_PEM, "0.1.0")
+            return HelloResponse("c" * 32, CA_PEM, "0.1.0")
         assert isinstance(request, Enroll)
         assert request.node is not None
         if self.refuses:
@@ -43,7 +43,7 @@ class Member:
                 CA_PEM, CA_KEY_PEM, request.csr_pem, common_name=request.node, role=Role.NODE
             )
             address = MemberAddress(request.node, request.name, request.address, certificates.fingerprint(certificate))
-            answer = EnrollAnswer("c" * 32, certificate, "node", request.name, [address], b"k" * 32)
+            answer = EnrollResponse("c" * 32, certificate, "node", request.name, [address], b"k" * 32)
             self.enrolled[request.node] = key, answer
         assert self.enrolled[request.node][0] == key
         if self.loses:

@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from idunno.node.directory.identity import Secrets
-from idunno.node.members.cluster_keys import OPENS_S, SEALS_S, Keys
+from idunno.node.members.cluster_keys import OPENS_S, SEALS_S, ClusterKeys
 from tests.unit.fakes import MemoryDisk
 from tests.unit.sdfs.world import run
 
@@ -24,7 +24,7 @@ class Member:
         self.seals, self.opens = FIRST, [FIRST]
         registrar = SimpleNamespace(register=lambda method, handler: None)
         held = Secrets(b"", b"", b"", FIRST)
-        self.keys = Keys(held, cast(Any, self), cast(Any, _Opener(self)), MemoryDisk(), cast(Any, registrar))
+        self.keys = ClusterKeys(held, cast(Any, self), cast(Any, _Opener(self)), MemoryDisk(), cast(Any, registrar))
 
     def rekey(self, keys: list[bytes]) -> None:
         self.seals = keys[0]

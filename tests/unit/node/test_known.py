@@ -9,7 +9,7 @@ from idunno.coordinator.api import MemberAddress
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.node.directory.identity import KnownPeers
-from idunno.node.members.known_members import Known
+from idunno.node.members.known_members import MemberDirectory
 from idunno.wire.calls import Role
 from tests.unit.coordinator.world import SYSTEM, World, c, user
 from tests.unit.fakes import MemoryDisk
@@ -19,7 +19,7 @@ REMEMBERED = KnownPeers([MemberAddress(NODE, "n1", "10.0.0.1:7400", b"n" * 32, T
 
 
 def test_a_node_that_has_just_started_does_not_call_an_unknown_user_revoked() -> None:
-    known = Known(Roster, REMEMBERED, MemoryDisk())
+    known = MemberDirectory(Roster, REMEMBERED, MemoryDisk())
     with pytest.raises(Unavailable, match="just started"):
         known.identify(b"u" * 32)
     known.caught_up()
@@ -29,7 +29,7 @@ def test_a_node_that_has_just_started_does_not_call_an_unknown_user_revoked() ->
 def test_a_user_of_a_past_roster_is_not_let_in() -> None:
     world = World.newest()
     world.do(c.AddUser(ada := user("ada"), "t-user"), SYSTEM)
-    known = Known(lambda: world.machine.roster, REMEMBERED, MemoryDisk())
+    known = MemberDirectory(lambda: world.machine.roster, REMEMBERED, MemoryDisk())
     with pytest.raises(Unavailable):
         known.identify(ada.fingerprint)
     known.caught_up()
@@ -37,7 +37,7 @@ def test_a_user_of_a_past_roster_is_not_let_in() -> None:
 
 
 def test_remembered_nodes_and_strangers_are_let_in_at_once() -> None:
-    known = Known(Roster, REMEMBERED, MemoryDisk())
+    known = MemberDirectory(Roster, REMEMBERED, MemoryDisk())
     node, stranger = known.identify(b"n" * 32), known.identify(None)
     assert node is not None
     assert (node.node, node.actor.role) == (NODE, Role.NODE)
@@ -50,7 +50,7 @@ def test_a_node_started_elsewhere_is_looked_for_there_though_the_roster_knows_on
     itself could not correct it: it knows of no leader before that comes to it."""
     roster = Roster()
     roster._keep_node(NodeRecord(NODE, "n1", "10.0.0.1:7400", b"n" * 32, boot=1))
-    known = Known(lambda: roster, KnownPeers([]), MemoryDisk())
+    known = MemberDirectory(lambda: roster, KnownPeers([]), MemoryDisk())
     known.caught_up()
     known.heard(NODE, 2, "10.0.0.9:7400")
     roster.set_presence(NODE, "failed", 2, "nothing listens at its address any more", 0)

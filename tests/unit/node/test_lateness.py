@@ -6,11 +6,11 @@ import asyncio
 import math
 import time
 
-from idunno.node.system.loop_delay import BUSY_S, Lateness, percentile_ms, watch
+from idunno.node.system.loop_delay import BUSY_S, LoopDelay, percentile_ms, watch
 
 
 def test_counts_are_by_upper_bound_and_can_be_subtracted() -> None:
-    lateness = Lateness()
+    lateness = LoopDelay()
     for late_ms in (0.2, 1.0, 4.0, 5_000.0):
         lateness.add(late_ms)
     assert lateness.counts() == {"1": 2, "5": 1, "inf": 1}
@@ -24,7 +24,7 @@ def test_a_loop_that_is_held_is_seen_late() -> None:
     async def main() -> float:
         sampled = asyncio.Event()
 
-        class Told(Lateness):
+        class Told(LoopDelay):
             def add(self, late_ms: float) -> None:
                 super().add(late_ms)
                 sampled.set()

@@ -9,10 +9,10 @@ import pytest
 
 from idunno.base.errors import Incompatible
 from idunno.base.ids import NodeId
-from idunno.coordinator.api import HelloAnswer, Succession
+from idunno.coordinator.api import HelloResponse, Succession
 from idunno.node.directory.identity import Secrets
 from idunno.node.members import recovered_cluster as module
-from idunno.node.members.recovered_cluster import Lineage, signed
+from idunno.node.members.recovered_cluster import RecoveredCluster, signed
 from idunno.wire.certificates import make_ca
 from idunno.wire.peers import Endpoint
 
@@ -21,11 +21,11 @@ OLD, NEW = "a" * 32, "b" * 32
 PEER = NodeId("1" * 16)
 
 
-def a_node(leader: str | None, **more: Any) -> tuple[Lineage, list[Exception]]:
+def a_node(leader: str | None, **more: Any) -> tuple[RecoveredCluster, list[Exception]]:
     failed: list[Exception] = []
     asked = {"endpoint": lambda peer: Endpoint("10.0.0.4", 7400, b"peer"), "is_no_member": lambda: None} | more
     secrets = Secrets(ca_pem=CA, certificate_pem=CA, key_pem=b"", cluster_key=b"")
-    return Lineage(OLD, secrets, None, leader=lambda: cast(Any, leader), fail=failed.append, **asked), failed
+    return RecoveredCluster(OLD, secrets, None, leader=lambda: cast(Any, leader), fail=failed.append, **asked), failed
 
 
 def proof(key: bytes | None = KEY, *, of: str = OLD) -> Succession:
@@ -84,8 +84,8 @@ def test_only_a_member_is_believed_that_this_node_is_none_any_more(
     class Answers:
         fingerprint = shown
 
-        async def call(self, method: object, request: object, *, timeout_s: float) -> HelloAnswer:
-            return HelloAnswer(OLD, CA, "0.1.0", (), is_member)
+        async def call(self, method: object, request: object, *, timeout_s: float) -> HelloResponse:
+            return HelloResponse(OLD, CA, "0.1.0", (), is_member)
 
         async def close(self) -> None:
             return

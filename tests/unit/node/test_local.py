@@ -13,8 +13,8 @@ import pytest
 
 from idunno.base.errors import Conflict, DeadlineExceeded, InvalidArgument, Unavailable
 from idunno.base.ids import NodeId
-from idunno.coordinator.api import STATUS, UPGRADE, Member, StatusAnswer, Succession, UpgradeAnswer
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.api import STATUS, UPGRADE, Member, StatusResponse, Succession, UpgradeResponse
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.node.admin import init_and_join, readiness, up_and_down
 from idunno.node.admin.background import last_words
 from idunno.node.directory.config import load_config
@@ -209,7 +209,7 @@ class Process:
 
 def looked(me: str, ids: dict[str, NodeId], *, recovering: bool = False) -> readiness.Looked:
     members = [Member(name, node, "", "active", "worker", 0, "", 1, "") for name, node in ids.items()]
-    status = StatusAnswer(
+    status = StatusResponse(
         True, "", "c", me, "n1" if ids else None, 1, [], [], {}, 5, 5, 0, 0, {}, {}, {}, recovering=recovering
     )  # fmt: skip
     return readiness.Looked(members, status)
@@ -287,7 +287,7 @@ def test_nodes_that_find_no_scheduler_are_not_said_to_be_silent(
     why = "no quorum: 1 of 3 voters are active"
 
     class Alone:
-        async def call(self, method: object, request: object, *, timeout_s: float) -> StatusAnswer:
+        async def call(self, method: object, request: object, *, timeout_s: float) -> StatusResponse:
             if method is STATUS:
                 return msgspec.structs.replace(looked("n1", {}).status, why=why)
             raise Unavailable("node n1 has heard nothing of the cluster since its start")
@@ -366,17 +366,17 @@ def test_who_was_not_part_of_a_recovery_is_not_started(up: Callable[[], dict[str
 
 
 def test_up_raises_the_machine_version_once_all_nodes_know_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    old, asked = MACHINE_VERSION - 1, []
+    old, asked = STATE_MACHINE_VERSION - 1, []
     version, ready = old, False
 
     class Node:
-        async def call(self, method: object, request: object, *, timeout_s: float) -> UpgradeAnswer:
+        async def call(self, method: object, request: object, *, timeout_s: float) -> UpgradeResponse:
             nonlocal version
             asked.append(method)
             if not ready:
                 raise Conflict("n3: idunno 0.1 knows machine version 4: upgrade it and restart it")
-            version = MACHINE_VERSION
-            return UpgradeAnswer(version, version, True, True, "", [])
+            version = STATE_MACHINE_VERSION
+            return UpgradeResponse(version, version, True, True, "", [])
 
         async def close(self) -> None:
             return
@@ -393,8 +393,8 @@ def test_up_raises_the_machine_version_once_all_nodes_know_it(tmp_path: Path, mo
     kept, why = asyncio.run(readiness.raise_version(tmp_path))
     assert (kept, "n3: idunno 0.1" in why) == (old, True)
     ready = True
-    assert asyncio.run(readiness.raise_version(tmp_path)) == (MACHINE_VERSION, "")
-    assert asyncio.run(readiness.raise_version(tmp_path)) == (MACHINE_VERSION, "")
+    assert asyncio.run(readiness.raise_version(tmp_path)) == (STATE_MACHINE_VERSION, "")
+    assert asyncio.run(readiness.raise_version(tmp_path)) == (STATE_MACHINE_VERSION, "")
     assert asked == [UPGRADE, UPGRADE], "there was nothing to raise any more"
 
 

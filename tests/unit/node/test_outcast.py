@@ -13,7 +13,7 @@ from idunno.base.ids import NodeId
 from idunno.node.directory.config import NodeConfig, save_config
 from idunno.node.directory.identity import Identity, write_identity
 from idunno.node.members import self_fencing
-from idunno.node.members.self_fencing import Outcast, has_left
+from idunno.node.members.self_fencing import SelfFencing, has_left
 from idunno.node.node import Node
 from idunno.node.run import run as run_directory
 
@@ -45,12 +45,12 @@ def node_on(disk: BootDisk) -> Any:
     )
 
 
-def outcast_of(node: Any) -> Outcast:
+def outcast_of(node: Any) -> SelfFencing:
     def end(again: bool) -> None:
         node.again = again
         node.failed.set()
 
-    return Outcast(
+    return SelfFencing(
         ME,
         "n1",
         "ab" * 16,

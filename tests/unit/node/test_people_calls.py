@@ -11,7 +11,7 @@ from idunno.base.errors import NotFound
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.gateway.access.core.keys import Key
 from idunno.gateway.control.messages import Call, Called, ValidKeys
-from idunno.node.gateway.user_calls import PeopleCalls
+from idunno.node.gateway.user_calls import UserCalls
 from idunno.scheduler.api.calls import LOAD, LoadModel, ModelInfo
 from idunno.wire.calls import Actor, Method, Role
 from idunno.wire.codec import decode, encode
@@ -42,7 +42,7 @@ class Node:
         for name, role, at in (("shop", "user", 60), ("rita", "reader", 61)):
             added = c.AddKey(key(f"k-{name}", name, bytes([at]) * 32, requests_per_s=9), user(name, role, at))
             self.world.do(added, ADMIN)
-        self.people = PeopleCalls(self.here, lambda: self.world.machine.roster, None)  # type: ignore[arg-type]
+        self.people = UserCalls(self.here, lambda: self.world.machine.roster, None)  # type: ignore[arg-type]
 
     async def ask(self, name: str, role: str = "admin", method: str = LOAD.name, model: str = "digits") -> Called:
         return await self.people.carry_out(Call(7, method, encode(LoadModel(model, True, "r")), name, role, 5.0))

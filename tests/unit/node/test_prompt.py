@@ -9,7 +9,7 @@ import pytest
 
 from idunno.base.errors import DiskFailed
 from idunno.node.system.disk import RealDisk, ThreadOffload
-from idunno.node.system.sync_latency import BYTES_MAX, FAST_MIN, FAST_S, LOOK_BACK, RESTS, SLOW_S, Promptness
+from idunno.node.system.sync_latency import BYTES_MAX, FAST_MIN, FAST_S, LOOK_BACK, RESTS, SLOW_S, SyncLatency
 
 
 class Clock:
@@ -19,13 +19,13 @@ class Clock:
         return self.now_s
 
 
-def look(promptness: Promptness, seconds: float = FAST_S / 2) -> None:
+def look(promptness: SyncLatency, seconds: float = FAST_S / 2) -> None:
     for _ in range(LOOK_BACK):
         promptness.took(seconds, on_loop=False)
 
 
 def test_a_disk_is_prompt_once_it_has_shown_it() -> None:
-    promptness = Promptness(Clock())
+    promptness = SyncLatency(Clock())
     for _ in range(LOOK_BACK):
         assert not promptness.is_prompt()
         promptness.took(FAST_S / 2, on_loop=False)
@@ -38,7 +38,7 @@ def test_a_disk_is_prompt_once_it_has_shown_it() -> None:
 
 
 def test_a_disk_that_took_long_in_a_thread_is_waited_for_again_as_soon_as_it_is_fast() -> None:
-    promptness = Promptness(Clock())
+    promptness = SyncLatency(Clock())
     look(promptness)
     promptness.took(1.0, on_loop=False)
     for _ in range(LOOK_BACK):
@@ -49,7 +49,7 @@ def test_a_disk_that_took_long_in_a_thread_is_waited_for_again_as_soon_as_it_is_
 
 def test_the_loop_stands_still_for_a_small_part_of_the_time_however_often_a_disk_takes_long() -> None:
     clock = Clock()
-    promptness = Promptness(clock)
+    promptness = SyncLatency(clock)
     still_s, began_s = 0.0, clock.now_s
     while clock.now_s < began_s + 1_000:
         look(promptness)
@@ -63,7 +63,7 @@ def test_the_loop_stands_still_for_a_small_part_of_the_time_however_often_a_disk
 async def test_a_prompt_disk_syncs_on_the_loop_and_what_is_large_or_fails_does_as_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    offload, promptness = ThreadOffload(1, "test"), Promptness(Clock())
+    offload, promptness = ThreadOffload(1, "test"), SyncLatency(Clock())
     threads: list[str] = []
 
     def fdatasync(descriptor: int) -> None:

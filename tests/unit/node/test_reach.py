@@ -11,7 +11,7 @@ import pytest
 from idunno.base.errors import Unauthenticated, Unavailable
 from idunno.coordinator.state_machine.schema.records import TokenRecord
 from idunno.node.services import address_check
-from idunno.node.services.address_check import NONCE_BYTES, Reach, answering, check_reachable
+from idunno.node.services.address_check import NONCE_BYTES, AddressCheck, answering, check_reachable
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.server import Server
@@ -33,7 +33,7 @@ async def check(listen: str, address: str, token: str = "node") -> None:
             raise Unauthenticated("this token is not known here")
         return TokenRecord("t1", text, b"", 0, "init")
 
-    Reach(server, check_token)
+    AddressCheck(server, check_token)
     caller = LocalCaller(server, Peer(Actor("", Role.ANYONE)))
     try:
         await check_reachable(caller, token=token, listen=listen, address=address, nonce=NONCE)

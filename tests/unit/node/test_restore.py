@@ -9,7 +9,7 @@ import pytest
 
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument, Unauthenticated
 from idunno.coordinator import backup_file as b
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import BeginPut, DeleteFile
 from idunno.coordinator.state_machine.schema.records import UserRecord
 from idunno.node.admin.restore import restore
@@ -31,7 +31,7 @@ def _no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(b, "SCRYPT_N", 2**8)  # what is expensive on purpose is not what is tested here
 
 
-def written(machine: Machine, path: Path, *, passphrase: str | None = None) -> Path:
+def written(machine: ClusterStateMachine, path: Path, *, passphrase: str | None = None) -> Path:
     """A backup as a client writes it."""
     writer = b.Writer()
     head = b.Head(b.FORMAT, machine.roster.cluster, machine.index, machine.now_ms, 1, "test", passphrase is not None)

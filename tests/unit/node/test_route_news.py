@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from idunno.node.gateway.route_updates import RouteNews
+from idunno.node.gateway.route_updates import RouteUpdates
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import Empty, Peer
 from idunno.wire.rpc import LocalCaller, Server
@@ -25,7 +25,7 @@ async def spread(lags_s):
             return machine
 
         server = Server(lambda _: None, name=node)
-        RouteNews(read, lambda node=node: told.add(node), SimpleNamespace(to=callers.get), server)
+        RouteUpdates(read, lambda node=node: told.add(node), SimpleNamespace(to=callers.get), server)
         callers[node] = LocalCaller(server, Peer(SYSTEM, node=N1))
     began_s = asyncio.get_running_loop().time()
     await callers[N1].call(SPREAD_NEWS, Empty(), timeout_s=60)

@@ -6,7 +6,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from idunno.coordinator.state_machine.state.ledger import Ledger
-from idunno.node.services.status import Seat
+from idunno.node.services.status import StatusService
 from tests.unit.coordinator.world import SYSTEM, World, done
 
 
@@ -17,7 +17,7 @@ def test_status_counts_the_tasks_of_unfinished_jobs_without_a_walk_over_them(mon
     world.do(done("job1", 0, 4), SYSTEM)
     rest = MagicMock()  # the rest of a node, of which the tasks say nothing
     others = dict.fromkeys(("files", "scheduler", "now_ms", "shortage", "clock_problem", "loop_late"), rest)
-    seat = Seat("n1", world.machine, rest, rest, rest, rest, rest, **others)
+    seat = StatusService("n1", world.machine, rest, rest, rest, rest, rest, **others)
     monkeypatch.delattr(
         Ledger, "unfinished"
     )  # 100,000 of them: 0.3 s of the loop, at each status and each follower's question

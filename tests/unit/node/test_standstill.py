@@ -4,7 +4,7 @@ from __future__ import annotations
 from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.driver import FollowerView
 from idunno.membership.core.events import MemberView
-from idunno.node.members.stalled_followers import STILL_S, Standstill
+from idunno.node.members.stalled_followers import STILL_S, StalledFollowers
 
 NODE = NodeId("n2")
 
@@ -13,7 +13,7 @@ class World:
     def __init__(self) -> None:
         self.state, self.match, self.commit, self.now_s, self.term = "active", 5, 5, 100.0, 1
         self.installing = False
-        self.standstill = Standstill(
+        self.standstill = StalledFollowers(
             self._view, self._followers, lambda: (Term(self.term), Index(self.commit)), lambda: self.now_s
         )
 

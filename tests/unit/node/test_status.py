@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import WHEN_LOST
 from idunno.base.ids import NodeId
-from idunno.coordinator.api import StatusAnswer
+from idunno.coordinator.api import StatusResponse
 from idunno.coordinator.state_machine.schema.records import NodeRecord, Pause
 from idunno.membership.core.messages import MemberView
 from idunno.node.services.status_report import LeaderView, Seen, status
@@ -91,7 +91,7 @@ WAITS = "it has just started, and 1 of 3 voters"
     ],
 )
 def test_what_is_wrong_is_said(what: Seen, words: str) -> None:
-    answer: StatusAnswer = status(what)
+    answer: StatusResponse = status(what)
     assert not answer.healthy
     assert words in answer.why
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from idunno.base.ids import NodeId
 from idunno.membership.core.events import MemberView
-from idunno.node.members.early_failures import HOLDS_S, Vacant
+from idunno.node.members.early_failures import HOLDS_S, EarlyFailureDetector
 from tests.unit.scheduler.test_presence import view
 
 N2 = NodeId("n2")
@@ -13,7 +13,7 @@ N2 = NodeId("n2")
 class Detector:
     def __init__(self) -> None:
         self.state, self.boot, self.now_s = "active", 3, 0.0
-        self.vacant = Vacant(self.view, lambda: self.now_s)
+        self.vacant = EarlyFailureDetector(self.view, lambda: self.now_s)
 
     def view(self) -> list[MemberView]:
         return view(self.state, boot=self.boot)

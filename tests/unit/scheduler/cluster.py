@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 from idunno.base.errors import IdunnoError, NoQuorum, NotLeader
 from idunno.base.ids import Index, NodeId, Term
 from idunno.base.latency import timing_of
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.membership.core.events import Changed, MemberView
 from idunno.membership.core.messages import State
 from idunno.scheduler.core.common.config import SchedulerConfig
-from idunno.scheduler.core.common.messages import POLL, TASK_DONE, Held, Lease, Poll, PollAnswer, TaskDone
+from idunno.scheduler.core.common.messages import POLL, TASK_DONE, Held, Lease, Poll, PollResponse, TaskDone
 from idunno.scheduler.service import SchedulerService
 from idunno.wire.calls import Actor, Item, Method, Peer, Role
 from tests.unit.coordinator.world import genesis, timing
@@ -75,7 +75,7 @@ class Node:
         self.service = SchedulerService(self, self.registered, me, world.view, config)
 
     @property
-    def machine(self) -> Machine:
+    def machine(self) -> ClusterStateMachine:
         return self.world.machine
 
     async def propose(
@@ -86,7 +86,7 @@ class Node:
             raise self.world.failing
         return self.world.do(command, actor, request), 1
 
-    async def read(self, timeout_s: float) -> Machine:
+    async def read(self, timeout_s: float) -> ClusterStateMachine:
         await asyncio.sleep(0)
         return self.world.machine
 
@@ -109,7 +109,7 @@ class Node:
 
 class World:
     def __init__(self, nodes: int = 5, config: SchedulerConfig | None = None) -> None:
-        self.machine = Machine()
+        self.machine = ClusterStateMachine()
         self.index = 0
         self.now_ms = 1_700_000_000_000
         self.failing: IdunnoError | None = None
@@ -178,7 +178,7 @@ class World:
         wait_s: float = 0.0,
         seen: int | None = None,
         boot: int = 0,
-    ) -> PollAnswer:
+    ) -> PollResponse:
         """A poll with all models loaded that are assigned to it."""
         ready = [
             (record.model, record.version)
@@ -192,7 +192,7 @@ class World:
             seen = leading.assigned.of(node_id(worker))[0] if leading is not None else 0
         request = Poll(node_id(worker), boot, free, ready, items, seen, wait_s)
         answer = await self.at_leader(POLL, request, worker)
-        assert isinstance(answer, PollAnswer)
+        assert isinstance(answer, PollResponse)
         return answer
 
     async def finish(self, worker: int, lease: Lease, *, errors: int = 0, took_us: int = 0) -> None:

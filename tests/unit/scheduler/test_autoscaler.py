@@ -9,7 +9,7 @@ import pytest
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.gateway.inference.core.demand import Meter
 from idunno.scheduler.api.calls import EXPLAIN, RATES, TIMES, ByModel, Explain
-from idunno.scheduler.core.common.messages import DEMAND, POLL, Demand, Demands, Kept, LoadedModel, Poll, PollAnswer
+from idunno.scheduler.core.common.messages import DEMAND, POLL, Demand, Demands, Kept, LoadedModel, Poll, PollResponse
 from idunno.wire.calls import Empty
 from tests.unit.scheduler.cluster import ROOT, World, node_id
 from tests.unit.scheduler.users import deployed, planned, ready
@@ -21,7 +21,7 @@ BUSY = Demand("digits", 1, [(10_000, 100)], waited_us=5_000_000, waiting=5, proc
 """One process is not enough for this."""
 
 
-async def poll(world: World, worker: int, kept: list[Kept] | None = None, *, free: int = 0) -> PollAnswer:
+async def poll(world: World, worker: int, kept: list[Kept] | None = None, *, free: int = 0) -> PollResponse:
     """Of a worker that has room for one model of 100 MB beside another that is half as large."""
     records = [one for one in world.machine.registry.all_versions() if node_id(worker) in {w.node for w in one.workers}]
     held = [(one.model, one.version) for one in records]

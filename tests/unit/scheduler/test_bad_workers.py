@@ -24,9 +24,9 @@ async def fails(
     error: str = "no memory",
     *,
     fatal: bool = False,
-    deadly: tuple[int, ...] = (),
+    poison: tuple[int, ...] = (),
 ) -> None:
-    failed = AttemptFailed(node_id(worker), lease.job, lease.task, lease.attempt, error, fatal, list(deadly))
+    failed = AttemptFailed(node_id(worker), lease.job, lease.task, lease.attempt, error, fatal, list(poison))
     await world.at_leader(ATTEMPT_FAILED, failed, worker)
 
 
@@ -203,10 +203,10 @@ async def test_queries_that_kill_a_process_are_named_to_the_next_worker_and_blam
         await world.poll(GOOD, free=0)
         for task in range(4):
             [lease] = (await world.poll(BAD)).leases
-            assert (lease.task, lease.deadly) == (task, [])
-            await fails(world, BAD, lease, deadly=(lease.first + 3,))
+            assert (lease.task, lease.poison) == (task, [])
+            await fails(world, BAD, lease, poison=(lease.first + 3,))
             [again] = (await world.poll(GOOD)).leases
-            assert (again.task, again.deadly) == (task, [lease.first + 3])
+            assert (again.task, again.poison) == (task, [lease.first + 3])
             await world.finish(GOOD, again, errors=1)
         assert set_aside(world) == {}
         done = await info(world)
@@ -237,12 +237,12 @@ async def test_an_attempt_that_finds_more_bad_queries_is_not_the_last() -> None:
         for number in range(6):
             worker = BAD if number % 2 else GOOD
             [lease] = (await world.poll(worker)).leases
-            assert (lease.attempt, lease.deadly) == (min(number, 2), list(found))
+            assert (lease.attempt, lease.poison) == (min(number, 2), list(found))
             found += (number,)
-            await fails(world, worker, lease, deadly=found)
+            await fails(world, worker, lease, poison=found)
             await world.poll(worker, free=0)
         [lease] = (await world.poll(BAD)).leases
-        await fails(world, BAD, lease, deadly=found)
+        await fails(world, BAD, lease, poison=found)
         assert (await info(world)).state == "failed"
 
 

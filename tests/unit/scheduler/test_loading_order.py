@@ -30,7 +30,7 @@ class World:
         return "".join(node for node, assignments in told.items() if assignments and assignments[0].load)
 
 
-def test_one_worker_loads_a_new_version_first_and_all_may_when_its_contract_is_there() -> None:
+def test_one_worker_loads_a_new_version_first_and_all_may_when_its_signature_is_there() -> None:
     world = World(roomy="abcd")
     assert world.may_load() == "a"
     assert world.may_load(a="ready") == "abcd"

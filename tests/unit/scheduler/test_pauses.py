@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.scheduler.api.calls import ASSIGNMENTS, EXPLAIN, Explain, ListAssignments, WorkerRow
 from tests.unit.scheduler.cluster import ROOT, World, node_id, until
 from tests.unit.scheduler.users import deploy, deployed, info, planned, ready
@@ -13,7 +13,7 @@ BY = "by root since 2023-11-14T22:13:20.000Z, until it is resumed"
 
 async def begun(world: World) -> None:
     world.lead(1)
-    world.do(c.RaiseVersion(MACHINE_VERSION), ROOT)
+    world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ROOT)
     await deployed(world)
 
 
@@ -110,7 +110,7 @@ async def test_a_last_attempt_does_not_wait_for_a_paused_worker() -> None:
 async def test_a_deploy_without_a_node_that_works_says_so() -> None:
     async with World(nodes=2) as world:
         world.lead(1)
-        world.do(c.RaiseVersion(MACHINE_VERSION), ROOT)
+        world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ROOT)
         for worker in (1, 2):
             pause(world, worker)
         assert (await deploy(world)).reason == "no worker is assigned yet; paused nodes get no models: n1, n2"

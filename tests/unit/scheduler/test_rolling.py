@@ -9,7 +9,7 @@ import pytest
 
 from idunno.base.errors import Conflict, NotFound, NotReady
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.scheduler.api.calls import (
     DEPLOY,
     EXPLAIN,
@@ -64,7 +64,7 @@ async def serving(world: World) -> ModelInfo:
 
 async def begin(world: World, versions: int = 1) -> None:
     world.lead(1)
-    world.do(c.RaiseVersion(MACHINE_VERSION), ROOT)
+    world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ROOT)
     for version in range(1, versions + 1):
         await deploy(world, f"d{version}")
         await report(world, version)
@@ -201,7 +201,7 @@ async def test_a_job_whose_version_was_replaced_before_the_upgrade_goes_on_with_
         await report(world, 1)
         await planned(world, 10, "old")
         await deploy(world, "d2")
-        world.do(c.RaiseVersion(MACHINE_VERSION), ROOT)
+        world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ROOT)
         assert (await world.poll(2)).leases == []
         await report(world, 2)
         [lease] = (await world.poll(2)).leases
@@ -271,7 +271,7 @@ async def test_a_deploy_or_rollback_ends_the_unloading_and_a_roll_is_not_interru
 @pytest.mark.parametrize(("nodes", "error", "outage_s"), [(1, "", 1.5), (1, "broken", 4.5), (2, "", 0.0)])
 async def test_a_deployer_hears_for_how_long_nobody_could_answer(nodes, error, outage_s) -> None:
     async with World(nodes) as world:
-        world.do(c.RaiseVersion(MACHINE_VERSION), ROOT)
+        world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ROOT)
         world.lead(1)
         put(world, "m")
 

@@ -16,7 +16,7 @@ from idunno.scheduler.core.dispatch.fairness import CREDIT_GRAINS, FairClock
 from idunno.scheduler.core.dispatch.queues import Queues
 from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
-from idunno.scheduler.leader.leader import JOBS_A_TURN, Leading
+from idunno.scheduler.leader.leader import JOBS_A_TURN, SchedulerLeader
 from idunno.scheduler.leader.model_holders import MODELS_A_TURN, ModelHolders
 from tests.unit.scheduler.cluster import ANN, ROOT, World, node_id, until
 from tests.unit.scheduler.users import deployed, info, planned, put
@@ -26,13 +26,13 @@ async def test_a_task_that_ends_is_looked_at_alone_however_many_of_its_job_are_a
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     looked: list[int] = []
-    sync_task = Leading.sync_task
+    sync_task = SchedulerLeader.sync_task
 
-    def counted(self: Leading, job: str, task: int) -> None:
+    def counted(self: SchedulerLeader, job: str, task: int) -> None:
         looked.append(task)
         sync_task(self, job, task)
 
-    monkeypatch.setattr(Leading, "sync_task", counted)
+    monkeypatch.setattr(SchedulerLeader, "sync_task", counted)
 
     async with World() as world:
         world.lead(1)
@@ -118,14 +118,14 @@ async def test_a_new_leader_opens_many_jobs_in_slices_and_in_order_and_takes_ove
         add_job(self, *args, **more)
 
     slices: list[int] = []
-    open_some = Leading._open_some
+    open_some = SchedulerLeader._open_some
 
-    def sliced(self: Leading) -> None:
+    def sliced(self: SchedulerLeader) -> None:
         before = len(opened)
         open_some(self)
         slices.append(len(opened) - before)
 
-    monkeypatch.setattr(Leading, "_open_some", sliced)
+    monkeypatch.setattr(SchedulerLeader, "_open_some", sliced)
 
     async with World() as world:
         world.lead(1)

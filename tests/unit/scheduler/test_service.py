@@ -14,7 +14,7 @@ from idunno.base.errors import (
     PermissionDenied,
 )
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import TaskRecord
 from idunno.coordinator.state_machine.state import ledger
@@ -493,7 +493,7 @@ async def test_a_snapshot_that_is_taken_in_tells_which_models_have_work_now() ->
         for model in ("digits", "letters"):
             await deployed(world, model)
         await planned(world, 10)
-        there = Machine.restore(world.machine.snapshot())
+        there = ClusterStateMachine.restore(world.machine.snapshot())
         world.do(c.CancelJob("j1"), ANN)
         await submitted(world, "j2", model="letters")
         world.do(c.PlanJob("j2", 10, 10), world.node)

@@ -12,7 +12,7 @@ import pytest
 from idunno.base.disk import File
 from idunno.base.errors import IdunnoError
 from idunno.node.system.disk import RealDisk, ThreadOffload
-from idunno.sdfs.core.api import WriteBlock, WriteBlockAnswer
+from idunno.sdfs.core.api import WriteBlock, WriteBlockResponse
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.store.blocks import BlockStore
 from idunno.wire.calls import Actor, Item, Peer, Role
@@ -52,7 +52,7 @@ async def test_a_block_that_is_given_up_at_any_moment_leaves_nothing_behind(miss
             request = WriteBlock("p", block_id(content), len(content), [first.id, second.id], world.term)
             items = [Item(body=content[missing:]), None]
             call = Sending(request, Peer(own, node=first.id), own, items=items)
-            writing: asyncio.Task[WriteBlockAnswer] = asyncio.create_task(first.data.write(call))
+            writing: asyncio.Task[WriteBlockResponse] = asyncio.create_task(first.data.write(call))
             for _ in range(turns):
                 await asyncio.sleep(0)
             ended = writing.done()

@@ -20,7 +20,7 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import NodeId, Term
 from idunno.coordinator.state_machine.schema.commands import RaiseVersion
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.client.retry import PATIENCE_S
 from idunno.sdfs.core.api import ABORT, BEGIN, COMMIT, WRITE_BLOCK, Abort, Begin, BlockCopies, Commit, WriteBlock
@@ -474,7 +474,7 @@ async def test_a_put_under_the_longest_id_there_may_be_can_be_aborted() -> None:
     """The abort once had an id that was longer by a word."""
 
     async with World(3) as world:
-        world.apply(RaiseVersion(MACHINE_VERSION), Actor("root", Role.ADMIN))
+        world.apply(RaiseVersion(STATE_MACHINE_VERSION), Actor("root", Role.ADMIN))
         caller, put = world.caller(world.node(1).id, Peer(USER)), "p" * 128
         await caller.call(BEGIN, Begin(put, "f", size=10), timeout_s=5)
         assert world.machine.namespace.open_put(put) is not None

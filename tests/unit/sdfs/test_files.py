@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Actor, Role
@@ -221,10 +221,10 @@ async def test_a_node_that_has_not_replayed_its_log_takes_a_small_file_all_the_s
         caught_up = False
 
         @property
-        def machine(self) -> Machine:
-            return super().machine if self.caught_up else Machine()
+        def machine(self) -> ClusterStateMachine:
+            return super().machine if self.caught_up else ClusterStateMachine()
 
-        async def read(self, timeout_s: float) -> Machine:
+        async def read(self, timeout_s: float) -> ClusterStateMachine:
             self.caught_up = True
             return await super().read(timeout_s)
 

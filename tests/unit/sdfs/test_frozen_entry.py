@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from idunno.client.connection.locate import Door, Place, SocketDoor
+from idunno.client.connection.locate import Endpoint, Place, SocketEndpoint
 from idunno.client.connection.session import Link, Session
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.wire.calls import Peer
@@ -21,12 +21,12 @@ def client(world: World) -> FileClient:
     """With a session, as programs have it: it goes to another node when one fails it. It begins at
     node 3."""
 
-    async def dial(door: Door, timeout_s: float) -> Link:
-        found = world.caller(world.node(int(door.label)).id, Peer(USER))
+    async def dial(endpoint: Endpoint, timeout_s: float) -> Link:
+        found = world.caller(world.node(int(endpoint.label)).id, Peer(USER))
         assert isinstance(found, LocalCaller)
         return found
 
-    place = Place("world", tuple(SocketDoor(Path("-"), str(number)) for number in (3, 4, 5)), "")
+    place = Place("world", tuple(SocketEndpoint(Path("-"), str(number)) for number in (3, 4, 5)), "")
     rng = random.Random(0)
     session = Session(place, dial, rng)
     session._now = 0

@@ -13,7 +13,7 @@ import pytest
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import (
     CompleteTask,
     Deploy,
@@ -25,11 +25,11 @@ from idunno.coordinator.state_machine.schema.commands import (
     SetRetention,
     SubmitJob,
 )
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION, ModelFile, VersionRecord
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, ModelFile, VersionRecord
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.trash import RetentionRule, TrashEntry
-from idunno.models.signature import contract_name
+from idunno.models.signature import signature_name
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.environment_names import environment_folder
@@ -99,7 +99,7 @@ async def test_what_was_put_for_a_job_or_a_model_that_never_came_goes_after_a_da
 ) -> None:
     monkeypatch.setattr(repair, "TICK_S", 30.0)  # hours pass
     async with World(3) as world:
-        world.apply(RaiseVersion(MACHINE_VERSION), ADMIN)
+        world.apply(RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
         names = [f".idunno/jobs/{job}/input" for job in ("a", "b", "c")] + [".idunno/models/m/1/a.onnx"]
         for number, name in enumerate(names, 1):
             await world.client().put(source_of(content_of(MB, number)), name, system=True)
@@ -117,18 +117,18 @@ async def test_what_was_put_for_a_job_or_a_model_that_never_came_goes_after_a_da
             await asyncio.sleep(2 * JOBS_S)
             return [row.name for row in await world.client().ls(".idunno/")]
 
-        contracts = [contract_name("gone", 1), contract_name("m", 1), contract_name("m", 2), contract_name("m", 3)]
-        contracts.append(environment_folder([]) + "lists.json")  # of m, which has no requirements
-        contracts.insert(4, ".idunno/environments/0/lists.json")
-        for name in contracts:
+        signatures = [signature_name("gone", 1), signature_name("m", 1), signature_name("m", 2), signature_name("m", 3)]
+        signatures.append(environment_folder([]) + "lists.json")  # of m, which has no requirements
+        signatures.insert(4, ".idunno/environments/0/lists.json")
+        for name in signatures:
             world.apply(PutSmall(name, name, small_block(b"{}").block, b"{}"), SYSTEM)
-        assert await left() == contracts + names
+        assert await left() == signatures + names
         world.now_ms += 86_400_000  # nobody lived through that day
-        assert await left() == contracts + names
+        assert await left() == signatures + names
         for _ in range(25):
             world.now_ms += 3_600_000
             world.machine.pass_to(world.now_ms)
-        assert await left() == [*contracts[1:3], contracts[-1], names[1]]  # a rollback may need version 1
+        assert await left() == [*signatures[1:3], signatures[-1], names[1]]  # a rollback may need version 1
         assert not any(lost in node.blocks for node in world.living)
 
 
@@ -138,7 +138,7 @@ async def test_a_finished_job_goes_thirty_days_later_and_a_clock_that_leaps_take
     monkeypatch.setattr(repair, "TICK_S", 30.0)  # hours pass
     monkeypatch.setattr(expiry, "FILES_MAX", 2)
     async with World(3) as world:
-        world.apply(RaiseVersion(MACHINE_VERSION), ADMIN)
+        world.apply(RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
         await world.put(CONTENT, "mine")
         given = world.machine.namespace.latest("mine")
         model = ModelFile("m", "mine", 1, given.size, given.blocks)
@@ -332,7 +332,7 @@ async def test_a_trash_that_is_emptied_in_parts_is_looked_through_once(monkeypat
     monkeypatch.setattr("idunno.sdfs.node.trash_and_retention.PURGE_VERSIONS_MAX", 1)
     looked_at, entries = list[str](), trash_and_retention.entries_behind
 
-    async def told(machine: Machine, after: int) -> AsyncIterator[TrashEntry]:
+    async def told(machine: ClusterStateMachine, after: int) -> AsyncIterator[TrashEntry]:
         async for entry in entries(machine, after):
             looked_at.append(entry.name)
             yield entry

@@ -13,7 +13,7 @@ import pytest
 from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, DeadlineExceeded, Unavailable
 from idunno.coordinator.state_machine.schema.commands import AbortPut, RaiseVersion, SetTimeBack
-from idunno.coordinator.state_machine.schema.records import MACHINE_VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.sdfs.client import upload
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.sdfs.core.api import BEGIN, Begin
@@ -120,7 +120,7 @@ async def test_a_put_of_which_the_leader_hears_is_open_for_a_day_at_most() -> No
 
 async def test_a_put_that_nobody_goes_on_with_ends_also_when_the_time_was_set_back() -> None:
     async with World(4) as world:
-        world.apply(RaiseVersion(MACHINE_VERSION), ADMIN)
+        world.apply(RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
         right_ms = world.now_ms
         world.now_ms += 10 * CONFIG.put_silent_max_ms
         put = (await world.client().upload(source_of(FIRST), "f", system=False)).put

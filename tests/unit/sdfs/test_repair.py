@@ -11,7 +11,7 @@ from idunno.base.disk import Space
 from idunno.base.errors import StaleTerm, Unavailable
 from idunno.base.ids import BlockId, NodeId, Term
 from idunno.coordinator.state_machine.schema.commands import RemoveNode
-from idunno.sdfs.core.api import REPAIR, Repair, RepairAnswer
+from idunno.sdfs.core.api import REPAIR, Repair, RepairResponse
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.core.messages import DROP, HAVE_BLOCK, Copy, Drop, HaveBlock
 from idunno.sdfs.core.repair_plan import Trimming
@@ -58,7 +58,7 @@ async def at_rest(world: World) -> None:
     await until(rests)
 
 
-async def asked(world: World) -> RepairAnswer:
+async def asked(world: World) -> RepairResponse:
     return await world.caller(world.living[-1].id, Peer(USER)).call(REPAIR, Repair(), timeout_s=5)
 
 

@@ -21,11 +21,11 @@ import msgspec
 from idunno.base.disk import Also, Buffer
 from idunno.base.errors import ConnectionLost, NoQuorum, Unavailable
 from idunno.base.ids import BlockId, Index, NodeId, Term
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import AddUser, Command, Entry, SetPresence, encode_entry
 from idunno.coordinator.state_machine.schema.effects import KeepSmall
 from idunno.sdfs.client.file_client import FileClient, source_of
-from idunno.sdfs.core.api import PutAnswer
+from idunno.sdfs.core.api import PutResponse
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.node.block_transfer import DataNode
@@ -147,7 +147,7 @@ class Coordination:
         self._world = world
 
     @property
-    def machine(self) -> Machine:
+    def machine(self) -> ClusterStateMachine:
         return self._world.machine
 
     def now_ms(self) -> int:
@@ -159,7 +159,7 @@ class Coordination:
         await asyncio.sleep(0.001)
         return result, self._world.machine.roster.acknowledge_copies()
 
-    async def read(self, timeout_s: float) -> Machine:
+    async def read(self, timeout_s: float) -> ClusterStateMachine:
         await self._led(timeout_s)
         return self._world.machine
 
@@ -300,7 +300,7 @@ class World:
     ) -> None:
         self.config = config
         self.rng = random.Random(size)
-        self.machine = Machine()
+        self.machine = ClusterStateMachine()
         self.now_ms = 1_000_000
         self.leader: NodeId | None = None
         self.term = Term(1)
@@ -448,7 +448,7 @@ class World:
         peer = Peer(Actor(node.id, Role.NODE), node=node.id)
         return FileClient(lambda: self.caller(node.id, peer), offload=inline, rng=random.Random(number))
 
-    async def put(self, content: bytes, name: str, *, entry: int = 1, **more: Any) -> PutAnswer:
+    async def put(self, content: bytes, name: str, *, entry: int = 1, **more: Any) -> PutResponse:
         return await self.client(entry=entry).put(source_of(content), name, **more)
 
     async def get(self, name: str, *, entry: int = 1, **more: Any) -> bytes:
@@ -475,7 +475,7 @@ class World:
 
 
 def _effects(log: list[tuple[Index, bytes]], index: Index, entry: bytes) -> tuple[Any, ...]:
-    machine = Machine()
+    machine = ClusterStateMachine()
     for at, payload in log:
         applied = machine.apply(at, payload)
         if at == index:

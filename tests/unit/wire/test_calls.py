@@ -141,7 +141,7 @@ async def test_a_call_cancelled_before_its_handler_ran_leaves_nothing_behind(loo
             await asyncio.sleep(0)
         assert await caller.call(ECHO, Text("x"), timeout_s=5) == Text("x")
         await until(lambda: story.started == story.cancelled)
-        sessions = [door.serving for door in server._doors if door.serving] + server._local
+        sessions = [channel.serving for channel in server._channels if channel.serving] + server._local
         await until(lambda: all(not one.calls and one.held == 0 for one in sessions))
 
 
@@ -155,9 +155,9 @@ async def test_a_lost_connection_fails_its_calls_at_once_and_stops_their_handler
         if way == "local":
             server._local[0].link.close()
         else:
-            for door in list(server._doors):
-                assert door.link is not None
-                door.link.close()
+            for channel in list(server._channels):
+                assert channel.link is not None
+                channel.link.close()
         for result in await asyncio.gather(*tasks, return_exceptions=True):
             assert isinstance(result, ConnectionLost)
             assert result.may_have_happened
@@ -262,9 +262,9 @@ async def test_a_peer_that_never_reads_its_answers_does_not_fill_memory(loop: st
         link._transport.pause_reading()  # type: ignore[attr-defined]
         body = bytes(BODY_BYTES_MAX)
         tasks = [asyncio.create_task(caller.call(ECHO, Text(), timeout_s=20, body=body)) for _ in range(300)]
-        door = next(iter(server._doors))
-        assert door.link is not None
-        serving, served = door.link, door.serving
+        channel = next(iter(server._channels))
+        assert channel.link is not None
+        serving, served = channel.link, channel.serving
         await until(lambda: serving.paused)
         for _ in range(200):
             await asyncio.sleep(0)
@@ -284,7 +284,7 @@ async def test_a_flood_of_small_requests_whose_errors_nobody_reads_is_not_read_e
         header = encode(RequestHead("no.such.method", 1000, msgspec.Raw(encode(Empty()))))
         flood = b"".join(encode_frame(Frame(Kind.REQUEST, number, header)) for number in range(1, 1001))
         await until(lambda: server.connections == 1)
-        link = next(iter(server._doors)).link
+        link = next(iter(server._channels)).link
         assert link is not None
         stuck = 0
         while stuck < 3 or not link.paused:  # until the server takes no more
@@ -307,7 +307,7 @@ async def test_a_client_that_still_writes_when_the_node_closes_can_read_why(loop
     async with serving_unix() as (path, node, _):
         reader, writer = await asyncio.open_unix_connection(path)
         await until(lambda: node.connections == 1)
-        next(iter(node._doors)).refuse(Unavailable("the reason"))
+        next(iter(node._channels)).refuse(Unavailable("the reason"))
         writer.write(encode_frame(Frame(Kind.NOTIFY, 0, encode(Greeting()))))
         await writer.drain()
         assert b"the reason" in await reader.read()

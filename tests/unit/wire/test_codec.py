@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import BY_CODE, DecodeError, InternalError, NotFound
-from idunno.coordinator.api import EnrollAnswer, StatusAnswer
+from idunno.coordinator.api import EnrollResponse, StatusResponse
 from idunno.coordinator.messages import Proposed
-from idunno.scheduler.core.common.messages import PollAnswer
-from idunno.sdfs.core.api import BeginAnswer
+from idunno.scheduler.core.common.messages import PollResponse
+from idunno.sdfs.core.api import BeginResponse
 from idunno.wire.calls import Role
 from idunno.wire.codec import (
     ErrorHead,
@@ -27,7 +27,7 @@ from idunno.wire.codec import (
 )
 
 KINDS: list[type[Any]] = [
-    RequestHead, ErrorHead, Greeting, Proposed, EnrollAnswer, StatusAnswer, BeginAnswer, PollAnswer, int
+    RequestHead, ErrorHead, Greeting, Proposed, EnrollResponse, StatusResponse, BeginResponse, PollResponse, int
 ]  # fmt: skip
 
 SIMPLE = st.one_of(

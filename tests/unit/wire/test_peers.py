@@ -76,9 +76,9 @@ async def test_a_lost_connection_is_told_and_the_next_call_makes_another(loop: s
     async with pooled() as (pool, _, server, story, lost):
         hanging = asyncio.create_task(pool.to(A_NODE).call(HANG, Empty(), timeout_s=60))
         await until(lambda: story.started == 1)
-        for door in list(server._doors):
-            assert door.link is not None
-            door.link.close()
+        for channel in list(server._channels):
+            assert channel.link is not None
+            channel.link.close()
         with pytest.raises(ConnectionLost):
             await hanging
         assert lost == [(A_NODE, Lane.CALLS)]

@@ -163,7 +163,7 @@ async def test_a_long_stream_leaves_nothing_held(loop: str, way: str) -> None:
                 pass
             await sending
             await stream.answer()
-        served = [door.serving for door in server._doors if door.serving is not None] + server._local
+        served = [channel.serving for channel in server._channels if channel.serving is not None] + server._local
         await until(lambda: [one.held for one in served] == [0])
 
 
@@ -177,7 +177,7 @@ async def test_streams_that_all_stand_still_are_refused_at_the_bound_of_their_co
             with contextlib.suppress(Exhausted):
                 for _ in range(items):
                     await stream.send(bytes(BODY_BYTES_MAX))
-        served = next(iter(server._doors)).serving
+        served = next(iter(server._channels)).serving
         assert served is not None
         await until(lambda: story.cancelled > 0)
         assert served.held <= HELD_BYTES_MAX

@@ -22,7 +22,7 @@ from idunno.scheduler.core.common.messages import Assignment
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.file_client import Uploaded
 from idunno.sdfs.client.upload import Source
-from idunno.sdfs.core.api import FileInfo, PutAnswer
+from idunno.sdfs.core.api import FileInfo, PutResponse
 
 EXAMPLES: Final = Path(__file__).parents[3] / "examples" / "digits"
 
@@ -164,14 +164,14 @@ class MemoryFiles:
 
     async def put(
         self, source: Source, name: str, *, size: int | None, if_version: int | None, timeout_s: float, system: bool
-    ) -> PutAnswer:
+    ) -> PutResponse:
         assert system
         version, _ = self.files.get(name, (0, b""))
         if if_version is not None and if_version != version:
             raise Conflict(f"{name} is at version {version}, not {if_version}")
         content = bytes(await source(1 << 30))
         self.files[name] = version + 1, content
-        return PutAnswer(name, version + 1, len(content), 0, [], False, 1)
+        return PutResponse(name, version + 1, len(content), 0, [], False, 1)
 
     async def get(self, name: str, sink: Sink, *, timeout_s: float) -> FileInfo:
         if name not in self.files:

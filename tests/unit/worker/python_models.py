@@ -13,10 +13,10 @@ import pytest
 
 from idunno.gateway.channels.channel import _outputs
 from idunno.ipc.control import Count, Load, Refused, Run
-from idunno.ipc.inference import AskBody
+from idunno.ipc.inference import BodyRequest
 from idunno.models.kinds import find_model
-from idunno.runner.main import Child
-from idunno.runner.requests import Online
+from idunno.runner.main import ModelRunner
+from idunno.runner.requests import RequestHandler
 
 HEAD = "from __future__ import annotations\nimport numpy as np\n"
 
@@ -25,7 +25,7 @@ class Served:
     """A model whose files were copied as a deploy does it."""
 
     def __init__(self, path: Path, work: Path, api: str = "") -> None:
-        found, self.work, self.child = find_model(path, api), work, Child()
+        found, self.work, self.child = find_model(path, api), work, ModelRunner()
         for file in found.files:
             copy = work / "model" / file.name
             copy.parent.mkdir(parents=True, exist_ok=True)
@@ -33,8 +33,8 @@ class Served:
         self._handle(Load(str(work / "model"), found.runtime, 1))
 
     @property
-    def contract(self):
-        return self.child.model().contract
+    def signature(self):
+        return self.child.model().signature
 
     def _handle(self, request):
         answer = self.child.handle(request)
@@ -58,7 +58,7 @@ class Process:
     """Asks a model as the gateway does, with several requests in one question."""
 
     def __init__(self, model):
-        self.model, self._online = model, Online(None, lambda: model, SimpleNamespace(begin=lambda now_s: None))
+        self.model, self._online = model, RequestHandler(None, lambda: model, SimpleNamespace(begin=lambda now_s: None))
 
     def ask(self, question, data):
         answered, parts = self._online._answered(question, memoryview(data), time.monotonic())
@@ -66,7 +66,7 @@ class Process:
 
     def outputs(self, *requests, tensors=False):
         bodies = [json.dumps(request).encode() for request in requests]
-        return self.ask(AskBody(1, "json", list(map(len, bodies)), tensors, 1e12, True), b"".join(bodies))
+        return self.ask(BodyRequest(1, "json", list(map(len, bodies)), tensors, 1e12, True), b"".join(bodies))
 
     def __call__(self, *requests):
         """For each request its outputs, or the code of its error."""

@@ -8,37 +8,39 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 
 
-def port(shape: tuple[int | None, ...], kind: str = "float32", name: str = "x", columns: tuple[str, ...] = ()) -> Port:
-    return Port(name, kind, shape, batch_axis=0, columns=columns)
+def port(
+    shape: tuple[int | None, ...], kind: str = "float32", name: str = "x", columns: tuple[str, ...] = ()
+) -> TensorSpec:
+    return TensorSpec(name, kind, shape, batch_axis=0, columns=columns)
 
 
-def contract(*ports: Port) -> Contract:
-    return Contract("onnx", ports, ())
+def signature(*ports: TensorSpec) -> Signature:
+    return Signature("onnx", ports, ())
 
 
-FOUR = contract(port((None, 4)))
+FOUR = signature(port((None, 4)))
 NAMES = ("sepal_length", "sepal_width", "petal_length", "petal_width")
-NAMED = contract(port((None, 4), columns=NAMES))
-TEXT = contract(port((None,), "text", "sentence_in"))
-ONE = contract(port((None, 1)))
-WHOLE = contract(port((None, 2), "int64"))
-TITANIC = contract(
+NAMED = signature(port((None, 4), columns=NAMES))
+TEXT = signature(port((None,), "text", "sentence_in"))
+ONE = signature(port((None, 1)))
+WHOLE = signature(port((None, 2), "int64"))
+TITANIC = signature(
     *(port((None, 1), name=name) for name in ("age", "fare")),
     *(port((None, 1), "text", name) for name in ("sex", "embarked", "pclass")),
 )
-TOKENS = contract(port((None, None), "int64", "input_ids"), port((None, None), "int64", "attention_mask"))
+TOKENS = signature(port((None, None), "int64", "input_ids"), port((None, None), "int64", "attention_mask"))
 
 
-def given(path: Path, content: bytes, model: Contract, kind: str = "csv", *, step: int = 3) -> tuple[list[Any], str]:
+def given(path: Path, content: bytes, model: Signature, kind: str = "csv", *, step: int = 3) -> tuple[list[Any], str]:
     """(what the model gets for each query, or the error of that row; the note).
 
     Raises InvalidArgument if the file is refused. The queries are read in parts of `step`.
     """
     path.write_bytes(content)
-    source = open_source(str(path), kind, rules="2:test", contract=model)
+    source = open_source(str(path), kind, rules="2:test", signature=model)
     try:
         rows: list[Any] = []
         count = source.count()
@@ -71,7 +73,7 @@ def _plain(value: Any) -> Any:
     return value
 
 
-def outcome(path: Path, content: bytes, model: Contract, kind: str = "csv") -> Any:
+def outcome(path: Path, content: bytes, model: Signature, kind: str = "csv") -> Any:
     """The rows, or the text of the refusal."""
     try:
         return given(path, content, model, kind)[0]

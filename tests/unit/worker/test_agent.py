@@ -18,7 +18,7 @@ from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.ipc.control import Counted, Loaded, Ran
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import (
@@ -31,7 +31,7 @@ from idunno.scheduler.core.common.messages import (
     ModelFiles,
     PlanDone,
     Poll,
-    PollAnswer,
+    PollResponse,
     TaskDone,
     WorkerReport,
 )
@@ -101,7 +101,7 @@ class Scheduler:
                 self.failed.append(request)
         return Empty()
 
-    async def _poll(self, poll: Poll, timeout_s: float) -> PollAnswer:
+    async def _poll(self, poll: Poll, timeout_s: float) -> PollResponse:
         self.polls.append(poll)
         if self.poll_refusals:
             raise self.poll_refusals.pop(0)
@@ -122,7 +122,7 @@ class Scheduler:
         self.leases = [lease for lease in self.leases if lease not in lent]
         drop, self.drop = self.drop, []
         new = self.assignments if poll.assignments_seen != self.mark else None
-        return PollAnswer(self.term, lent, self.mark, new, drop, self.kept)
+        return PollResponse(self.term, lent, self.mark, new, drop, self.kept)
 
 
 class FakeRunner:
@@ -147,11 +147,11 @@ class FakeRunner:
             raise ModelDied("model m died: signal 8 (floating point exception)", "signal 8", killed=False)
         if self.world.load_errors:
             raise self.world.load_errors.pop(0)
-        return Loaded("x -> y", more["contract"] or self.world.contract)
+        return Loaded("x -> y", more["contract"] or self.world.signature)
 
-    async def settle(self, contract: Contract, *, timeout_s: float) -> Loaded:
-        self.world.settled.append(contract)
-        return Loaded("x -> y", contract)
+    async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
+        self.world.settled.append(signature)
+        return Loaded("x -> y", signature)
 
     async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
         if self.world.count_error is not None:
@@ -206,9 +206,9 @@ class Processes:
         self.cores_used = 0.0
         self.load_errors: list[IdunnoError] = []
         self.count_error: IdunnoError | None = None
-        self.contract: Contract | None = None  # of the models that are loaded without one
-        self.settled: list[Contract] = []
-        self.decided: Contract | None = None  # by the next task
+        self.signature: Signature | None = None  # of the models that are loaded without one
+        self.settled: list[Signature] = []
+        self.decided: Signature | None = None  # by the next task
         self.memory_bytes = 0  # of each process
         self.made_up_kills = False  # every process that tries made-up queries
         self.running: list[tuple[int, int]] = []

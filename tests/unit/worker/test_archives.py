@@ -11,7 +11,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.archive_names import NUMBERED, PATHS_IN_COMMENTS
-from idunno.inputs.common.rows import Bad, Budget, Picture
+from idunno.inputs.common.rows import Bad, Budget, EncodedImage
 from idunno.inputs.images.archives import TarArchive, ZipArchive, only_table, open_zip
 from tests.unit.worker.helpers import zipped
 
@@ -81,7 +81,10 @@ def test_what_nobody_meant_as_a_query_is_passed_by(tmp_path: Path) -> None:
     assert queries(path) == ["trip/a.jpg", "trip/b", "trip/scan.pdf"]
     archive = ZipArchive(path, meant=True)
     assert archive.note == "passed by, since not pictures: trip/labels.csv, trip/README.txt"
-    assert [row.content for row in archive.read(0, 3, Budget()).rows if isinstance(row, Picture)][:2] == [b"a", b"b"]
+    assert [row.content for row in archive.read(0, 3, Budget()).rows if isinstance(row, EncodedImage)][:2] == [
+        b"a",
+        b"b",
+    ]
     archive.close()
 
 
@@ -100,7 +103,7 @@ def test_every_path_of_a_list_is_a_query(tmp_path: Path) -> None:
     assert queries(zip_at(tmp_path / "a.zip", out.getvalue())) == ["a.txt", "b.jpg"]
 
 
-def test_pictures_without_names_are_numbered_as_rows_are(tmp_path: Path) -> None:
+def test_images_without_names_are_numbered_as_rows_are(tmp_path: Path) -> None:
     out = io.BytesIO()
     with zipfile.ZipFile(out, "w") as archive:
         archive.comment = NUMBERED

@@ -9,14 +9,14 @@ import numpy as np
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 from tests.unit.worker.tables import given
 
-STATES = Contract("onnx", (Port("x", "float32", (None, 3), 0), Port("h", "float32", (2, None, 4), 1)), ())
-SERIES = Contract("onnx", (Port("x", "float32", (None, None, 2), 1),), ())
+STATES = Signature("onnx", (TensorSpec("x", "float32", (None, 3), 0), TensorSpec("h", "float32", (2, None, 4), 1)), ())
+SERIES = Signature("onnx", (TensorSpec("x", "float32", (None, None, 2), 1),), ())
 
 
-def read(folder: Path, model: Contract, **arrays: Any) -> tuple[Any, str]:
+def read(folder: Path, model: Signature, **arrays: Any) -> tuple[Any, str]:
     out = io.BytesIO()
     np.savez(out, **arrays)
     return given(folder / "x.npz", out.getvalue(), model)
@@ -32,9 +32,9 @@ def test_arrays_may_lie_as_the_model_takes_them(tmp_path: Path) -> None:
 
 
 def test_an_array_of_pixels_is_refused_at_once_if_it_lies_otherwise(tmp_path: Path) -> None:
-    pictures = Contract("onnx", (Port("x", "float32", (None, 3, 8, 8), 0, "picture"),), ())
+    images = Signature("onnx", (TensorSpec("x", "float32", (None, 3, 8, 8), 0, "picture"),), ())
     with pytest.raises(InvalidArgument, match=r"shape \[32, 48, 3\].*give the pictures themselves"):
-        read(tmp_path, pictures, x=np.zeros((32, 48, 3)))
+        read(tmp_path, images, x=np.zeros((32, 48, 3)))
 
 
 def test_the_first_axis_of_a_single_array_is_the_queries_and_that_is_told(tmp_path: Path) -> None:

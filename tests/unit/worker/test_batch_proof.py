@@ -11,7 +11,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Bad, Chunk
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 from idunno.runner.batching import invariance
 from idunno.runner.interface.model import CHUNK_BYTES, Model
 from idunno.runner.predictor.model import load_model
@@ -80,14 +80,14 @@ def answers(model: Model, rows: Any) -> list[Any]:
 def test_made_up_queries_prove_it_when_a_model_is_loaded(
     tmp_path: Path, name: str, batched: bool, axes: list[int | None]
 ) -> None:
-    contract = made(tmp_path, MODELS[name]).contract
-    assert (contract.batched, [port.batch_axis for port in contract.outputs]) == (batched, axes)
-    assert contract.why
+    signature = made(tmp_path, MODELS[name]).signature
+    assert (signature.batched, [port.batch_axis for port in signature.outputs]) == (batched, axes)
+    assert signature.why
 
 
 def test_a_graph_with_random_outputs_is_never_merged(tmp_path: Path) -> None:
     partly = "g (float[N,4] x) => (float[N,4] y, float[N,4] r) { y = Relu(x) r = RandomNormalLike(x) }"
-    found = [made(tmp_path, text).contract for text in (MODELS["rows"], partly, MODELS["random"])]
+    found = [made(tmp_path, text).signature for text in (MODELS["rows"], partly, MODELS["random"])]
     assert [(one.batched, one.merged) for one in found] == [(True, True), (True, False), (False, False)]
 
 
@@ -119,8 +119,8 @@ def test_outputs_of_each_kind(tmp_path: Path) -> None:
     assert said("scaled", [{"x": [1, 2, 3, 4], "s": 2}, {"x": [1, 2, 3, 4], "s": 3}]) == [[2, 4, 6, 8], [3, 6, 9, 12]]
     for name in ("time first", "unnamed steps", "unnamed queries"):
         assert said(name, [[[1], [2]], [[3], [4], [5]]]) == [[[1], [3]], [[3], [7], [12]]]
-    picture = np.ones((3, 2, 4)).tolist()
-    assert said("one picture", [picture, picture]) == [picture, picture]
+    image = np.ones((3, 2, 4)).tolist()
+    assert said("one picture", [image, image]) == [image, image]
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ def test_rows_of_a_fixed_number_that_hang_together_are_one_query(
     tmp_path: Path, text: str, query: Any, answer: Any
 ) -> None:
     model = made(tmp_path, text)
-    assert (model.contract.batch, [port.batch_axis for port in model.contract.inputs]) == (0, [None])
+    assert (model.signature.batch, [port.batch_axis for port in model.signature.inputs]) == (0, [None])
     assert answers(model, [query, query]) == [answer, answer]
     (refused,) = answers(model, [query[:1]])
     assert "the model's input is x" in refused
@@ -146,7 +146,7 @@ def test_rows_of_a_fixed_number_that_hang_together_are_one_query(
 def test_rows_of_a_fixed_number_that_do_not_are_queries(tmp_path: Path) -> None:
     for text in ("g (float[3] x) => (float[3] y) { y = Neg(x) }", "g (int64[3] x) => (int64[3] y) { y = Neg(x) }"):
         model = made(tmp_path, text)
-        assert model.contract.batch == 3
+        assert model.signature.batch == 3
         assert answers(model, [1, 2, 3, 4]) == [-1, -2, -3, -4]
 
 
@@ -159,47 +159,47 @@ PICKY = "<int64[2] s = {-1, 6}> { w = Reshape(x, s) y = %s }"
 @pytest.mark.parametrize(("how", "batched"), [("Relu(w)", True), ("Softmax<axis=0>(w)", False)])
 def test_real_queries_decide_where_made_up_ones_do_not_run(tmp_path: Path, how: str, batched: bool) -> None:
     model = made(tmp_path, f"g (float[N,M] x) => (float[A,B] y) {PICKY % how}")
-    assert model.contract.batched is None
-    assert "made-up queries cannot be run" in model.contract.why
+    assert model.signature.batched is None
+    assert "made-up queries cannot be run" in model.signature.why
     rows = [[float(n + i) for i in range(6)] for n in range(5)]
     alone = [answers(made(tmp_path, f"g (float[N,M] x) => (float[A,B] y) {PICKY % how}"), [row])[0] for row in rows]
     assert answers(model, rows) == alone
-    assert model.contract.batched is batched
+    assert model.signature.batched is batched
 
 
 def test_answers_that_are_all_alike_decide_nothing(tmp_path: Path) -> None:
     text = "g (float[N,2] x) => (bool[N,2] y) <float t = {500}> { y = Greater(x, t) }"
     model = made(tmp_path, text)
-    assert model.contract.batched is None
+    assert model.signature.batched is None
     assert answers(model, [[1, 2]] * 40) == [[False, False]] * 40
-    assert model.contract.batched is None
+    assert model.signature.batched is None
     assert answers(model, [[1, 2]] * 20 + [[1, 600]] * 20) == [[False, False]] * 20 + [[False, True]] * 20
-    assert model.contract.batched is True
+    assert model.signature.batched is True
 
 
 def test_a_model_that_never_returns_is_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.runner.batching.invariance.PROOF_S", 0.2)
-    contract = load_model("onnx", str(endless(tmp_path, always=True)), 1).contract
-    assert contract.batched is None
-    assert "they take too long" in contract.why
+    signature = load_model("onnx", str(endless(tmp_path, always=True)), 1).signature
+    assert signature.batched is None
+    assert "they take too long" in signature.why
 
 
-def test_a_model_goes_on_by_the_contract_that_is_stored(tmp_path: Path) -> None:
-    first = made(tmp_path, MODELS["rows"]).contract
-    other = Contract("onnx", first.inputs, first.outputs, batched=False, merged=False, why="another worker found so")
-    assert load_model("onnx", str(tmp_path), 1, other).contract == other
+def test_a_model_goes_on_by_the_signature_that_is_stored(tmp_path: Path) -> None:
+    first = made(tmp_path, MODELS["rows"]).signature
+    other = Signature("onnx", first.inputs, first.outputs, batched=False, merged=False, why="another worker found so")
+    assert load_model("onnx", str(tmp_path), 1, other).signature == other
 
 
 def test_made_up_queries_are_never_large() -> None:
-    port = Port("film", "float32", (None,) * 5, 0)
+    port = TensorSpec("film", "float32", (None,) * 5, 0)
     sizes = []
 
     def refuse(rows: Any, whole: Any, count: int) -> list[Any]:
         sizes.append(rows["film"].nbytes)
         raise ModelFailed("the model takes other films")
 
-    contract = invariance.prove(Contract("onnx", (port,), (port,)), refuse, (), lambda: 0.0)
-    assert contract.batched is None
-    assert "takes other films" in contract.why
+    signature = invariance.prove(Signature("onnx", (port,), (port,)), refuse, (), lambda: 0.0)
+    assert signature.batched is None
+    assert "takes other films" in signature.why
     assert sizes == [4 * 4**4, 4 * 32**4, 4]
     assert max(sizes) <= CHUNK_BYTES

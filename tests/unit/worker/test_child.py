@@ -24,7 +24,7 @@ from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import Count, Counted, Load, Loaded, Ran, Refused, Run, Stop
 from idunno.ipc.spawn import child_environment, ending
 from idunno.runner.agent_pipe import AgentPipe
-from idunno.runner.main import Child, Work
+from idunno.runner.main import ModelRunner, Work
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
 from idunno.worker.hosting import process as model_process
@@ -67,13 +67,13 @@ def lines(path: Path) -> list[dict[str, Any]]:
 
 @pytest.mark.slow
 def test_the_digits_are_read_right_in_order_and_by_name(tmp_path: Path) -> None:
-    pictures, out, truth = str(EXAMPLES / "digits.zip"), tmp_path / "out", labels()
+    images, out, truth = str(EXAMPLES / "digits.zip"), tmp_path / "out", labels()
 
     async def work(runner: ChildRunner) -> None:
-        assert (await runner.count(pictures, "zip", timeout_s=LIMIT_S)).queries == 1797
+        assert (await runner.count(images, "zip", timeout_s=LIMIT_S)).queries == 1797
         parts = []
         for first, last in ((0, 1000), (1000, 1797)):
-            ran = await runner.run(pictures, "zip", first, last, str(out), timeout_s=LIMIT_S)
+            ran = await runner.run(images, "zip", first, last, str(out), timeout_s=LIMIT_S)
             assert (ran.done, ran.errors, ran.size) == (last - first, 0, out.stat().st_size)
             assert ran.timing.count == last - first
             assert sum(count for _, count in ran.timing.buckets) == last - first
@@ -133,7 +133,7 @@ def test_a_wide_table_is_read_in_parts(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setattr(delimited, "CELLS_AT_ONCE", 6)
     path, out = tmp_path / "in.csv", tmp_path / "out"
     path.write_text("".join(f"{at}.5,{at}\n" for at in range(10)))
-    held = Child()
+    held = ModelRunner()
     assert isinstance(held.handle(Load(str(add_one(tmp_path / "m")), "onnx", 1)), Loaded)
     counted = held.handle(Count(str(path), "csv", "2"))
     assert isinstance(counted, Counted)
@@ -146,7 +146,7 @@ def test_a_wide_table_is_read_in_parts(tmp_path: Path, monkeypatch: pytest.Monke
 def test_a_small_output_comes_in_the_answer_and_a_larger_one_in_the_file(tmp_path: Path) -> None:
     path, out = tmp_path / "in.npy", tmp_path / "out"
     path.write_bytes(npy(np.ones((100, 2), np.float32)))
-    held = Child()
+    held = ModelRunner()
     assert isinstance(held.handle(Load(str(add_one(tmp_path / "m")), "onnx", 1)), Loaded)
     small = held.handle(Run(str(path), "npy", 0, 2, str(out), inline=100))
     assert isinstance(small, Ran)
@@ -160,7 +160,7 @@ def test_a_small_output_comes_in_the_answer_and_a_larger_one_in_the_file(tmp_pat
 def test_short_tasks_are_answered_along_with_another_until_one_cannot_be(tmp_path: Path) -> None:
     path, out = tmp_path / "in.npy", tmp_path / "out"
     path.write_bytes(npy(np.ones((100, 2), np.float32)))
-    held = Child()
+    held = ModelRunner()
     assert isinstance(held.handle(Load(str(add_one(tmp_path / "m")), "onnx", 1)), Loaded)
     more = [(2, 4), (9, 10), (20, 90), (11, 12)]
     ran = held.handle(Run(str(path), "npy", 0, 2, str(out), inline=100, more=more))
@@ -175,7 +175,7 @@ def test_short_tasks_are_answered_along_with_another_until_one_cannot_be(tmp_pat
 def test_queries_that_are_known_to_be_bad_are_not_run(tmp_path: Path) -> None:
     path, out = tmp_path / "in.npy", tmp_path / "out"
     path.write_bytes(npy(np.ones((6, 2), np.float32)))
-    held = Child()
+    held = ModelRunner()
     assert isinstance(held.handle(Load(str(add_one(tmp_path / "m")), "onnx", 1)), Loaded)
     ran = held.handle(Run(str(path), "npy", 0, 6, str(out), bad={0: "kills", 3: "kills, too", 9: "not here"}))
     assert isinstance(ran, Ran)
@@ -309,7 +309,7 @@ def test_a_file_that_is_no_model_is_refused_and_the_child_can_load_another(tmp_p
             await runner.load("wrong", str(wrong), "onnx", threads=1, timeout_s=LIMIT_S)
         assert "\n" not in str(caught.value)
         loaded = await runner.load("right", str(digits(tmp_path)), "onnx", threads=1, timeout_s=LIMIT_S)
-        assert loaded.signature.startswith("image")
+        assert loaded.summary.startswith("image")
 
     with_child(work, tmp_path)
 
@@ -402,7 +402,7 @@ async def test_a_process_that_does_not_keep_the_protocol_ends_in_one_bounded_lin
 
 @given(st.binary(max_size=100))
 def test_any_bytes_are_a_message_or_a_decode_error(content: bytes) -> None:
-    for decode in (control.decode_answer, control.decode_request):
+    for decode in (control.decode_response, control.decode_request):
         with contextlib.suppress(DecodeError):
             decode(content)
     with contextlib.suppress(DecodeError):

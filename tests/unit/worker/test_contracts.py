@@ -7,13 +7,13 @@ import msgspec
 import pytest
 
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
-from idunno.models.signature import Contract, Port, contract_name, decode, encode, rules_of
-from idunno.worker.storage.signatures import StoredContract
+from idunno.models.signature import Signature, TensorSpec, decode, encode, rules_of, signature_name
+from idunno.worker.storage.signatures import StoredSignature
 from tests.unit.worker.helpers import MemoryFiles, until
 from tests.unit.worker.test_agent import Processes, world
 
-X = Port("x", "float32", (None, 4), 0)
-OPEN = Contract("onnx", (X,), (X,), batched=None, why="nobody knows")
+X = TensorSpec("x", "float32", (None, 4), 0)
+OPEN = Signature("onnx", (X,), (X,), batched=None, why="nobody knows")
 TOGETHER = msgspec.structs.replace(OPEN, batched=True, why="proved")
 ALONE = msgspec.structs.replace(OPEN, batched=False, why="neighbours matter")
 
@@ -39,7 +39,7 @@ def test_a_pass_that_an_earlier_release_stored_for_code_or_random_outputs_is_ope
 
 async def test_the_first_one_that_is_written_counts_for_all() -> None:
     files = MemoryFiles()
-    one, two = (StoredContract(files, "m", 1, [file("a")]) for _ in range(2))
+    one, two = (StoredSignature(files, "m", 1, [file("a")]) for _ in range(2))
     assert await one.read() is None
     assert await two.read() is None
     first = await one.write(OPEN)
@@ -47,31 +47,31 @@ async def test_the_first_one_that_is_written_counts_for_all() -> None:
     decided = await two.write(TOGETHER)  # it knows the present one now
     assert decided.batched is True
     assert await one.write(ALONE) == decided
-    assert await StoredContract(files, "m", 1, [file("a")]).read() == decided
-    assert list(files.files) == [contract_name("m", 1)]
+    assert await StoredSignature(files, "m", 1, [file("a")]).read() == decided
+    assert list(files.files) == [signature_name("m", 1)]
 
 
 @pytest.mark.parametrize("content", [b"garbage", b"{}", encode(ALONE)])
 async def test_what_another_model_left_under_the_name_does_not_count(content: bytes) -> None:
     files = MemoryFiles()
-    files.files[contract_name("m", 1)] = 7, content
-    stored = StoredContract(files, "m", 1, [file("a")])
+    files.files[signature_name("m", 1)] = 7, content
+    stored = StoredSignature(files, "m", 1, [file("a")])
     assert await stored.read() is None
     assert (await stored.write(TOGETHER)).batched is True
-    assert files.files[contract_name("m", 1)][0] == 8
+    assert files.files[signature_name("m", 1)][0] == 8
 
 
-async def test_a_worker_is_ready_when_the_contract_is_stored_and_another_process_gets_it(tmp_path: Path) -> None:
+async def test_a_worker_is_ready_when_the_signature_is_stored_and_another_process_gets_it(tmp_path: Path) -> None:
     processes = Processes()
-    processes.contract = TOGETHER
+    processes.signature = TOGETHER
     async with world(tmp_path, processes, slots=2) as w:
-        stored = decode(w.files.files[contract_name("m", 1)][1])
+        stored = decode(w.files.files[signature_name("m", 1)][1])
         assert msgspec.structs.replace(stored, files="") == TOGETHER
-        processes.contract, processes.automatic = ALONE, False  # a second process must not make its own
+        processes.signature, processes.automatic = ALONE, False  # a second process must not make its own
         w.scheduler.lend(w.lease(0), w.lease(1))
         await until(lambda: len(processes.running) == 2)
         assert processes.settled == []
-        assert decode(w.files.files[contract_name("m", 1)][1]) == stored
+        assert decode(w.files.files[signature_name("m", 1)][1]) == stored
         for runner in list(processes.runners):
             processes.finish(runner, 10)
         await until(lambda: len(w.scheduler.done) == 2)
@@ -79,12 +79,12 @@ async def test_a_worker_is_ready_when_the_contract_is_stored_and_another_process
 
 @pytest.mark.parametrize("faster", [None, TOGETHER, ALONE])
 async def test_what_real_queries_settle_is_stored_or_the_task_runs_again_as_another_worker_has_settled_it(
-    tmp_path: Path, faster: Contract | None
+    tmp_path: Path, faster: Signature | None
 ) -> None:
     processes = Processes()
-    processes.contract, processes.automatic = OPEN, False
+    processes.signature, processes.automatic = OPEN, False
     async with world(tmp_path, processes) as w:
-        name = contract_name("m", 1)
+        name = signature_name("m", 1)
         version, content = w.files.files[name]
         w.scheduler.lend(w.lease(0))
         await until(lambda: len(processes.running) == 1)
@@ -104,7 +104,7 @@ async def test_what_real_queries_settle_is_stored_or_the_task_runs_again_as_anot
 
 async def test_what_a_task_settles_is_not_changed_by_one_that_ran_beside_it(tmp_path: Path) -> None:
     processes = Processes()
-    processes.contract, processes.automatic = OPEN, False
+    processes.signature, processes.automatic = OPEN, False
     async with world(tmp_path, processes, slots=2) as w:
         w.scheduler.lend(w.lease(0), w.lease(1))
         await until(lambda: len(processes.runners) == 2)
@@ -118,14 +118,14 @@ async def test_what_a_task_settles_is_not_changed_by_one_that_ran_beside_it(tmp_
         processes.decided = None
         processes.finish(processes.runners[2], 10)
         await until(lambda: len(w.scheduler.done) == 2)
-        assert decode(w.files.files[contract_name("m", 1)][1]).batched is True
+        assert decode(w.files.files[signature_name("m", 1)][1]).batched is True
 
 
 async def test_a_worker_hears_before_its_next_task_what_another_one_has_settled(tmp_path: Path) -> None:
     processes = Processes()
-    processes.contract = OPEN
+    processes.signature = OPEN
     async with world(tmp_path, processes) as w:
-        name = contract_name("m", 1)
+        name = signature_name("m", 1)
         version, content = w.files.files[name]
         w.files.files[name] = version + 1, encode(msgspec.structs.replace(decode(content), batched=False))
         w.scheduler.lend(w.lease(0), w.lease(1))
@@ -142,7 +142,7 @@ def test_rules_differ_where_inputs_are_read_otherwise() -> None:
 
 async def test_a_model_that_made_up_queries_kill_is_loaded_without_them(tmp_path: Path) -> None:
     processes = Processes()
-    processes.contract, processes.made_up_kills = OPEN, True
+    processes.signature, processes.made_up_kills = OPEN, True
     async with world(tmp_path, processes) as w:
         assert processes.loads == ["m", "m"]
         assert w.agent.models == [("m", 1, "ready")]

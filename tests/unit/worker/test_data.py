@@ -16,7 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Bad, Budget, Picture
+from idunno.inputs.common.rows import Bad, Budget, EncodedImage
 from idunno.inputs.formats import KINDS, open_source
 from idunno.inputs.images import archives
 from idunno.inputs.legacy import readers
@@ -59,7 +59,7 @@ def test_an_archive_gives_its_members_in_order_without_hidden_ones(tmp_path: Pat
     content = gzip.compress(content) if kind == "tar.gz" else content
     ids, rows = read(tmp_path / "input", kind[:3], content)
     assert ids == ["b/2.png", "a/1.png"]
-    assert rows == [Picture(b"two"), Picture(b"one")]
+    assert rows == [EncodedImage(b"two"), EncodedImage(b"one")]
 
 
 def test_a_part_of_an_archive_can_be_read_again_and_backwards(tmp_path: Path) -> None:
@@ -68,12 +68,12 @@ def test_a_part_of_an_archive_can_be_read_again_and_backwards(tmp_path: Path) ->
     source = open_source(str(path), "tar")
     for first, last in ((6, 9), (0, 3), (3, 6), (0, 3)):
         rows = list(source.read(first, last, Budget()).rows)
-        assert rows == [Picture(bytes([i]) * 600) for i in range(first, last)]
+        assert rows == [EncodedImage(bytes([i]) * 600) for i in range(first, last)]
     source.close()
 
 
 def test_an_image_is_one_query(tmp_path: Path) -> None:
-    assert read(tmp_path / "input", "image", png()) == ([0], [Picture(png())])
+    assert read(tmp_path / "input", "image", png()) == ([0], [EncodedImage(png())])
 
 
 def test_npy_rows_are_numbered_from_0(tmp_path: Path) -> None:
@@ -177,7 +177,7 @@ def test_a_member_that_is_longer_than_it_says_is_cut_to_what_it_says(tmp_path: P
     directory = whole.rindex(b"PK\1\2")
     struct.pack_into("<L", whole, directory + 24, 10)  # its uncompressed size, in the index
     _, rows = read(tmp_path / "input", "zip", bytes(whole))
-    assert isinstance(rows[0], Bad) or rows[0] == Picture(b"\0" * 10)
+    assert isinstance(rows[0], Bad) or rows[0] == EncodedImage(b"\0" * 10)
 
 
 def test_an_index_of_any_size_is_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

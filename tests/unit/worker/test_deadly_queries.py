@@ -10,7 +10,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.latency import Timing
 from idunno.ipc.control import Ran
 from idunno.worker.hosting.process import ModelDied
-from idunno.worker.tasks.poison_rows import DeadlyQueries, Processes, answer
+from idunno.worker.tasks.poison_rows import PoisonRows, Processes, answer
 
 LIMIT_S = 300.0
 
@@ -26,8 +26,8 @@ class Process:
 
 
 class Host:
-    def __init__(self, *deadly: int, killed: bool = False, slow: bool = False) -> None:
-        self.deadly, self.killed, self.slow = set(deadly), killed, slow
+    def __init__(self, *poison: int, killed: bool = False, slow: bool = False) -> None:
+        self.poison, self.killed, self.slow = set(poison), killed, slow
         self.started, self.now_s, self.short = 0, 0.0, list[int]()
 
     async def renew(self, dead: Any) -> Any:
@@ -43,7 +43,7 @@ class Host:
             runner.alive = False
             raise ModelFailed("model m did not finish a task and was killed")
         runner.left -= 1
-        if self.deadly & set(range(first, last)) - bad.keys() or runner.left == 0:
+        if self.poison & set(range(first, last)) - bad.keys() or runner.left == 0:
             runner.alive = False
             raise ModelDied("model m died: signal 11", "signal 11", killed=self.killed)
         errors = len(bad.keys() & set(range(first, last)))
@@ -59,16 +59,16 @@ class Host:
 @pytest.mark.parametrize("seed", range(5))
 async def test_queries_that_kill_are_found_by_one_worker_and_answered_with_an_error_by_the_next(seed: int) -> None:
     rng = random.Random(seed)
-    deadly = sorted(rng.sample(range(5_000, 9_096), seed + 1))
-    first = Host(*deadly)
-    with pytest.raises(DeadlyQueries, match=r"alone, too \(numbers from 0: .*signal 11") as found:
+    poison = sorted(rng.sample(range(5_000, 9_096), seed + 1))
+    first = Host(*poison)
+    with pytest.raises(PoisonRows, match=r"alone, too \(numbers from 0: .*signal 11") as found:
         await answer(first.processes(), 5_000, 9_096, [])
-    assert found.value.queries == deadly
-    assert first.started <= 1 + 3 * len(deadly)
+    assert found.value.queries == poison
+    assert first.started <= 1 + 3 * len(poison)
 
-    second = Host(*deadly)
+    second = Host(*poison)
     ran = await answer(second.processes(), 5_000, 9_096, found.value.queries)
-    assert (ran.done, ran.errors) == (4_096 - len(deadly), len(deadly))
+    assert (ran.done, ran.errors) == (4_096 - len(poison), len(poison))
 
 
 async def test_a_query_that_another_worker_can_answer_gets_its_answer() -> None:
@@ -107,18 +107,18 @@ async def test_a_death_that_no_query_repeats_fails_the_attempt_alone() -> None:
 
 
 async def test_a_search_ends_after_some_queries_and_the_next_worker_goes_on() -> None:
-    deadly, named = range(0, 4_000, 100), list[int]()
+    poison, named = range(0, 4_000, 100), list[int]()
     for known in (16, 32, 40):
-        with pytest.raises(DeadlyQueries) as found:
-            await answer(Host(*deadly).processes(), 0, 4_000, named)
+        with pytest.raises(PoisonRows) as found:
+            await answer(Host(*poison).processes(), 0, 4_000, named)
         named = found.value.queries
         assert len(named) == known
-    assert (await answer(Host(*deadly).processes(), 0, 4_000, named)).errors == 40
+    assert (await answer(Host(*poison).processes(), 0, 4_000, named)).errors == 40
 
 
 async def test_a_query_without_memory_is_tried_by_another_worker_first() -> None:
     host = Host()
     host.short = [5]
-    with pytest.raises(DeadlyQueries, match="no memory") as found:
+    with pytest.raises(PoisonRows, match="no memory") as found:
         await answer(host.processes(), 0, 10, [])
     assert found.value.queries == [5]

@@ -17,12 +17,12 @@ from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.inputs.common.rows import Array
-from idunno.ipc.inference import Answered, Ask, AskBody, decode_answer, encode
+from idunno.ipc.inference import BatchResponse, BodyRequest, RowsRequest, decode_response, encode
 from idunno.ipc.packets import INLINE_BYTES, Ended, Packets
 from idunno.models.signature import rules_of
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.hosting import process
-from idunno.worker.hosting.channels import Door, Doors
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.process import ChildFactory, ChildRunner
 from tests.unit.worker.helpers import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until
 from tests.unit.worker.test_missing_texts import encoder
@@ -47,27 +47,29 @@ def lookup(path: Path) -> Path:
 class Asker:
     """The gateway's end of a door."""
 
-    def __init__(self, door: Door) -> None:
-        self.door, self.packets, self.id = door, Packets(door.gateways.dup()), 0
+    def __init__(self, channel: ProcessChannel) -> None:
+        self.channel, self.packets, self.id = channel, Packets(channel.gateways.dup()), 0
 
     async def rows(
         self, arrays: Sequence[Array], rows: Sequence[int], *, tensors: bool = False
-    ) -> tuple[Answered, bytes]:
-        assert self.door.contract is not None
+    ) -> tuple[BatchResponse, bytes]:
+        assert self.channel.signature is not None
         data = [array.tobytes() for array in arrays]
         self.id += 1
-        head = Ask(self.id, rules_of(self.door.contract), list(rows), list(map(len, data)), tensors, LIMIT_S)
+        head = RowsRequest(
+            self.id, rules_of(self.channel.signature), list(rows), list(map(len, data)), tensors, LIMIT_S
+        )
         return await self._ask(encode(head), data)
 
-    async def files(self, *files: bytes, kind: str = "", tensors: bool = False) -> tuple[Answered, bytes]:
+    async def files(self, *files: bytes, kind: str = "", tensors: bool = False) -> tuple[BatchResponse, bytes]:
         self.id += 1
-        return await self._ask(encode(AskBody(self.id, kind, list(map(len, files)), tensors, LIMIT_S)), files)
+        return await self._ask(encode(BodyRequest(self.id, kind, list(map(len, files)), tensors, LIMIT_S)), files)
 
-    async def _ask(self, head: bytes, data: Sequence[bytes]) -> tuple[Answered, bytes]:
+    async def _ask(self, head: bytes, data: Sequence[bytes]) -> tuple[BatchResponse, bytes]:
         assert self.packets.send(head, data)
         while (packet := self.packets.receive()) is None:  # noqa: ASYNC110 - another process answers
             await asyncio.sleep(0.001)
-        answered = decode_answer(packet.head)
+        answered = decode_response(packet.head)
         if answered.died:
             raise Ended(answered.died)
         assert answered.id == self.id
@@ -76,17 +78,17 @@ class Asker:
 
 @asynccontextmanager
 async def opened(folder: Path, model: Path) -> AsyncIterator[tuple[ChildRunner, Asker]]:
-    doors = Doors()
-    runner = await ChildFactory(Sandboxes(str(folder)), doors=doors)()
+    channels = ProcessChannels()
+    runner = await ChildFactory(Sandboxes(str(folder)), channels=channels)()
     assert isinstance(runner, ChildRunner)
     try:
         await runner.load("m", str(model), "onnx", threads=1, timeout_s=LIMIT_S, version=3)
-        (door,) = doors
-        assert (door.model, door.version) == ("m", 3)
-        yield runner, Asker(door)
+        (channel,) = channels
+        assert (channel.model, channel.version) == ("m", 3)
+        yield runner, Asker(channel)
     finally:
         await runner.close()
-        assert list(doors) == []
+        assert list(channels) == []
 
 
 def values(content: bytes) -> list[Any]:
@@ -105,14 +107,14 @@ async def inferred(runner: ChildRunner, folder: Path, name: str, content: bytes)
 async def test_rows_and_files_are_answered_as_a_job_answers_them(tmp_path: Path) -> None:
     (tmp_path / "m").mkdir()
     (tmp_path / "m" / "digits.onnx").write_bytes((EXAMPLES / "digits.onnx").read_bytes())
-    pictures = np.arange(3 * 64, dtype=np.float32).reshape(3, 8, 8) % 17
+    images = np.arange(3 * 64, dtype=np.float32).reshape(3, 8, 8) % 17
     async with opened(tmp_path, tmp_path / "m") as (runner, asker):
-        truth = await inferred(runner, tmp_path, "in.npy", npy(pictures))
-        answered, content = await asker.rows([pictures], [1, 2])
+        truth = await inferred(runner, tmp_path, "in.npy", npy(images))
+        answered, content = await asker.rows([images], [1, 2])
         assert (answered.rows, answered.refused) == ([1, 2], [])
         assert values(content) == truth
-        flat = json.dumps(pictures.reshape(3, 64).tolist()).encode()
-        one = json.dumps(pictures[0].reshape(64).tolist()).encode()
+        flat = json.dumps(images.reshape(3, 64).tolist()).encode()
+        one = json.dumps(images[0].reshape(64).tolist()).encode()
         answered, content = await asker.files(flat, one, kind="json")
         assert (answered.rows, answered.refused) == ([3, 1], [])
         assert values(content) == [*truth, truth[0]]
@@ -215,21 +217,21 @@ async def test_requests_are_answered_while_a_large_input_is_counted(tmp_path: Pa
 async def test_only_tasks_settle_whether_queries_run_together(tmp_path: Path) -> None:
     """Their agent has it stored for all workers."""
     model, rows = add_one(tmp_path / "m"), np.array([[1, 2], [3, 4]], np.float32)
-    doors = Doors()
-    runner = await ChildFactory(Sandboxes(str(tmp_path)), doors=doors)()
+    channels = ProcessChannels()
+    runner = await ChildFactory(Sandboxes(str(tmp_path)), channels=channels)()
     await runner.load("m", str(model), "onnx", threads=1, timeout_s=LIMIT_S, prove=False)
-    (door,) = doors
+    (channel,) = channels
     for _ in range(2):
-        assert door.contract is not None
-        assert door.contract.batched is None
-        _, content = await Asker(door).rows([rows], [2])
+        assert channel.signature is not None
+        assert channel.signature.batched is None
+        _, content = await Asker(channel).rows([rows], [2])
         assert values(content) == [[2, 3], [4, 5]]
     (tmp_path / "in.npy").write_bytes(npy(rows))
-    rules = rules_of(door.contract)
+    rules = rules_of(channel.signature)
     ran = await runner.run(str(tmp_path / "in.npy"), "npy", 0, 2, str(tmp_path / "out"), timeout_s=LIMIT_S, rules=rules)
-    assert ran.contract is not None
-    assert ran.contract.batched
-    assert door.contract == ran.contract
+    assert ran.signature is not None
+    assert ran.signature.batched
+    assert channel.signature == ran.signature
     await runner.close()
 
 
@@ -243,15 +245,15 @@ async def test_a_process_in_which_a_request_hangs_is_killed(tmp_path: Path, monk
 
 
 def test_a_question_that_an_idle_process_leaves_unread_hangs_too() -> None:
-    door = Door()
-    assert door.unread_since(1.0, is_idle=True) is None
-    door.gateways.send(b"question")
-    assert [door.unread_since(now_s, is_idle=True) for now_s in (2.0, 3.0)] == [2.0, 2.0]
-    door.activity.begin(3.5)  # it has read one, and this is the next
-    assert door.unread_since(4.0, is_idle=True) == 4.0
-    assert door.unread_since(5.0, is_idle=False) is None  # a task has a limit of its own
-    door.inherited()
-    door.close()
+    channel = ProcessChannel()
+    assert channel.unread_since(1.0, is_idle=True) is None
+    channel.gateways.send(b"question")
+    assert [channel.unread_since(now_s, is_idle=True) for now_s in (2.0, 3.0)] == [2.0, 2.0]
+    channel.activity.begin(3.5)  # it has read one, and this is the next
+    assert channel.unread_since(4.0, is_idle=True) == 4.0
+    assert channel.unread_since(5.0, is_idle=False) is None  # a task has a limit of its own
+    channel.inherited()
+    channel.close()
 
 
 async def test_the_time_of_requests_does_not_count_against_a_task(
@@ -261,7 +263,7 @@ async def test_the_time_of_requests_does_not_count_against_a_task(
     (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
         await runner.count(str(tmp_path / "in.jsonl"), "jsonl", timeout_s=LIMIT_S)  # now it has the input
-        loop, activity = asyncio.get_running_loop(), asker.door.activity
+        loop, activity = asyncio.get_running_loop(), asker.channel.activity
         began = loop.time()
         loop.call_soon(activity.end, 0.5)  # as if requests had taken so long meanwhile
         with pytest.raises(ModelFailed, match=r"did not finish a task within 0\.2 s"):
@@ -271,11 +273,11 @@ async def test_the_time_of_requests_does_not_count_against_a_task(
 
 async def test_a_task_is_given_back_when_a_request_kills_its_process(tmp_path: Path) -> None:
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
-        door = asker.door
+        channel = asker.channel
         (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
         await runner.count(str(tmp_path / "in.jsonl"), "jsonl", timeout_s=LIMIT_S)  # now it has the input
         asking = asyncio.create_task(asker.files(b"[1, 2]", kind="json"))
-        await until(lambda: door.activity.request_since() is not None)
+        await until(lambda: channel.activity.request_since() is not None)
         task = asyncio.create_task(
             runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=LIMIT_S)
         )

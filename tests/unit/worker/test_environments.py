@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, ModelFailed, NotFound
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.ipc.last_lines import LastLines
 from idunno.models.requirements import read_requirements
@@ -55,7 +55,9 @@ class Store:
 
 def worker(folder, store, *, is_on=True, **settings):
     variables = {"PIP_CONFIG_FILE": "/dev/null", "HOME": str(folder), **(settings or {"PIP_NO_INDEX": "1"})}
-    return Environments(Sandboxes(str(folder), is_on=is_on), store, Machine(), bytes_max=10**9, variables=variables)
+    return Environments(
+        Sandboxes(str(folder), is_on=is_on), store, ClusterStateMachine(), bytes_max=10**9, variables=variables
+    )
 
 
 async def installed(environments, files):

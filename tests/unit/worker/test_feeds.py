@@ -11,19 +11,19 @@ from hypothesis import strategies as st
 from idunno.inputs.common import values
 from idunno.inputs.common.rows import Bad, Chunk, Table
 from idunno.inputs.tensors.feeds import Group, feeds
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 
 
-def port(shape: tuple[int | None, ...], kind: str = "float32", name: str = "x", batch: int | None = 0) -> Port:
-    return Port(name, kind, shape, batch_axis=batch)
+def port(shape: tuple[int | None, ...], kind: str = "float32", name: str = "x", batch: int | None = 0) -> TensorSpec:
+    return TensorSpec(name, kind, shape, batch_axis=batch)
 
 
-def fed(rows: Any, *ports: Port) -> tuple[list[Group], dict[int, Bad]]:
+def fed(rows: Any, *ports: TensorSpec) -> tuple[list[Group], dict[int, Bad]]:
     count = len(rows.rows) if isinstance(rows, Table) else len(rows)
-    return feeds(Chunk(list(range(count)), rows), Contract("onnx", ports, ()))
+    return feeds(Chunk(list(range(count)), rows), Signature("onnx", ports, ()))
 
 
-def one(value: Any, wanted: Port) -> Any:
+def one(value: Any, wanted: TensorSpec) -> Any:
     """What the model gets for one value; the error's text if it is refused."""
     groups, bad = fed([value], wanted)
     if bad:
@@ -142,7 +142,7 @@ def test_a_tables_columns_go_to_the_inputs_in_their_order() -> None:
 
 
 def test_the_largest_whole_numbers_stand_beside_small_ones() -> None:
-    wanted = Port("x", "uint64", (None, 3), 0)
+    wanted = TensorSpec("x", "uint64", (None, 3), 0)
     assert values.row([2**64 - 1, 0, 1], wanted).tolist() == [2**64 - 1, 0, 1]
     with pytest.raises(values.RowError, match="-1, which uint64 cannot hold"):
         values.row([2**63, 0, -1], wanted)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from idunno.ipc.control import Count, Run, Settle
-from idunno.ipc.inference import Ask
+from idunno.ipc.inference import RowsRequest
 from idunno.models.signature import rules_of
 from idunno.runner.requests import PASSES
 from tests.unit.worker.python_models import Process, serve  # noqa: F401
@@ -53,9 +53,11 @@ def test_a_request_gets_the_same_response_alone_and_with_others(serve, name):
 def test_code_is_merged_only_on_its_owners_word(serve, toml):
     served = serve(CALLS.format("np.ndarray", "batch * 2"), f"{toml}\nshape = [1]")
     process, calls = Process(served.child.model()), calls_of(served)
-    assert (served.contract.batched, served.contract.merged) == (True, bool(toml))
+    assert (served.signature.batched, served.signature.merged) == (True, bool(toml))
     assert process([[1], [2]], [3]) == [[[2], [4]], [[6]]]
-    packed = process.ask(Ask(1, rules_of(served.contract), [2, 1], [24], False, 1e12), np.arange(3.0).tobytes())
+    packed = process.ask(
+        RowsRequest(1, rules_of(served.signature), [2, 1], [24], False, 1e12), np.arange(3.0).tobytes()
+    )
     assert [one.values for one in packed] == [(b"[0.0]", b"[2.0]"), (b"[4.0]",)]
     assert calls == ([3, 3] if toml else [2, 1, 2, 1])
 
@@ -110,7 +112,7 @@ def test_table_code_gets_a_request_whole_unless_its_outputs_come_back_in_another
     process, rows = Process(served.child.model()), [{"x": 6}, {"x": 2}, {"x": 4}]
     assert process(rows, rows) == [response] * 2
     served(rows)
-    assert not served.contract.batched
+    assert not served.signature.batched
     assert process(rows) == [response]
     (tensor,) = process.outputs(rows, tensors=True)[0].tensors
     assert np.frombuffer(tensor.data, tensor.type).tolist() == response
@@ -166,7 +168,7 @@ def test_requests_are_not_checked_for_ever_and_table_code_gets_each_whole(serve)
     calls = calls_of(served)
     assert process([{"x": x} for x in range(4000)]) == [list(range(0, 8000, 2))]
     assert calls == [4000]
-    assert served.contract.batched is None  # only jobs settle that
+    assert served.signature.batched is None  # only jobs settle that
 
 
 # -- jobs ------------------------------------------------------------------------------------------
@@ -187,14 +189,14 @@ def test_requests_are_not_checked_for_ever_and_table_code_gets_each_whole(serve)
 def test_the_check_reverses_rows_and_sees_past_random_fields(serve, returned, batched):
     served = serve(f"def predict(batch: pd.DataFrame):\n    x = batch['x'].to_numpy(float)\n    return {returned}")
     served([{"x": x} for x in (10, 20, 30)])
-    assert (served.contract.batched, served.contract.merged) == (batched, False)
+    assert (served.signature.batched, served.signature.merged) == (batched, False)
 
 
 def planned(served, rows):
     """The contract after the tries with which a new job begins."""
     (path := served.work / "rows.json").write_text(json.dumps(rows))
     rules = served.child.handle(Count(str(path), "json", "2")).rules
-    return served.child.handle(Run(str(path), "json", 0, 2, "", rules, inline=999, only_timed=True)).contract
+    return served.child.handle(Run(str(path), "json", 0, 2, "", rules, inline=999, only_timed=True)).signature
 
 
 def test_a_new_job_is_checked_on_rows_from_across_its_input(serve):
@@ -229,19 +231,19 @@ def test_rows_with_equal_outputs_cost_one_call_each_until_one_differs(serve):
     served = serve(CALLS.format("list[dict]", "[row['x'] == 7 for row in batch]"))
     calls = calls_of(served)
     assert served([{"x": x % 5} for x in range(200)]) == [False] * 200
-    assert (calls, served.contract.batched) == ([1] * 200, None)
+    assert (calls, served.signature.batched) == ([1] * 200, None)
     assert served([{"x": 1}] * 50 + [{"x": 7}]) == [False] * 50 + [True]
-    assert served.contract.batched is True
+    assert served.signature.batched is True
 
 
 def test_a_batch_without_memory_is_no_verdict_and_is_tried_only_a_few_times(serve):
     served = serve(CALLS.format("list[dict]", "batch if len(batch) == 1 else bytearray(2**60)"))
     calls, rows = calls_of(served), [{"x": x} for x in range(100)]
     assert served(rows) == rows
-    assert (served.contract.batched, sum(size > 1 for size in calls)) == (None, 3)
+    assert (served.signature.batched, sum(size > 1 for size in calls)) == (None, 3)
 
 
 @pytest.mark.parametrize(("toml", "merged"), [("", False), ("batch = true", True)])
-def test_a_contract_of_an_earlier_release_gets_the_merging_rule(serve, toml, merged):
+def test_a_signature_of_an_earlier_release_gets_the_merging_rule(serve, toml, merged):
     served = serve("def predict(batch): return batch", f"{toml}\nshape = [1]")
-    assert served.child.handle(Settle(replace(served.contract, merged=None))).contract.merged is merged
+    assert served.child.handle(Settle(replace(served.signature, merged=None))).signature.merged is merged

@@ -9,12 +9,14 @@ from pathlib import Path
 import pytest
 from PIL import Image
 
-from idunno.models.signature import Contract, PictureRule, Port
-from tests.unit.worker.tables import FOUR, TITANIC, contract, outcome, port
+from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec
+from tests.unit.worker.tables import FOUR, TITANIC, outcome, port, signature
 
-PAIR = contract(port((None, 2)), port((None, 1), name="y"))
-FILES = contract(Port("x", "bytes", (None,), 0, "file"))
-PICTURES = Contract("onnx", (Port("image", "float32", (None, 1, 2, 2), 0, "picture"),), (), picture=PictureRule())
+PAIR = signature(port((None, 2)), port((None, 1), name="y"))
+FILES = signature(TensorSpec("x", "bytes", (None,), 0, "file"))
+IMAGES = Signature(
+    "onnx", (TensorSpec("image", "float32", (None, 1, 2, 2), 0, "picture"),), (), picture=ImagePreprocessing()
+)
 
 
 @pytest.mark.parametrize(
@@ -28,16 +30,16 @@ PICTURES = Contract("onnx", (Port("image", "float32", (None, 1, 2, 2), 0, "pictu
         (b"[[1, []]]\n[1]", PAIR, "has one value"),
         (b"[]", TITANIC, "no rows"),
         (b'{"a": "\\ud800"}', FILES, "half a character"),
-        (b'{"url": "cat.png"}', PICTURES, "give the pictures, not their names"),
+        (b'{"url": "cat.png"}', IMAGES, "give the pictures, not their names"),
     ],
 )
-def test_a_value_of_the_wrong_form_is_refused(tmp_path: Path, content: bytes, model: Contract, said: str) -> None:
+def test_a_value_of_the_wrong_form_is_refused(tmp_path: Path, content: bytes, model: Signature, said: str) -> None:
     assert said in str(outcome(tmp_path / "input", content, model, "json"))
 
 
-def test_a_picture_may_be_a_text_in_base64(tmp_path: Path) -> None:
+def test_an_image_may_be_a_text_in_base64(tmp_path: Path) -> None:
     file = io.BytesIO()
     Image.frombytes("L", (2, 2), bytes([1, 2, 3, 4])).save(file, "PNG")
     text = base64.b64encode(file.getvalue()).decode()
     for value in (text, [f"data:image/png;base64,{text}"], {"image": text}, {"instances": [{"b64": text}]}):
-        assert outcome(tmp_path / "input", json.dumps(value).encode(), PICTURES, "json") == [[[[1, 2], [3, 4]]]]
+        assert outcome(tmp_path / "input", json.dumps(value).encode(), IMAGES, "json") == [[[[1, 2], [3, 4]]]]

@@ -174,5 +174,5 @@ def test_the_plug_in_of_the_manual_serves_its_files(tmp_path, serve, monkeypatch
     monkeypatch.setattr(kinds, "plugins", kinds.plugins.__wrapped__)
     check_kind("polynomial")
     model = serve(square)
-    assert (model([2, 3]), model.contract.kind, model.contract.batched) == ([4, 9], "polynomial", True)
+    assert (model([2, 3]), model.signature.kind, model.signature.batched) == ([4, 9], "polynomial", True)
     assert "the plug-in absent:KIND cannot be imported" in find_model(square).notes[0]

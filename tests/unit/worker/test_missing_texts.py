@@ -14,7 +14,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.client.serving.signatures import to_know
 from idunno.inputs.common.rows import Budget, Chunk, Table
 from idunno.inputs.formats import open_source
-from idunno.runner.interface.model import Answered, Model
+from idunno.runner.interface.model import Model, RowOutput
 from idunno.runner.predictor.model import load_model
 from idunno.runtimes.onnx.categories import categories_known
 
@@ -46,15 +46,15 @@ def encoder(folder: Path, **categories: Sequence[str]) -> Model:
 
 def codes(model: Model, chunk: Chunk) -> list[Any]:
     answers = model.predict(chunk, RULES)
-    return [np.ravel(one.output).tolist() if isinstance(one, Answered) else one for one in answers]
+    return [np.ravel(one.output).tolist() if isinstance(one, RowOutput) else one for one in answers]
 
 
 def test_a_gap_in_a_text_table_is_the_category_that_the_encoder_has_for_it(tmp_path: Path) -> None:
     model = encoder(tmp_path, port=["S", "nan"], deck=["", "A"], sex=["f", "m"], state=["missing", "new"], land=["NA"])
-    assert [port.missing for port in model.contract.inputs] == ["nan", "", None, "missing", None]
+    assert [port.missing for port in model.signature.inputs] == ["nan", "", None, "missing", None]
     (tmp_path / "t.csv").write_text("port,deck,sex,state,land\nS,A,f,,\n,,m,,\nNA,NA,m,,\n")
-    source = open_source(str(tmp_path / "t.csv"), "csv", rules=RULES, contract=model.contract)
-    outputs = [one.output for one in model.predict(source.read(0, 3, Budget()), RULES) if isinstance(one, Answered)]
+    source = open_source(str(tmp_path / "t.csv"), "csv", rules=RULES, signature=model.signature)
+    outputs = [one.output for one in model.predict(source.read(0, 3, Budget()), RULES) if isinstance(one, RowOutput)]
     found = [[np.ravel(row[name]).tolist() for name in ("port_code", "deck_code")] for row in outputs]
     assert found == [[[1, 0], [1]], [[0, 1], [0]], [[0, 1], [0]]]
 
@@ -67,13 +67,13 @@ def test_a_missing_value_of_a_program_is_a_gap_and_a_text_is_not(tmp_path: Path)
 def test_model_toml_names_a_gap_for_one_input_or_for_all(tmp_path: Path) -> None:
     (tmp_path / "model.toml").write_text('missing = "?"\n[[inputs]]\nname = "b"\nmissing = "none"\n')
     model = encoder(tmp_path, a=["x", "nan"], b=["x", "none"])
-    assert [port.missing for port in model.contract.inputs] == ["?", "none"]
+    assert [port.missing for port in model.signature.inputs] == ["?", "none"]
 
 
 def test_where_two_categories_may_be_a_gap_the_user_is_told(tmp_path: Path) -> None:
-    contract = encoder(tmp_path, port=["", "S", "nan"]).contract
-    assert contract.inputs[0].missing is None
-    assert any("port knows the categories '', 'nan'" in line for line in to_know("m", contract))
+    signature = encoder(tmp_path, port=["", "S", "nan"]).signature
+    assert signature.inputs[0].missing is None
+    assert any("port knows the categories '', 'nan'" in line for line in to_know("m", signature))
 
 
 @pytest.mark.parametrize("words", [["1", "2", ""], ["1.0", "2.0", "nan"]])

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from idunno.base.errors import ModelFailed, NotReady
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import Lease, LoadedModel
 from idunno.worker.hosting import host, loads
 from tests.unit.worker.helpers import until
@@ -27,7 +27,7 @@ async def full_world(
     folder: Path, processes: Processes, models: str, room_for: int, **config: Any
 ) -> AsyncIterator[World]:
     """A worker that holds these models, one letter each, and may have so many of them loaded."""
-    processes.contract, processes.memory_bytes = Contract("onnx", (), (), batched=True), NEED
+    processes.signature, processes.memory_bytes = Signature("onnx", (), (), batched=True), NEED
     async with world(folder, processes, model=False, memory_bytes=int(NEED * 1.15) * room_for, **config) as w:
         assignments = []
         for name in models:
@@ -79,7 +79,7 @@ async def test_polls_say_what_is_loaded_what_it_costs_and_how_much_room_there_is
         assert 0 < told.room <= told.memory
 
 
-async def test_a_version_whose_contract_is_known_is_ready_before_it_is_loaded(tmp_path: Path) -> None:
+async def test_a_version_whose_signature_is_known_is_ready_before_it_is_loaded(tmp_path: Path) -> None:
     processes = Processes()
     async with full_world(tmp_path, processes, "a", room_for=1) as w:
         w.scheduler.assign()

@@ -11,11 +11,11 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed
-from idunno.inputs.common.rows import Bad, Chunk, Picture
+from idunno.inputs.common.rows import Bad, Chunk, EncodedImage
 from idunno.inputs.common.values import RowError
 from idunno.inputs.legacy.tensors import Input, layout, row
 from idunno.runner.batching.rejections import ALONE_MAX
-from idunno.runner.interface.model import Answered, Model
+from idunno.runner.interface.model import Model, RowOutput
 from idunno.runner.predictor.model import load_model
 from idunno.runtimes.onnx.load import OnnxModel
 from tests.unit.worker.helpers import EXAMPLES, add_one, png, save_model
@@ -46,33 +46,33 @@ def wanted(shape: tuple[int | None, ...], kind: Any = np.float32) -> Input:
     ],
 )
 def test_an_image_takes_the_layout_of_the_input(shape: tuple[int | None, ...], result: tuple[int, ...]) -> None:
-    made = row(Picture(png(value=51)), wanted(shape))
+    made = row(EncodedImage(png(value=51)), wanted(shape))
     assert made.shape == result
     assert made.dtype == np.float32
     assert np.allclose(made, 0.2)
 
 
 def test_integer_inputs_get_the_pixels_as_they_are() -> None:
-    assert row(Picture(png(value=51)), wanted((1, 8, 8), np.uint8)).max() == 51
+    assert row(EncodedImage(png(value=51)), wanted((1, 8, 8), np.uint8)).max() == 51
 
 
 @pytest.mark.parametrize("shape", [(2, 8, 8), (10,), (1, 1, 8, 8), ()])
 def test_an_input_that_is_no_image_says_so(shape: tuple[int, ...]) -> None:
     assert layout(wanted(shape)) is None
     with pytest.raises(RowError, match="is an image, but the model's input is x float32"):
-        row(Picture(png()), wanted(shape))
+        row(EncodedImage(png()), wanted(shape))
 
 
 def test_an_image_of_too_many_pixels_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.inputs.legacy.tensors.PIXELS_MAX", 63)
     with pytest.raises(RowError, match="8 x 8 pixels, more than 63"):
-        row(Picture(png()), wanted((1, 8, 8)))
+        row(EncodedImage(png()), wanted((1, 8, 8)))
 
 
 @pytest.mark.parametrize("content", [b"", b"garbage", png()[:40], png()[:-24], b"GIF89a" + b"\xff" * 40])
 def test_a_broken_image_is_the_error_of_its_row(content: bytes) -> None:
     with pytest.raises(RowError):
-        row(Picture(content), wanted((1, 8, 8)))
+        row(EncodedImage(content), wanted((1, 8, 8)))
 
 
 def test_numbers_are_fitted_only_where_it_is_no_guess() -> None:
@@ -109,7 +109,7 @@ def test_bad_rows_among_good_ones_do_not_fail_the_batch(tmp_path: Path) -> None:
 def test_an_array_is_one_run_and_a_wrong_one_is_an_error_of_every_row(tmp_path: Path) -> None:
     model = load_model("onnx", str(add_one(tmp_path / "m")), 1)
     good = model.predict(Chunk([0, 1], np.array([[1, 2], [3, 4]], np.uint8)), RULES)
-    assert good == [Answered([2.0, 3.0]), Answered([4.0, 5.0])]
+    assert good == [RowOutput([2.0, 3.0]), RowOutput([4.0, 5.0])]
     wrong = model.predict(Chunk([0, 1], np.zeros((2, 5), np.float32)), RULES)
     assert wrong == [Bad("has shape [5], the model's input is x float32[N, 2]")] * 2
 
@@ -199,10 +199,10 @@ def test_queries_that_the_model_rejects_do_not_decide_how_others_run(tmp_path: P
     folder = tmp_path / "m"
     zeros_and_ones(folder)
     model = load_model("onnx", str(folder), 1, prove=False)
-    assert model.contract.batched is None
-    assert model.contract.why == "made-up queries cannot be run: the first process that loaded the model died"
+    assert model.signature.batched is None
+    assert model.signature.why == "made-up queries cannot be run: the first process that loaded the model died"
     assert outputs(model, [[7], [1], [0], [9]])[1:3] == [[1.5], [0.5]]
-    assert model.contract.batched
+    assert model.signature.batched
 
 
 @pytest.mark.parametrize("content", [b"", b"not a model", b"\x08\x08" * 30])
@@ -221,7 +221,7 @@ def test_a_folder_must_say_which_file_is_the_model(tmp_path: Path) -> None:
     with pytest.raises(ModelFailed, match=r"has 2 \.onnx files: name the one to load model.onnx"):
         load_model("onnx", str(tmp_path), 1)
     shutil.copy(EXAMPLES / "digits.onnx", tmp_path / "model.onnx")
-    assert load_model("onnx", str(tmp_path), 1).signature == "image float32[N, 1, 8, 8] -> label, probabilities"
+    assert load_model("onnx", str(tmp_path), 1).summary == "image float32[N, 1, 8, 8] -> label, probabilities"
 
 
 @pytest.mark.parametrize("inside", [True, False])
@@ -279,12 +279,12 @@ def test_the_memory_of_a_large_batch_is_given_back(tmp_path: Path) -> None:
     model = load_model("onnx", str(tmp_path), 1)
     before_mb = resident_mb()
     rows = Chunk(list(range(300)), np.ones((300, 1), np.float32))
-    assert model.predict(rows, RULES)[-1] == Answered([2**18])
+    assert model.predict(rows, RULES)[-1] == RowOutput([2**18])
     assert resident_mb() > before_mb + 250
     model.free_memory()
     assert resident_mb() < before_mb + 50
     model.free_memory()  # there is nothing more
-    assert model.predict(rows, RULES)[0] == Answered([2**18])
+    assert model.predict(rows, RULES)[0] == RowOutput([2**18])
 
 
 def test_text_is_made_small_where_the_system_knows_no_english(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

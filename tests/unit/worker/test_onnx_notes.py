@@ -9,13 +9,13 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.ipc.control import Count, Counted, Load
-from idunno.runner.main import Child
+from idunno.runner.main import ModelRunner
 from tests.unit.worker.test_missing_texts import encoder
 
 
 def note(folder: Path, table: str) -> str:
     """The note about a text table for the model in `folder`."""
-    child, path = Child(), folder / "input.csv"
+    child, path = ModelRunner(), folder / "input.csv"
     child.handle(Load(str(folder), "onnx", 1))
     path.write_text(table)
     found = child.handle(Count(str(path), "csv", True))

@@ -10,7 +10,7 @@ from idunno.base.descriptors import read
 from idunno.base.errors import DecodeError
 from idunno.base.memory_files import memory_file
 from idunno.ipc.packets import INLINE_BYTES, Ended, Packets, close_all, pair
-from idunno.worker.hosting.channels import Door
+from idunno.worker.hosting.channels import ProcessChannel
 
 
 def ends() -> tuple[Packets, Packets]:
@@ -108,8 +108,8 @@ def test_a_sender_that_cuts_its_file_harms_nobody(monkeypatch: pytest.MonkeyPatc
 
 
 def test_the_page_that_a_process_shares_with_its_node_cannot_be_cut() -> None:
-    door = Door()
+    channel = ProcessChannel()
     with pytest.raises(PermissionError):
-        os.ftruncate(door.descriptors[1], 0)
-    door.inherited()
-    door.close()
+        os.ftruncate(channel.descriptors[1], 0)
+    channel.inherited()
+    channel.close()

@@ -10,12 +10,12 @@ import pytest
 from PIL import Image, ImageCms
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Bad, Chunk, Picture
+from idunno.inputs.common.rows import Bad, Chunk, EncodedImage
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images import decoding
-from idunno.inputs.images.preprocessing import default_rule, picture, settle
+from idunno.inputs.images.preprocessing import default_rule, preprocess, settle
 from idunno.inputs.tensors.feeds import feeds
-from idunno.models.signature import Contract, PictureRule, Port
+from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec
 from tests.unit.worker.picture_files import bmp_32, png_16, saved, tiff
 
 pytestmark = pytest.mark.filterwarnings("ignore:::PIL")  # as in the child
@@ -25,8 +25,8 @@ RAMP = np.array([[0, 0x1234, 0x8000, 0xFFFF]] * 2, np.uint16)
 COLOURS = np.stack([RAMP, RAMP[:, ::-1], np.full_like(RAMP, 0x4000)], axis=2)
 
 
-def port(*row: int | None, kind: str = "float32") -> Port:
-    return Port("x", kind, (None, *row), 0)
+def port(*row: int | None, kind: str = "float32") -> TensorSpec:
+    return TensorSpec("x", kind, (None, *row), 0)
 
 
 def pixels(content: bytes) -> list[tuple[int, ...]]:
@@ -34,7 +34,7 @@ def pixels(content: bytes) -> list[tuple[int, ...]]:
     anything = port(None, None, 3, kind="uint8")
     rule = default_rule(anything)
     assert rule is not None
-    return [tuple(pixel) for pixel in picture(content, anything, rule)[0].tolist()]
+    return [tuple(pixel) for pixel in preprocess(content, anything, rule)[0].tolist()]
 
 
 def corners() -> Image.Image:
@@ -50,7 +50,7 @@ def corners() -> Image.Image:
     ("kind", "options"),
     [("JPEG", {"quality": 95}), ("PNG", {}), ("WEBP", {"lossless": True}), ("TIFF", {"compression": "tiff_lzw"})],
 )
-def test_a_picture_stands_upright_however_the_camera_was_held(kind: str, options: dict[str, Any], turned: int) -> None:
+def test_an_image_stands_upright_however_the_camera_was_held(kind: str, options: dict[str, Any], turned: int) -> None:
     turn = {
         2: Image.Transpose.FLIP_LEFT_RIGHT,
         3: Image.Transpose.ROTATE_180,
@@ -64,12 +64,12 @@ def test_a_picture_stands_upright_however_the_camera_was_held(kind: str, options
     exif[0x0112] = turned
     content = saved(corners() if turn is None else corners().transpose(turn), kind, exif=exif, **options)
     anything = port(None, None, 3, kind="uint8")
-    made = picture(content, anything, PictureRule())
+    made = preprocess(content, anything, ImagePreprocessing())
     assert made.shape == (32, 64, 3)
     assert np.abs(made[[4, 4, 28], [4, 60, 32]].astype(int) - [RED, BLUE, GREEN]).max() < 12
 
 
-def test_broken_exif_does_not_hide_a_picture() -> None:
+def test_broken_exif_does_not_hide_an_image() -> None:
     assert pixels(saved(Image.new("RGB", (2, 1), RED), "PNG", exif=b"Exif\0\0II*\0\xff\xff\xff\xff"))[0] == RED
 
 
@@ -144,7 +144,7 @@ def test_the_colours_of_printers_and_photoshop_are_seen_as_rgb() -> None:
 
 
 @pytest.mark.parametrize("kind", ["GIF", "PNG", "WEBP", "TIFF", "MPO"])
-def test_of_several_pictures_the_first_counts(kind: str) -> None:
+def test_of_several_images_the_first_counts(kind: str) -> None:
     frames = [Image.new("RGB", (8, 8), colour) for colour in (RED, BLUE)]
     options = {"lossless": True} if kind == "WEBP" else {}
     content = saved(frames[0], kind, save_all=True, append_images=frames[1:], **options)
@@ -179,29 +179,29 @@ def test_heic_without_its_reader_is_an_error_of_its_row(monkeypatch: pytest.Monk
         pixels(b"\0\0\0\x18ftypheic\0\0\0\0mif1heic")
 
 
-def test_heic_is_a_picture_where_its_reader_is() -> None:
+def test_heic_is_an_image_where_its_reader_is() -> None:
     heif = pytest.importorskip("pillow_heif")
     heif.register_heif_opener()
     exif = Image.Exif()
     exif[0x0112] = 6
     held = corners().resize((256, 128)).transpose(Image.Transpose.ROTATE_90)
-    made = picture(saved(held, "HEIF", exif=exif.tobytes()), port(None, None, 3, kind="uint8"), PictureRule())
+    made = preprocess(saved(held, "HEIF", exif=exif.tobytes()), port(None, None, 3, kind="uint8"), ImagePreprocessing())
     assert made.shape == (128, 256, 3)
     assert np.abs(made[[20, 20, 100], [20, 240, 128]].astype(int) - [RED, BLUE, GREEN]).max() < 12
 
 
 def test_a_large_jpeg_is_decoded_at_a_reduced_size(monkeypatch: pytest.MonkeyPatch) -> None:
     photo = corners().resize((1024, 512))
-    small, squares = port(3, 32, 32), PictureRule(scale=1 / 255)
-    whole = picture(saved(photo, "JPEG"), small, squares)
+    small, squares = port(3, 32, 32), ImagePreprocessing(scale=1 / 255)
+    whole = preprocess(saved(photo, "JPEG"), small, squares)
     monkeypatch.setattr(decoding, "PIXELS_MAX", 100_000)
     monkeypatch.setattr(Image, "MAX_IMAGE_PIXELS", 100_000)  # Pillow refuses a photo of 200 million pixels by itself
-    assert np.abs(picture(saved(photo, "JPEG"), small, squares) - whole).max() < 0.05
+    assert np.abs(preprocess(saved(photo, "JPEG"), small, squares) - whole).max() < 0.05
     for content in (saved(photo, "JPEG", progressive=True), saved(photo, "PNG")):
         with pytest.raises(RowError, match="more than 100000"):
-            picture(content, small, squares)
+            preprocess(content, small, squares)
     with pytest.raises(RowError, match="1024 x 512 pixels, more than 100000: make it smaller"):
-        picture(saved(photo, "JPEG"), port(3, None, None), PictureRule())
+        preprocess(saved(photo, "JPEG"), port(3, None, None), ImagePreprocessing())
 
 
 @pytest.mark.parametrize(
@@ -225,25 +225,25 @@ def test_without_a_word_the_inputs_shape_decides(
     rule = default_rule(wanted)
     assert rule is not None
     assert rule.layout == layout
-    made = picture(saved(Image.new("RGB", (64, 32), (51, 51, 51)), "PNG"), wanted, rule)
+    made = preprocess(saved(Image.new("RGB", (64, 32), (51, 51, 51)), "PNG"), wanted, rule)
     assert (made.shape, made.dtype) == (shape, np.dtype(kind))
     assert np.allclose(made, 51 if kind == "uint8" else 0.2, atol=1e-3)
 
 
 def test_one_query_may_be_the_whole_input() -> None:
     for shape in ((3, 8, 16), (1, 3, 8, 16)):
-        wanted = Port("x", "float32", shape)
-        assert picture(saved(corners(), "PNG"), wanted, PictureRule()).shape == shape
+        wanted = TensorSpec("x", "float32", shape)
+        assert preprocess(saved(corners(), "PNG"), wanted, ImagePreprocessing()).shape == shape
 
 
 @pytest.mark.parametrize("row", [(4,), (100, 5), (10,), (2, 8, 8), (), (5, 1, 8, 8)])
-def test_an_input_of_other_values_takes_no_pictures(row: tuple[int, ...]) -> None:
+def test_an_input_of_other_values_takes_no_images(row: tuple[int, ...]) -> None:
     assert default_rule(port(*row)) is None
     with pytest.raises(InvalidArgument, match="pictures do not fit the model's input x float32"):
-        settle(PictureRule(), port(*row))
+        settle(ImagePreprocessing(), port(*row))
 
 
-def test_text_truth_and_small_numbers_take_no_pictures() -> None:
+def test_text_truth_and_small_numbers_take_no_images() -> None:
     for kind in ("text", "bool", "int8"):
         assert default_rule(port(3, 8, 8, kind=kind)) is None
 
@@ -251,39 +251,43 @@ def test_text_truth_and_small_numbers_take_no_pictures() -> None:
 def test_each_step_of_a_rule_does_its_part() -> None:
     content = saved(corners(), "PNG")  # 64 x 32
     anything = port(3, None, None)
-    assert picture(content, anything, PictureRule(shortest_edge=64)).shape == (3, 64, 128)
-    assert picture(content, anything, PictureRule(shortest_edge=64, longest_edge=100)).shape == (3, 50, 100)
-    assert picture(content, anything, PictureRule(longest_edge=32)).shape == (3, 16, 32)
-    cut = picture(content, anything, PictureRule(crop=(2, 40)))
+    assert preprocess(content, anything, ImagePreprocessing(shortest_edge=64)).shape == (3, 64, 128)
+    assert preprocess(content, anything, ImagePreprocessing(shortest_edge=64, longest_edge=100)).shape == (3, 50, 100)
+    assert preprocess(content, anything, ImagePreprocessing(longest_edge=32)).shape == (3, 16, 32)
+    cut = preprocess(content, anything, ImagePreprocessing(crop=(2, 40)))
     assert cut[:, 0, [0, -1]].T.tolist() == [list(RED), list(BLUE)]
-    assert picture(content, anything, PictureRule(crop=(40, 40)))[:, 0].max() == 0  # black above a smaller picture
-    letter = picture(content, anything, PictureRule(letterbox=(64, 64)))
+    assert (
+        preprocess(content, anything, ImagePreprocessing(crop=(40, 40)))[:, 0].max() == 0
+    )  # black above a smaller picture
+    letter = preprocess(content, anything, ImagePreprocessing(letterbox=(64, 64)))
     assert letter[:, [0, 15, 16, 48], 0].T.tolist() == [[114] * 3, [114] * 3, list(RED), [114] * 3]
-    uneven = picture(content, anything, PictureRule(letterbox=(65, 64)))
+    uneven = preprocess(content, anything, ImagePreprocessing(letterbox=(65, 64)))
     assert uneven[1, [15, 16, 47, 48], 0].tolist() == [114, RED[1], GREEN[1], 114]  # the odd line lies below
-    assert picture(content, anything, PictureRule(channels="BGR"))[:, 0, 0].tolist() == list(RED[::-1])
-    shifted = PictureRule(scale=1 / 255, mean=(0.5, 0.25, 0), deviation=(0.5, 0.25, 1))
-    assert np.allclose(picture(content, anything, shifted)[:, 0, 0], [200 / 255 * 2 - 1, -1, 0])
-    signed = picture(content, port(3, None, None, kind="int8"), PictureRule(mean=(128,)))
+    assert preprocess(content, anything, ImagePreprocessing(channels="BGR"))[:, 0, 0].tolist() == list(RED[::-1])
+    shifted = ImagePreprocessing(scale=1 / 255, mean=(0.5, 0.25, 0), deviation=(0.5, 0.25, 1))
+    assert np.allclose(preprocess(content, anything, shifted)[:, 0, 0], [200 / 255 * 2 - 1, -1, 0])
+    signed = preprocess(content, port(3, None, None, kind="int8"), ImagePreprocessing(mean=(128,)))
     assert signed[:, 0, 0].tolist() == [72, -128, -128]
 
 
 @pytest.mark.parametrize(
     ("rule", "wanted", "error"),
     [
-        (PictureRule(crop=(224, 224)), port(3, 256, 256), "become 224 x 224 pixels .* the model's input is x"),
-        (PictureRule(shortest_edge=256), port(3, 256, 256), "become any x any pixels"),
-        (PictureRule(channels="RGB"), port(1, 28, 28), "have the channels RGB, the model's input is"),
-        (PictureRule(mean=(0.1, 0.2)), port(3, 8, 8), "mean has a value other than 0 for each channel, not"),
-        (PictureRule(deviation=(0.0,)), port(3, 8, 8), "deviation has a value other than 0"),
-        (PictureRule(scale=1 / 255), port(3, 8, 8, kind="uint8"), "scaled to what x uint8.* cannot hold"),
-        (PictureRule(resample="cubic"), port(3, 8, 8), "resample is nearest, .* 'cubic'"),
-        (PictureRule(shortest_edge=10**9), port(3, None, None), "1 to 16384 pixels long"),
-        (PictureRule(layout="HWC"), port(3, 8, 8), "do not fit"),
-        (PictureRule(size=(8, 8), shortest_edge=8), port(3, 8, 8), "resized in one way"),
+        (ImagePreprocessing(crop=(224, 224)), port(3, 256, 256), "become 224 x 224 pixels .* the model's input is x"),
+        (ImagePreprocessing(shortest_edge=256), port(3, 256, 256), "become any x any pixels"),
+        (ImagePreprocessing(channels="RGB"), port(1, 28, 28), "have the channels RGB, the model's input is"),
+        (ImagePreprocessing(mean=(0.1, 0.2)), port(3, 8, 8), "mean has a value other than 0 for each channel, not"),
+        (ImagePreprocessing(deviation=(0.0,)), port(3, 8, 8), "deviation has a value other than 0"),
+        (ImagePreprocessing(scale=1 / 255), port(3, 8, 8, kind="uint8"), "scaled to what x uint8.* cannot hold"),
+        (ImagePreprocessing(resample="cubic"), port(3, 8, 8), "resample is nearest, .* 'cubic'"),
+        (ImagePreprocessing(shortest_edge=10**9), port(3, None, None), "1 to 16384 pixels long"),
+        (ImagePreprocessing(layout="HWC"), port(3, 8, 8), "do not fit"),
+        (ImagePreprocessing(size=(8, 8), shortest_edge=8), port(3, 8, 8), "resized in one way"),
     ],
 )
-def test_a_rule_that_cannot_fit_the_input_is_refused_at_once(rule: PictureRule, wanted: Port, error: str) -> None:
+def test_a_rule_that_cannot_fit_the_input_is_refused_at_once(
+    rule: ImagePreprocessing, wanted: TensorSpec, error: str
+) -> None:
     with pytest.raises(InvalidArgument, match=error):
         settle(rule, wanted)
 
@@ -291,14 +295,16 @@ def test_a_rule_that_cannot_fit_the_input_is_refused_at_once(rule: PictureRule, 
 def test_a_model_whose_configs_cannot_be_followed_says_why() -> None:
     wanted = msgspec.structs.replace(port(3, 8, 8), meaning="picture")
     refusal = "preprocessor_config.json asks for keep_aspect_ratio = True"
-    contract = Contract("onnx", (wanted,), (), sources={"picture": refusal})
-    _, bad = feeds(Chunk([0], [Picture(b"")]), contract)
+    signature = Signature("onnx", (wanted,), (), sources={"picture": refusal})
+    _, bad = feeds(Chunk([0], [EncodedImage(b"")]), signature)
     assert bad == {0: Bad(f"is a picture, and {refusal}")}
 
 
-def test_a_picture_that_becomes_huge_is_refused() -> None:
+def test_an_image_that_becomes_huge_is_refused() -> None:
     with pytest.raises(RowError, match="1 x 9000 pixels and would become 16000 x 144000000: cut it"):
-        picture(saved(Image.new("L", (1, 9000)), "PNG"), port(3, None, None), PictureRule(shortest_edge=16_000))
+        preprocess(
+            saved(Image.new("L", (1, 9000)), "PNG"), port(3, None, None), ImagePreprocessing(shortest_edge=16_000)
+        )
 
 
 def test_garbage_is_always_the_error_of_its_row() -> None:

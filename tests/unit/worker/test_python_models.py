@@ -34,10 +34,10 @@ def test_a_module_is_sent_with_what_it_names_and_loads_its_weights(tmp_path, ser
     assert [file.name for file in found.local] == ["dog.py", "helper.py", "weights.npy", "model.toml"]
     assert "requirements.txt is not used for a single file" in found.notes[0]
     model = serve(folder / "dog.py")
-    assert model.contract.batched is None  # nobody has said that a row has three numbers
+    assert model.signature.batched is None  # nobody has said that a row has three numbers
     assert model([1, 1, 1]) == [7]
     assert model("a,b,c\n1,0,0\n0,1,0\n", "csv") == [2, 3]
-    assert model.contract.batched is True
+    assert model.signature.batched is True
 
 
 def test_a_folder_is_sent_without_hidden_files_caches_and_environments(tmp_path):
@@ -85,7 +85,7 @@ def test_columns_of_model_toml_are_found_by_name_and_may_have_types(serve):
     assert typed("zip,age\n10115,30\n", "csv") == ["[30.0, '10115']"]
 
 
-def test_pictures_come_decoded_and_files_as_they_are(serve):
+def test_images_come_decoded_and_files_as_they_are(serve):
     model = serve("def predict(batch: list[Image.Image]):\n    return [[one.mode, *one.size] for one in batch]")
     good, bad = model(zipped({"a.png": png(3, 2), "b.png": b"no picture"}), "zip")
     assert (good, bad[:6]) == (["RGB", 3, 2], "error:")
@@ -95,16 +95,16 @@ def test_pictures_come_decoded_and_files_as_they_are(serve):
     assert sizes(zipped({"a.txt": b"1", "b.wav": b"22"}), "zip") == [1, 2]
 
 
-def test_model_toml_says_shapes_pictures_and_labels_and_is_written_back(serve):
+def test_model_toml_says_shapes_images_and_labels_and_is_written_back(serve):
     code = "def predict(batch):\n    return batch.mean(axis=(2, 3)) * [1, 3, 2]"
     model = serve(code, 'type = "float32"\nshape = [3, 8, 8]\nlabels = ["r", "g", "b"]\ntop_k = 1')
-    assert (str(model.contract.outputs[0]), model.contract.batched) == ("output float64[N, 3]", True)
+    assert (str(model.signature.outputs[0]), model.signature.batched) == ("output float64[N, 3]", True)
     assert model(png(20, 20, 255), "image") == [[{"label": "g", "score": 3}]]
-    again = serve(code, model_toml.write(model.contract)).contract
-    assert (again.inputs, again.outputs, again.picture) == (
-        model.contract.inputs,
-        model.contract.outputs,
-        model.contract.picture,
+    again = serve(code, model_toml.write(model.signature)).signature
+    assert (again.inputs, again.outputs, again.image) == (
+        model.signature.inputs,
+        model.signature.outputs,
+        model.signature.image,
     )
 
 
@@ -112,7 +112,7 @@ def test_arrays_by_name(serve):
     code = "def predict(batch: dict[str, np.ndarray]):\n    return {'sum': batch['a'].sum(1) + batch['b'], 'b': batch['b']}"
     model = serve(code, '[[inputs]]\nname = "a"\nshape = [2]\n[[inputs]]\nname = "b"\nshape = []\ntype = "int64"')
     assert model({"a": [1, 2], "b": 3}) == [{"sum": 6, "b": 3}]
-    assert [port.name for port in model.contract.outputs] == ["sum", "b"]
+    assert [port.name for port in model.signature.outputs] == ["sum", "b"]
     with pytest.raises(ValueError, match=r"say each below a line \[\[inputs\]\]"):
         serve(code)
 
@@ -121,7 +121,7 @@ def test_arrays_by_name(serve):
 def test_a_model_whose_queries_change_each_other_gets_one_at_a_time(serve, annotation):
     model = serve(f"def predict(batch: {annotation}):\n    return np.array(batch) - np.mean(batch, axis=0) + batch")
     assert model([[1, 2], [3, 5]]) == [[1, 2], [3, 5]]
-    assert model.contract.batched is False
+    assert model.signature.batched is False
 
 
 def test_a_bad_row_costs_only_its_own_answer_though_the_model_changes_its_batch(serve):
@@ -188,7 +188,7 @@ def test_a_slow_first_call_is_not_interrupted_and_no_other_begins_after_the_time
             return [[PRICES.get(int(row[0]), 0), len(CALLS)] for row in batch]
     """
     model = serve(code, "shape = [1]")
-    assert model.contract.batched is None
+    assert model.signature.batched is None
     assert model([9]) == [[95, 2]]
 
 

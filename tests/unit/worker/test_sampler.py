@@ -9,22 +9,22 @@ import pytest
 from idunno.features.drift.runner import DAY_S, Sampler
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.sample_page import ROWS, sample_of
-from idunno.models.signature import TEXT, Contract, Port
-from idunno.worker.hosting.channels import Door
+from idunno.models.signature import TEXT, Signature, TensorSpec
+from idunno.worker.hosting.channels import ProcessChannel
 
-NUMBERS = Contract("onnx", (Port("x", "float32", (None, 2), 0),), (Port("y", "float32", (None, 3), 0),))
+NUMBERS = Signature("onnx", (TensorSpec("x", "float32", (None, 2), 0),), (TensorSpec("y", "float32", (None, 3), 0),))
 
 
 @pytest.fixture
 def page():
-    door = Door()
-    yield door.sample
-    door.inherited()
-    door.close()
+    channel = ProcessChannel()
+    yield channel.sample
+    channel.inherited()
+    channel.close()
 
 
-def show(sampler, contract, rows, outputs=lambda row: {}):
-    sampler.saw(contract, Group(range(len(next(iter(rows.values())))), rows, {}), outputs)
+def show(sampler, signature, rows, outputs=lambda row: {}):
+    sampler.saw(signature, Group(range(len(next(iter(rows.values())))), rows, {}), outputs)
 
 
 def test_each_row_of_a_sorted_table_has_the_same_chance_and_few_are_looked_at(page):
@@ -50,30 +50,35 @@ def test_a_new_day_begins_a_new_sample(page):
 
 
 def test_tensors_and_values_of_json_give_the_same_cells(page):
-    contract = Contract("onnx", NUMBERS.inputs, NUMBERS.outputs, labels=("a", "b", "c"))
+    signature = Signature("onnx", NUMBERS.inputs, NUMBERS.outputs, labels=("a", "b", "c"))
     forms = [
         np.array([0.25, 0.5, 0.25]),
         [0.25, 0.5, 0.25],
         [{"label": "b", "score": 0.5}],
         {"a": 0.25, "b": 0.5, "c": 0.25},
     ]
-    show(Sampler(page, lambda: 0.0, random.Random(1)), contract, {"x": np.zeros((4, 2))}, lambda row: {"y": forms[row]})
+    show(
+        Sampler(page, lambda: 0.0, random.Random(1)), signature, {"x": np.zeros((4, 2))}, lambda row: {"y": forms[row]}
+    )
     assert [row.answers for row in sample_of(page.copy()).rows] == [{"y": "b", "highest of y": 0.5}] * 4
 
 
-def test_pictures_and_long_texts_become_a_few_figures(page):
-    ports = Port("photo", "uint8", (None, 99, 99), 0, "picture"), Port("words", TEXT, (None, 3), 0, missing="nan")
+def test_images_and_long_texts_become_a_few_figures(page):
+    ports = (
+        TensorSpec("photo", "uint8", (None, 99, 99), 0, "picture"),
+        TensorSpec("words", TEXT, (None, 3), 0, missing="nan"),
+    )
     rows = {"photo": np.full((1, 99, 99), 7, np.uint8), "words": np.array([["red", "nan", "x" * 99]], object)}
-    show(Sampler(page, lambda: 0.0, random.Random(1)), Contract("onnx", ports, ()), rows)
+    show(Sampler(page, lambda: 0.0, random.Random(1)), Signature("onnx", ports, ()), rows)
     [row] = sample_of(page.copy()).rows
     assert row.inputs == {"mean of photo": 7, "deviation of photo": 0, "words": ["red", None, "(a long text)"]}
 
 
 def test_objects_of_a_python_function_are_taken_apart(page):
-    contract = Contract("python", (Port("x", "json", (None,), 0),), ())
+    signature = Signature("python", (TensorSpec("x", "json", (None,), 0),), ())
     rows = {"x": np.array([{"age": 3, "town": "Ulm"}, {"age": 4}], object)}
     answer = {"output": {"mood": "good", "price": 2.5}}
-    show(Sampler(page, lambda: 0.0, random.Random(1)), contract, rows, lambda row: answer)
+    show(Sampler(page, lambda: 0.0, random.Random(1)), signature, rows, lambda row: answer)
     first, second = sample_of(page.copy()).rows
     assert (first.inputs, second.inputs) == ({"age": 3, "town": "Ulm"}, {"age": 4, "town": None})
     assert first.answers == {"mood": "good", "price": 2.5}

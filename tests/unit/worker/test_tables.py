@@ -21,8 +21,8 @@ from idunno.inputs.common import decompression, record_file
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.tables import json_files
 from idunno.inputs.tables.json_files import JsonLines
-from idunno.models.signature import Contract
-from tests.unit.worker.tables import FOUR, NAMED, ONE, TEXT, TITANIC, TOKENS, WHOLE, contract, outcome, port
+from idunno.models.signature import Signature
+from tests.unit.worker.tables import FOUR, NAMED, ONE, TEXT, TITANIC, TOKENS, WHOLE, outcome, port, signature
 from tests.unit.worker.tables import given as read
 
 PATH = Path(os.environ.get("TMPDIR", "/tmp")) / f"idunno-table-{os.getpid()}"
@@ -34,7 +34,16 @@ def _no_file_is_left() -> Any:
     PATH.unlink(missing_ok=True)
 
 
-MODELS = [FOUR, NAMED, ONE, TEXT, TITANIC, TOKENS, contract(port((None, None))), contract(port((None, 3, None, None)))]
+MODELS = [
+    FOUR,
+    NAMED,
+    ONE,
+    TEXT,
+    TITANIC,
+    TOKENS,
+    signature(port((None, None))),
+    signature(port((None, 3, None, None))),
+]
 MAGICS = [
     b"",
     b"PK\x03\x04",
@@ -56,7 +65,7 @@ MAGICS = [
     st.one_of(st.binary(max_size=200), st.text("01.,;\t\n\"'{}[]: -ax#", max_size=80).map(str.encode)),
 )
 @settings(max_examples=150, deadline=None)
-def test_any_bytes_are_read_or_refused(model: Contract, kind: str, magic: bytes, content: bytes) -> None:
+def test_any_bytes_are_read_or_refused(model: Signature, kind: str, magic: bytes, content: bytes) -> None:
     found = outcome(PATH, magic + content, model, kind)
     assert found
 
@@ -157,7 +166,7 @@ def test_a_jsonl_file_may_begin_with_a_broken_line() -> None:
 @pytest.mark.slow
 def test_large_lines_are_lines_of_their_own() -> None:
     """A row of a picture as JSON has more than a megabyte."""
-    wide = contract(port((None, 300_000)))
+    wide = signature(port((None, 300_000)))
     row = json.dumps([0.25] * 300_000).encode()
     found, _ = read(PATH, row + b"\n" + row, wide, "jsonl")
     assert [len(one) for one in found] == [300_000] * 2
@@ -194,7 +203,7 @@ def test_a_worker_without_pyarrow_fails_the_attempt_and_not_the_job(monkeypatch:
 def test_empty_lines_between_rows_move_no_row(separator: str, between: list[str]) -> None:
     lines = ["a{0}b{0}c", *["1.5{0}2.5{0}3.5"] * 10, *between, "7.5{0}8.5{0}9.5"]
     content = "".join(f"{line}\n" for line in lines).format(separator).encode()
-    model = contract(port((None, 3)))
+    model = signature(port((None, 3)))
     whole, _ = read(PATH, content, model, step=1000)
     assert whole[-1] == [7.5, 8.5, 9.5]
     assert read(PATH, content, model, step=1)[0] == read(PATH, content, model, step=2)[0] == whole
@@ -202,7 +211,7 @@ def test_empty_lines_between_rows_move_no_row(separator: str, between: list[str]
 
 def test_a_backslash_at_the_end_of_a_late_line_moves_no_row() -> None:
     lines = ["text,label", *['"a\\"quote",1'] * 1000, "b,c\\", "d,e", "last,2"]
-    model = contract(port((None, 2), "text"))
+    model = signature(port((None, 2), "text"))
     rows, _ = read(PATH, "\n".join(lines).encode(), model, step=100)
     assert rows[-1] == ["last", "2"]
 
@@ -218,7 +227,7 @@ def test_many_values_over_several_lines_take_time_by_their_size_alone() -> None:
 @pytest.mark.slow
 def test_a_model_may_name_many_columns() -> None:
     """Comparing each name with all others would take minutes here."""
-    model = contract(port((None, 5000), columns=tuple(f"gene_{at}" for at in range(5000))))
+    model = signature(port((None, 5000), columns=tuple(f"gene_{at}" for at in range(5000))))
     header = ",".join(f"Gene {at}" for at in reversed(range(5000)))
     rows, _ = read(PATH, f"{header}\n{','.join(map(str, range(5000)))}\n".encode(), model)
     assert rows == [list(map(float, reversed(range(5000))))]
@@ -257,7 +266,7 @@ def test_a_worker_that_has_not_counted_passes_by_the_same_rows_only_once() -> No
     ),
 )
 @settings(max_examples=30, deadline=None)
-def test_quotation_marks_move_no_row_between_workers(top: tuple[str, Contract], some: list[str]) -> None:
+def test_quotation_marks_move_no_row_between_workers(top: tuple[str, Signature], some: list[str]) -> None:
     """However the queries are shared out."""
     name, model = top
     content = "".join(f"{line}\n" for line in [name, *["1,2"] * 1000, *some, "3,4"]).encode()

@@ -63,6 +63,6 @@ def test_an_example_finds_what_made_up_queries_cannot(serve, tmp_path):
 
 def test_a_model_of_categories_counts_as_tried_by_its_example(serve, tmp_path):
     code = "def predict(batch: list[str]): return [{'north': 1}[one] for one in batch]"
-    assert serve(code).contract.why.startswith(UNTRIED)
+    assert serve(code).signature.why.startswith(UNTRIED)
     files = {"model.py": code, "model.toml": 'example = "one.json"', "one.json": '["north"]'}
-    assert "has answered its example" in serve(write(tmp_path / "given", files)).contract.why
+    assert "has answered its example" in serve(write(tmp_path / "given", files)).signature.why

@@ -19,7 +19,7 @@ import pyarrow.feather
 import pyarrow.parquet as pq
 import pytest
 
-from idunno.models.signature import Contract, Port
+from idunno.models.signature import Signature, TensorSpec
 from tests.unit.worker.helpers import npy
 from tests.unit.worker.tables import (
     FOUR,
@@ -30,22 +30,22 @@ from tests.unit.worker.tables import (
     TITANIC,
     TOKENS,
     WHOLE,
-    contract,
     given,
     outcome,
     port,
+    signature,
 )
 from tests.unit.worker.workbooks import ods, xlsx
 
-HOURS = contract(port((None, 1), columns=("hours",)))
-AGE = contract(port((None, 1), columns=("age",)))
-THREE = contract(port((None, 3), columns=("a", "b", "c")))
-JOBS = contract(port((None, 1), "text", "job"), port((None, 1), "text", "city"))
-RANGE = contract(port((None, 2), columns=("temp (min)", "temp (max)")))
-PHOTOS = contract(Port("x", "float32", (None, 3, 224, 224), batch_axis=0, meaning="picture"))
-WIDE = contract(port((None, 2)))
-IDS_ONLY = contract(port((None, None), "int64", "input_ids"))
-SEQUENCES = contract(port((None, None, 5)))
+HOURS = signature(port((None, 1), columns=("hours",)))
+AGE = signature(port((None, 1), columns=("age",)))
+THREE = signature(port((None, 3), columns=("a", "b", "c")))
+JOBS = signature(port((None, 1), "text", "job"), port((None, 1), "text", "city"))
+RANGE = signature(port((None, 2), columns=("temp (min)", "temp (max)")))
+PHOTOS = signature(TensorSpec("x", "float32", (None, 3, 224, 224), batch_axis=0, meaning="picture"))
+WIDE = signature(port((None, 2)))
+IDS_ONLY = signature(port((None, None), "int64", "input_ids"))
+SEQUENCES = signature(port((None, None, 5)))
 ROWS = [[5.1, 3.5, 1.4, 0.2], [4.9, 3.0, 1.5, 0.25], [7.0, 3.25, 4.7, 1.4]]
 GAP = [[5.1, None, 1.4, 0.2], [4.9, 3.0, 1.5, 0.25], [7.0, 3.25, 4.7, None]]
 COUNTS = [[5, 0], [12, 3], [7, 1234567890123456789]]
@@ -101,7 +101,7 @@ named = np.array([tuple(row) for row in ROWS], dtype=[(name, "f8") for name in N
 lists = dict(zip(NAMES, map(list, zip(*ROWS, strict=True)), strict=True))
 table = pa.Table.from_pandas(FRAME)
 
-WAYS: list[tuple[str, bytes, Contract, Any]] = [
+WAYS: list[tuple[str, bytes, Signature, Any]] = [
     # pandas
     ("to_csv(index=False)", FRAME.to_csv(index=False).encode(), FOUR, ROWS),
     ("to_csv()", FRAME.to_csv().encode(), FOUR, ROWS),
@@ -211,14 +211,14 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     (
         "to_csv() with two rows of names",
         b"Price,Close,High\nTicker,AAPL,AAPL\nDate,,\n2024-01-02,4,3\n2024-01-03,5,4\n",
-        contract(port((None, 2), columns=("High", "Close"))),
+        signature(port((None, 2), columns=("High", "Close"))),
         [[3, 4], [4, 5]],
     ),
     ("to_csv(index=False) of an array, one row", BARE[:1].to_csv(index=False).encode(), FOUR, ROWS[:1]),
     (
         "to_csv(index=False) of a spectrum",
         b"400,402,404,406,408\n.1,.2,.3,.4,.5\n",
-        contract(port((None, 5))),
+        signature(port((None, 5))),
         [[0.1, 0.2, 0.3, 0.4, 0.5]],
     ),
     (
@@ -230,7 +230,7 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     (
         "Excel, whole numbers without decimals",
         b"3,7\n3.5,7.2\n4,8\n",
-        contract(port((None, 2))),
+        signature(port((None, 2))),
         [[3, 7], [3.5, 7.2], [4, 8]],
     ),
     ("Excel, a first row that begins with a gap", b",1,2,3\n5.1,3.5,1.4,0.2\n", FOUR, [[None, 1, 2, 3], ROWS[0]]),
@@ -337,20 +337,20 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     (
         "Excel in German, names with umlauts",
         "Größe;Maß\n1,5;2\n".encode("cp1252"),
-        contract(port((None, 2), columns=("Größe", "Maß"))),
+        signature(port((None, 2), columns=("Größe", "Maß"))),
         [[1.5, 2.0]],
     ),
     ("Excel in German, text with umlauts", "text\nGrüße aus Köln\nok\n".encode("cp1252"), TEXT, ["is not UTF-8", "ok"]),
     (
         "Excel in German, thousands",
         b"a;b\n1.234,5;2\n7;1.234\n",
-        contract(port((None, 2))),
+        signature(port((None, 2))),
         [[1234.5, 2.0], [7.0, 1234.0]],
     ),
     (
         "Excel with thousands",
         b'a,b\n"1,234.5",2\n7,"1,234"\n',
-        contract(port((None, 2))),
+        signature(port((None, 2))),
         [[1234.5, 2.0], [7.0, 1234.0]],
     ),
     ("Excel with whole thousands and decimals", b'a,b\n"1,234",2.5\n7,3\n', WIDE, [[1234, 2.5], [7, 3]]),
@@ -368,7 +368,12 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
         JOBS,
         [[["a cook"], ["Rom"]], [["smith"], ["in Ulm"]]],
     ),
-    ("Excel with whole thousands", b'a,b\n"1,234",2\n7,3\n', contract(port((None, 2))), "1,234 may be a decimal comma"),
+    (
+        "Excel with whole thousands",
+        b'a,b\n"1,234",2\n7,3\n',
+        signature(port((None, 2))),
+        "1,234 may be a decimal comma",
+    ),
     ("Excel with a title", b"Iris 2024,,,\n,,,\n" + HEAD + BODY, FOUR, ROWS),
     ("Excel with units", HEAD + b"(cm),(cm),(cm),(cm)\n" + BODY, FOUR, ROWS),
     ("Excel with units of some columns", HEAD + "cm,,–,mm\n".encode() + BODY, FOUR, ROWS),
@@ -389,12 +394,12 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     ),
     ("Excel in Swiss", b"a;b\n4'000.5;2\n1'234'567;2\n", WIDE, [[4000.5, 2], [1234567, 2]]),
     ("Excel with a title, a date and an empty row", b"Iris,,,\nDate:,2024-01-05,,\n,,,\n" + HEAD + BODY, FOUR, ROWS),
-    ("years above counts", b"2019,2020,2021\n15,17,9\n21,3,4\n", contract(port((None, 3))), [[15, 17, 9], [21, 3, 4]]),
+    ("years above counts", b"2019,2020,2021\n15,17,9\n21,3,4\n", signature(port((None, 3))), [[15, 17, 9], [21, 3, 4]]),
     ("two years above counts", b"2019,2020\n15,17\n21,3\n", WIDE, "may be a query or the names of the columns"),
     (
         "years above years",
         b"2019,2020,2021\n2015,17,9\n",
-        contract(port((None, 3))),
+        signature(port((None, 3))),
         [[2019, 2020, 2021], [2015, 17, 9]],
     ),
     (
@@ -406,7 +411,7 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     (
         "Excel with a title above texts and numbers",
         b"Table 1,,,,\npclass,embarked,sex,fare,age\n3,S,male,7.25,22\n1,C,female,71.28,38\n",
-        contract(*TITANIC.inputs[::-1]),
+        signature(*TITANIC.inputs[::-1]),
         [row[::-1] for row in PEOPLE],
     ),
     ("Excel with separators at the end", HEAD.replace(b"\n", b",,\n") + BODY.replace(b"\n", b",,\n"), FOUR, ROWS),
@@ -415,7 +420,7 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     (
         "Excel with per cent",
         b"a,b\n12%,3\n5%,4\n",
-        contract(port((None, 2))),
+        signature(port((None, 2))),
         ["holds the text '12%'", "holds the text '5%'"],
     ),
     ("Excel workbook", xlsx([["Iris"], [], list(NAMES), *ROWS]), NAMED, ROWS),
@@ -467,7 +472,7 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     (
         "MNIST in CSV",
         b"label,1x1,1x2\n5,0,0\n0,0,255\n",
-        contract(port((None, 2), "uint8")),
+        signature(port((None, 2), "uint8")),
         "3 columns (label, 1x1, 1x2), the model wants 2",
     ),
     (
@@ -483,7 +488,7 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     (
         "two whole numbers for an input that has a column's name",
         b"Hours,score\n5,21\n2,47\n",
-        contract(port((None, 1), name="hours")),
+        signature(port((None, 1), name="hours")),
         [[5], [2]],
     ),
     ("two whole numbers below a title", b"Report\nhours,score\n5,21\n2,47\n", ONE, "2 columns"),
@@ -606,19 +611,19 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     (
         "a name that differs, above one text",
         b"jobs\ncook\nsmith\n",
-        contract(port((None, 1), "text", columns=("job",))),
+        signature(port((None, 1), "text", columns=("job",))),
         "name the column job",
     ),
     (
         "names with umlauts of two characters",
         "La\u0308nge,a\n1,2\n".encode(),
-        contract(port((None, 2), columns=("a", "Länge"))),
+        signature(port((None, 2), columns=("a", "Länge"))),
         [[2, 1]],
     ),
     (
         "names with signs, as skl2onnx writes them",
         b"rate %,rate,1st\n1,2,3\n",
-        contract(*(port((None, 1), name=name) for name in ("rate", "rate__", "_1st"))),
+        signature(*(port((None, 1), name=name) for name in ("rate", "rate__", "_1st"))),
         [[[2], [1], [3]]],
     ),
     ("names with what is in brackets", b"Temp (max),Temp (min)\n9,1\n", RANGE, [[1, 9]]),
@@ -650,7 +655,7 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
     (
         "JSON lines with another name",
         b'{"a": 1, "b": 2}\n{"aa": 3, "b": 4}\n{"b": 4}\n',
-        contract(port((None, 2), columns=("a", "b"))),
+        signature(port((None, 2), columns=("a", "b"))),
         [[1, 2], "has the fields aa, b", [None, 4]],
     ),
     ("an empty line below the header", b"a,b,c\n\n1,2,3\n", THREE, [[1, 2, 3]]),
@@ -773,7 +778,7 @@ WAYS: list[tuple[str, bytes, Contract, Any]] = [
 
 @pytest.mark.parametrize(("content", "model", "expected"), [pytest.param(*way, id=name) for name, *way in WAYS])
 def test_a_saved_table_is_read_right_or_refused_with_its_cause(
-    tmp_path: Path, content: bytes, model: Contract, expected: Any
+    tmp_path: Path, content: bytes, model: Signature, expected: Any
 ) -> None:
     found = outcome(tmp_path / "input", content, model)
     if isinstance(expected, str):
@@ -793,12 +798,12 @@ NOTES = [
     (b"5,21\n2,47\n", ONE, "one column with decimal commas"),
     (b"1.500\n2.250\n", ONE, "1.500 was read with a decimal point"),
     (b"Customer opinions\nI liked the film a lot, really\nIt was far too long for my children\n", TEXT, "'Customer op"),
-    (b"x,y\ncook,Rom\n", contract(port((None, 2), "text")), "(x, y) was taken for a query"),
+    (b"x,y\ncook,Rom\n", signature(port((None, 2), "text")), "(x, y) was taken for a query"),
 ]
 
 
 @pytest.mark.parametrize(("content", "model", "said"), NOTES)
-def test_the_user_hears_what_was_chosen(tmp_path: Path, content: bytes, model: Contract, said: str) -> None:
+def test_the_user_hears_what_was_chosen(tmp_path: Path, content: bytes, model: Signature, said: str) -> None:
     rows, note = given(tmp_path / "input", content, model)
     assert len(rows) == content.count(b"\n") - content.startswith(b"a,b")
     assert said in note

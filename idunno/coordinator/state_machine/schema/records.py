@@ -15,9 +15,9 @@ import msgspec
 from idunno.base.errors import Incompatible
 from idunno.base.ids import BlockId, NodeId
 
-MACHINE_VERSION_LEAST: Final = 4
+STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest machine version that this release reads."""
-MACHINE_VERSION: Final = 5
+STATE_MACHINE_VERSION: Final = 5
 """The newest machine version that this release knows. What an entry of the log may say depends on
 the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes know
 the next one."""
@@ -34,10 +34,10 @@ RULES_CHARACTERS_MAX: Final = 64
 
 def check_not_too_old(machine_version: int, what: str) -> None:
     """Raises Incompatible."""
-    if machine_version < MACHINE_VERSION_LEAST:
+    if machine_version < STATE_MACHINE_VERSION_MIN:
         raise Incompatible(
             f"{what} has machine version {machine_version}, but this idunno reads only "
-            f"{MACHINE_VERSION_LEAST} and newer ones: use the idunno that wrote it"
+            f"{STATE_MACHINE_VERSION_MIN} and newer ones: use the idunno that wrote it"
         )
 
 

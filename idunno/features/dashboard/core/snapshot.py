@@ -91,7 +91,7 @@ class ModelRow(msgspec.Struct, frozen=True, kw_only=True):
     p99: float | None = None
     waiting: int = 0
     queries_done: int = 0
-    takes_pictures: bool = False
+    takes_images: bool = msgspec.field(default=False, name="takes_pictures")
     differs: str = ""  # the columns in which its newest day differs
 
 

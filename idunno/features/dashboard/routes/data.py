@@ -19,12 +19,12 @@ from idunno.features.dashboard.api import WATCH, Watch
 from idunno.features.dashboard.core.log_lines import newest
 from idunno.features.dashboard.routes.pages import PRIVATE, answer_file
 from idunno.features.dashboard.routes.viewers import NOBODY, Viewers
-from idunno.gateway.access.clients import People, folder_of
+from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import Action, Route
+from idunno.gateway.http.router import Action, HttpRoute
 from idunno.gateway.protocols.common.models import Models
-from idunno.gateway.protocols.native.routes import Plain
+from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.wire.calls import Role
 
 SNAPSHOT_S: Final = 10.0
@@ -40,26 +40,26 @@ _OWN_PATHS: Final = (b"/dashboard/", b"/api/")
 
 
 class Dashboard:
-    def __init__(self, models: Models, people: People, *, is_open: bool) -> None:
+    def __init__(self, models: Models, people: UserClients, *, is_open: bool) -> None:
         self._models, self._people = models, people
         self._viewers = Viewers(people, models.clock, is_open=is_open)
         self._pages = 0
 
-    def routes(self, index: Action) -> Iterator[Route]:
+    def routes(self, index: Action) -> Iterator[HttpRoute]:
         """`index` answers `/` for others than browsers."""
         waits = self._people.action
-        yield Route("GET", "/", partial(self._top, index=index), early=True)
-        yield Route("GET", "/dashboard/{name}", answer_file, early=True)
-        yield Route(
+        yield HttpRoute("GET", "/", partial(self._top, index=index), early=True)
+        yield HttpRoute("GET", "/dashboard/{name}", answer_file, early=True)
+        yield HttpRoute(
             "GET", "/dashboard/views/{name}", lambda request, name: answer_file(request, f"views/{name}"), early=True
         )
-        yield Route("GET", "/api/snapshot", waits(self._snapshot), early=True)
-        yield Route("GET", "/api/events", waits(self._events), early=True)
-        yield Route("GET", "/api/models/{model}", waits(self._model))
-        yield Route("GET", "/api/trainings", waits(self._trainings))
-        yield Route("GET", "/api/logs", waits(self._logs), early=True)
-        yield Route("POST", "/api/try/{model}", waits(self._try))
-        yield Route("POST", "/api/deploy/{model}", waits(self._deploy))
+        yield HttpRoute("GET", "/api/snapshot", waits(self._snapshot), early=True)
+        yield HttpRoute("GET", "/api/events", waits(self._events), early=True)
+        yield HttpRoute("GET", "/api/models/{model}", waits(self._model))
+        yield HttpRoute("GET", "/api/trainings", waits(self._trainings))
+        yield HttpRoute("GET", "/api/logs", waits(self._logs), early=True)
+        yield HttpRoute("POST", "/api/try/{model}", waits(self._try))
+        yield HttpRoute("POST", "/api/deploy/{model}", waits(self._deploy))
 
     def needs_no_key(self, request: Request) -> bool:
         """Called before a body is read."""
@@ -129,15 +129,15 @@ class Dashboard:
     async def _model(self, request: Request, model: str) -> None:
         """What it takes, and its last days for those who may see them."""
         viewer, said = await self._viewers.viewer(request), dict[str, Any](inputs=None, labels=())
-        if (contract := self._models.route(model).contract) is not None:
-            said |= {"inputs": list(map(msgspec.structs.asdict, contract.inputs)), "pictures": bool(contract.picture)}
+        if (signature := self._models.route(model).signature) is not None:
+            said |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
         async with self._people.cluster_of(viewer.name) as cluster:
             with suppress(PermissionDenied):
                 said["quality"] = await cluster.quality(model)
-            if contract is not None and not contract.top_k:  # otherwise each answer has its labels
+            if signature is not None and not signature.top_k:  # otherwise each answer has its labels
                 with suppress(IdunnoError, TimeoutError):  # without a quorum, the page shows numbers
                     async with asyncio.timeout(STORE_S):
-                        said["labels"] = (await cluster.contract(model)).labels
+                        said["labels"] = (await cluster.signature(model)).labels
         _answer(request, said)
 
     async def _trainings(self, request: Request) -> None:
@@ -172,7 +172,7 @@ class Dashboard:
         else:
             request.user = (await self._viewers.viewer(request)).name
         if not request.is_over:
-            Plain(self._models).predict(request, model)
+            NativeRoutes(self._models).predict(request, model)
 
     async def _deploy(self, request: Request, model: str) -> None:
         """The body is a file, or a form with the files of a folder."""

@@ -1,6 +1,7 @@
 # Who is looking at the dashboard.
 #
-# Rule 1: the node says whom a cookie and its proof sign in (features/dashboard/core/keys.py). Its word is
+# Rule 1: the node says whom a cookie and its proof sign in (features/dashboard/core/keys.py). Its
+#         word is
 #         kept for a moment.
 # Rule 2: pages of other origins get nothing, not by GET either. Another port is another origin.
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Final
 
 from idunno.base.errors import Exhausted, PermissionDenied, Unauthenticated
 from idunno.features.dashboard.api import SIGN_IN, WHO, Session, Shown, SignIn
-from idunno.gateway.access.clients import People
+from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.guard import check_page
 from idunno.gateway.http.request import Request
 from idunno.wire.calls import A, Actor, Method, Q, Role
@@ -30,7 +31,7 @@ HOW: Final = "`idunno dashboard` prints a link that signs you in"
 class Viewers:
     """`is_open`: other machines reach this address, so nobody may look without a name."""
 
-    def __init__(self, people: People, clock: Callable[[], float], *, is_open: bool) -> None:
+    def __init__(self, people: UserClients, clock: Callable[[], float], *, is_open: bool) -> None:
         self._people, self._clock, self.is_open = people, clock, is_open
         self._known: dict[tuple[bytes, bytes], tuple[Actor, float]] = {}  # with when the node said so
         self._unknown = asyncio.Semaphore(UNKNOWN_MAX)

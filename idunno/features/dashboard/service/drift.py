@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from idunno.base.errors import NotFound
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.drift.api import Quality
 
 AGAIN_S: Final = 300.0
@@ -21,7 +21,7 @@ COLUMNS_NAMED: Final = 3
 
 
 class Differences:
-    def __init__(self, machine: Machine, quality: Callable[[str], Awaitable[Quality]]) -> None:
+    def __init__(self, machine: ClusterStateMachine, quality: Callable[[str], Awaitable[Quality]]) -> None:
         self._machine, self._quality = machine, quality
         self.by_model: dict[str, str] = {}
         """The columns in which the newest day differs."""

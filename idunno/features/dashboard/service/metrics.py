@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
-from idunno.coordinator.api import StatusAnswer
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.api import StatusResponse
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.api import METRICS, METRICS_MODELS_MAX, Metric, Metrics
 from idunno.scheduler.state.views import model_info
 from idunno.wire.calls import Call, Empty, Registrar
@@ -30,11 +30,11 @@ class NodeMetrics:
 
     def __init__(
         self,
-        machine: Machine,
+        machine: ClusterStateMachine,
         platform: Platform,
         server: Registrar,
         *,
-        status: Callable[[], StatusAnswer],
+        status: Callable[[], StatusResponse],
         job_rates: Callable[[], Mapping[str, float]],
         blocks: Callable[[], int],
         queries: Callable[[], int],
@@ -55,7 +55,7 @@ class NodeMetrics:
             _gauge("disk_bytes", "The size of the node's disk.", space.total_bytes),
             _gauge("disk_free_bytes", "The part of it that is free.", space.free_bytes),
             _gauge("store_blocks", "Blocks on this node.", self._blocks()),
-            _gauge("model_processes", "Processes of this node that hold a model.", len(list(platform.doors))),
+            _gauge("model_processes", "Processes of this node that hold a model.", len(list(platform.channels))),
             _counter("worker_queries_total", "Queries of jobs that this node has answered.", self._queries()),
             _counter("loop_stalls_total", f"Timers that were over {STALL_MS} ms late.", stalls),
             _counter(
@@ -65,7 +65,7 @@ class NodeMetrics:
         return Metrics([*own, *of_cluster(status), *of_models(self._machine, self._job_rates())])
 
 
-def of_cluster(status: StatusAnswer) -> Iterator[Metric]:
+def of_cluster(status: StatusResponse) -> Iterator[Metric]:
     leads = status.scheduler == status.node
     levels = Counter(entry.level for entry in status.attention)
     yield _gauge("healthy", "1 if this node sees nothing wrong with the cluster.", status.healthy)
@@ -94,7 +94,7 @@ def of_cluster(status: StatusAnswer) -> Iterator[Metric]:
         yield _by("state", states, "tasks", "Tasks of unfinished jobs; waiting ones are at workers.", status.queue)
 
 
-def of_models(machine: Machine, rates: Mapping[str, float]) -> Iterator[Metric]:
+def of_models(machine: ClusterStateMachine, rates: Mapping[str, float]) -> Iterator[Metric]:
     registry = machine.registry
     busiest = sorted(registry.models(), key=lambda record: -registry.queries_done(record.model))[:METRICS_MODELS_MAX]
     names = [record.model for record in busiest]

@@ -16,7 +16,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import Member
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord
 from idunno.features.dashboard.core.snapshot import (
@@ -34,7 +34,7 @@ from idunno.gateway.inference.core.stats import APPLICATION, BOUNDS_S
 from idunno.membership.core.messages import State
 from idunno.membership.core.ring import Ring
 from idunno.scheduler.state.views import job_waits_for, model_info
-from idunno.sdfs.core.api import RepairAnswer
+from idunno.sdfs.core.api import RepairResponse
 
 JOBS_MAX: Final = 50
 """Of the newest, and of the oldest that are unfinished."""
@@ -48,7 +48,7 @@ REASONS_MAX: Final = 5
 class Rows:
     """`vitals` is by the nodes' names."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: ClusterStateMachine) -> None:
         self._machine = machine
         self._models: dict[str, tuple[object, ModelRow]] = {}  # with what each was made of
         self._failures: dict[str, tuple[object, list[FailureRow]]] = {}
@@ -123,7 +123,7 @@ class Rows:
                     p99=online.percentile_s(0.99, BOUNDS_S) if online else None,
                     waiting=machine.ledger.unanswered(model) + waiting[model],
                     queries_done=machine.registry.queries_done(model),
-                    takes_pictures=any(vitals[name].loaded[model] for name in loaded[model]),
+                    takes_images=any(vitals[name].loaded[model] for name in loaded[model]),
                     differs=differs.get(model, ""),
                 )
             )
@@ -204,7 +204,7 @@ class Rows:
         return kept[1]
 
 
-def shortfall(repair: RepairAnswer) -> Shortfall:
+def shortfall(repair: RepairResponse) -> Shortfall:
     return Shortfall(
         blocks=repair.blocks,
         lost=repair.lost_blocks,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import Member
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import TaskCompleted
 from idunno.features.dashboard.service.drift import Differences
 from idunno.features.dashboard.service.history import History
@@ -16,9 +16,9 @@ from idunno.features.dashboard.service.metrics import NodeMetrics
 from idunno.features.dashboard.service.sign_in import SignIns
 from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.features.dashboard.service.vitals import OwnVitals
-from idunno.features.drift.service import QualityService
+from idunno.features.drift.service import DriftService
 from idunno.node.gateway.serving import Serving
-from idunno.node.services.status import Seat
+from idunno.node.services.status import StatusService
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Peers, Registrar
 from idunno.worker.core.task_times import TaskTimes
@@ -34,9 +34,9 @@ class DashboardService:
         self,
         name: str,
         platform: Platform,
-        machine: Machine,
+        machine: ClusterStateMachine,
         applier: Applier,
-        seat: Seat,
+        seat: StatusService,
         serving: Serving,
         peers: Peers,
         server: Registrar,
@@ -54,10 +54,10 @@ class DashboardService:
 
         me, disk = platform.identity.node, platform.disk
         self._tasks = Tasks()
-        self._quality = QualityService(
+        self._quality = DriftService(
             platform.boot,
             machine,
-            platform.doors,
+            platform.channels,
             disk,
             platform.offload,
             peers,

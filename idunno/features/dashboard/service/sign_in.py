@@ -15,7 +15,7 @@ from typing import Final
 
 from idunno.base.errors import NotFound, PermissionDenied, Unauthenticated
 from idunno.base.times import iso_time
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import SYSTEM
 from idunno.features.dashboard.api import LINK, SIGN_IN, SIGN_OUT, WHO, DashboardLink, Session, Shown, SignIn, Viewer
 from idunno.features.dashboard.core.keys import COOKIE_S, LINK_S, Signer
@@ -32,7 +32,7 @@ class SignIns:
 
     def __init__(
         self,
-        machine: Machine,
+        machine: ClusterStateMachine,
         files: FileClient,
         server: Registrar,
         *,

@@ -16,8 +16,8 @@ import msgspec
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.api import STATUS, Member, Status, StatusAnswer
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.api import STATUS, Member, Status, StatusResponse
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.api import WATCH, Viewer, Watch
 from idunno.features.dashboard.core.snapshot import (
     REQUESTS_SHOWN,
@@ -37,7 +37,7 @@ from idunno.features.dashboard.service.rows import Rows, shortfall
 from idunno.features.dashboard.service.vitals import VITALS, AskVitals, Vitals
 from idunno.gateway.inference.core.stats import BOUNDS_S
 from idunno.node.gateway.user_calls import ONLOOKER
-from idunno.node.services.status import Seat
+from idunno.node.services.status import StatusService
 from idunno.sdfs.core.api import REPAIR, Repair
 from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Call, Empty, Peers, Registrar, Role
 
@@ -67,8 +67,8 @@ class Snapshots:
     def __init__(
         self,
         me: NodeId,
-        machine: Machine,
-        seat: Seat,
+        machine: ClusterStateMachine,
+        seat: StatusService,
         history: History,
         differences: Differences,
         peers: Peers,
@@ -159,7 +159,7 @@ class Snapshots:
             history=self._day({name: told for name, told in vitals.items() if name != status.node}, now_s),
         )
 
-    async def _missing(self, status: StatusAnswer) -> Shortfall | None:
+    async def _missing(self, status: StatusResponse) -> Shortfall | None:
         """The scheduler is asked only while copies are missing."""
         loop_s = asyncio.get_running_loop().time()
         if not status.copies_missing and not status.blocks_lost:

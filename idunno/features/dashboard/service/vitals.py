@@ -12,7 +12,7 @@ from idunno.features.dashboard.core.task_bars import SHOWN_S, SLOT_S, Computed, 
 from idunno.features.dashboard.core.traffic import STEP_S, Traffic
 from idunno.features.dashboard.service.history import History
 from idunno.gateway.inference.core.history import PastRequest
-from idunno.node.gateway.stats import GatewayLooks
+from idunno.node.gateway.stats import GatewayStats
 from idunno.wire.calls import Call, Method, Registrar, Role
 from idunno.worker.core.task_times import TaskTimes
 
@@ -57,7 +57,7 @@ class OwnVitals:
         name: str,
         platform: Platform,
         history: History,
-        looks: GatewayLooks,
+        looks: GatewayStats,
         server: Registrar,
         *,
         task_times: Callable[[float], Iterable[TaskTimes]],
@@ -81,7 +81,8 @@ class OwnVitals:
             memory=_used(platform.memory_bytes, platform.available_memory()),
             disk=_used(space.total_bytes, space.free_bytes),
             loaded={
-                door.model: door.contract is not None and door.contract.picture is not None for door in platform.doors
+                channel.model: channel.signature is not None and channel.signature.image is not None
+                for channel in platform.channels
             },
             traffic=traffic,
             waiting=history.waiting,

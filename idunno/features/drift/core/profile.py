@@ -18,7 +18,8 @@ import msgspec
 QUANTILES: Final = 32
 COLUMNS_MAX: Final = 240
 COLUMNS_SAMPLED: Final = 200
-"""Where features/drift/runner.py cuts a row. A profile with fewer columns has all that there were."""
+"""Where features/drift/runner.py cuts a row. A profile with fewer columns has all that there
+were."""
 LABELS_MAX: Final = 64
 LABEL_ROWS_MIN: Final = 3
 LABEL_CHARACTERS_MAX: Final = 60

@@ -19,7 +19,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import BEGINNING_MIN
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.features.tracing.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
 from idunno.features.tracing.core.spans import context_of, is_sampled, parse_traceparent, span_id, with_stages
@@ -110,9 +110,9 @@ class Traces:
         registrar: Registrar,
         peers: Peers,
         members: Callable[[], list[MemberView]],
-        machine: Machine,
+        machine: ClusterStateMachine,
         *,
-        read: Callable[[float], Awaitable[Machine]],
+        read: Callable[[float], Awaitable[ClusterStateMachine]],
         tasks: Callable[[], list[TaskTimes]],
         requests: Callable[..., Awaitable[list[PastRequest]]] | None,
         now_ms: Callable[[], int],

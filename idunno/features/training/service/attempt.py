@@ -13,7 +13,7 @@ from typing import Final
 
 from idunno.base.errors import Exhausted, ModelFailed
 from idunno.base.os_errors import reason
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.training.service import starvation
 from idunno.features.training.service.output import Printout
@@ -36,7 +36,13 @@ TELL_S: Final = 0.5
 
 class Attempts:
     def __init__(
-        self, sandboxes: Sandboxes, environments: Environments, files: Files, machine: Machine, *, cores: int
+        self,
+        sandboxes: Sandboxes,
+        environments: Environments,
+        files: Files,
+        machine: ClusterStateMachine,
+        *,
+        cores: int,
     ) -> None:
         self._sandboxes, self._environments, self._files, self._machine = sandboxes, environments, files, machine
         self._threads = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(cores))

@@ -27,8 +27,8 @@ from idunno.features.training.api import (
     ListTrainings,
     Printed,
     Train,
-    TrainingAnswer,
     TrainingInfo,
+    TrainingResponse,
     Trainings,
 )
 from idunno.features.training.service.output import Printout, rest_of
@@ -97,19 +97,19 @@ class TrainingCalls:
         except Conflict:  # this is a retry
             return self._info(await self._read(request.training, actor))
 
-    async def _get(self, call: Call[GetTraining]) -> TrainingAnswer:
+    async def _get(self, call: Call[GetTraining]) -> TrainingResponse:
         request = call.request
         training = await self._read(request.training, call.actor)
         if request.offset < 0:
-            return TrainingAnswer(await self._present_info(training))
+            return TrainingResponse(await self._present_info(training))
         if training.has_ended:
             printed = await self._records.printed(training.training)
-            return TrainingAnswer(self._info(training), rest_of(printed, request.attempt, request.offset))
+            return TrainingResponse(self._info(training), rest_of(printed, request.attempt, request.offset))
         heard = await self._ask_worker(training, request, 2 * WAIT_S)
         if heard is None:  # the record will tell what has become of it
             await asyncio.sleep(min(AGAIN_S, request.wait_s))
             heard = Printed(request.attempt, request.offset)
-        return TrainingAnswer(self._info(training, heard.reason), heard)
+        return TrainingResponse(self._info(training, heard.reason), heard)
 
     async def _present_info(self, training: Training) -> TrainingInfo:
         heard = await self._ask_worker(training, GetTraining(training.training, training.attempt, NO_TEXT), REASON_S)

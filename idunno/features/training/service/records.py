@@ -12,10 +12,10 @@ import msgspec
 
 from idunno.base.errors import Corrupt, IdunnoError, NotFound
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import Machine
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.training.api import ENDED, Printed
 from idunno.scheduler.api.calls import FileVersion
-from idunno.sdfs.core.api import DeleteAnswer
+from idunno.sdfs.core.api import DeleteResponse
 from idunno.sdfs.core.training_names import TRAININGS, given_folder, printed_name, record_name
 from idunno.worker.storage import stored_files
 
@@ -27,7 +27,7 @@ ENDED_MAX: Final = 200
 
 
 class Files(stored_files.Files, Protocol):
-    async def delete(self, name: str, *, timeout_s: float | None = None) -> DeleteAnswer: ...
+    async def delete(self, name: str, *, timeout_s: float | None = None) -> DeleteResponse: ...
 
 
 class Training(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,7 +57,7 @@ class Training(msgspec.Struct, frozen=True, kw_only=True):
 class Records:
     """All methods raise IdunnoError."""
 
-    def __init__(self, files: Files, machine: Machine) -> None:
+    def __init__(self, files: Files, machine: ClusterStateMachine) -> None:
         self._files, self._machine = files, machine
         self._known: dict[str, Training] = {}
 

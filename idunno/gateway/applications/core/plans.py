@@ -14,7 +14,7 @@ import msgspec
 
 from idunno.gateway.applications.core.stage_rows import READ_BYTES_MAX
 from idunno.gateway.inference.core.packing import Packer, packer
-from idunno.gateway.inference.core.request import Body, Packed, Route
+from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
 from idunno.scheduler.api.applications import Application, ApplicationFigures, Stage, Variant, VariantFigures
 
 MARGIN_S: Final = 0.003
@@ -28,14 +28,14 @@ class PlannedVariant:
     def __init__(self, variant: Variant, figures: VariantFigures) -> None:
         self.variant, self.figures, self.credit = variant, figures, 0
         self.owed: deque[float] = deque()  # when it was asked as a shadow, and has not answered yet
-        self._route: Route | None = None
+        self._route: ModelRoute | None = None
         self._packer: Packer | None = None
 
-    def packed(self, content: Body | Packed, route: Route | None) -> Body | Packed:
+    def packed(self, content: Body | PackedRows, route: ModelRoute | None) -> Body | PackedRows:
         """The content as rows by the contract of `route`, if it is plainly that."""
         if route is not self._route:
             self._route, self._packer = route, packer(route) if route is not None else None
-        if self._packer is None or isinstance(content, Packed) or len(content.content) > READ_BYTES_MAX:
+        if self._packer is None or isinstance(content, PackedRows) or len(content.content) > READ_BYTES_MAX:
             return content
         return self._packer.pack(content.content) or content
 

@@ -32,12 +32,12 @@ from idunno.gateway.applications.core.plans import Plan, PlannedStage, PlannedVa
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.request import (
     Body,
+    InferenceRequest,
+    ModelRoute,
     Outputs,
-    Packed,
-    Prediction,
+    PackedRows,
     Predictions,
     Relayed,
-    Route,
     deadline_s,
 )
 from idunno.scheduler.api.applications import Application, VariantFigures, trial_of
@@ -54,7 +54,7 @@ LATE: Final = "no answer came within the bound of"
 AWAY: Final = (DeadlineExceeded, NotFound, NotReady, Unavailable, Exhausted)
 
 
-class Answer(Outputs, frozen=True):
+class ApplicationResponse(Outputs, frozen=True):
     """The answer of an application. Its version is that of the last model that was asked."""
 
     variants: tuple[str, ...] = ()
@@ -106,11 +106,11 @@ class Applications:
             self._trials[model] = route.trial, plan
         return plan
 
-    def route(self, model: str, version: int) -> Route | None:
+    def route(self, model: str, version: int) -> ModelRoute | None:
         route = self.predictions.routes.get(model)
         return route.of(version) if route is not None else None
 
-    def submit(self, prediction: Prediction, plan: Plan, max_age_s: int = 0) -> Run:
+    def submit(self, prediction: InferenceRequest, plan: Plan, max_age_s: int = 0) -> Run:
         """The prediction ends with an Answer. `max_age_s`: of answers from the cache, if the client
         takes older ones than the application does."""
         run = Run(self, plan, prediction, max(max_age_s, plan.application.cache_s))
@@ -126,10 +126,10 @@ class Run:
         *("_timer", "_variants", "applications", "plan"),
     )
 
-    def __init__(self, applications: Applications, plan: Plan, outer: Prediction, max_age_s: int) -> None:
+    def __init__(self, applications: Applications, plan: Plan, outer: InferenceRequest, max_age_s: int) -> None:
         assert not isinstance(outer.content, Relayed), "what other nodes ask has been through its application"
         self.applications, self.plan, self._outer, self._max_age_s = applications, plan, outer, max_age_s
-        self._input: Body | Packed = outer.content  # of the last stage that was not chosen
+        self._input: Body | PackedRows = outer.content  # of the last stage that was not chosen
         self._stage = self._left = self._rows = 0  # the stages that have begun; their open questions
         self._asked: list[_Question] = []
         self._shadows: list[_Shadow] = []
@@ -184,7 +184,9 @@ class Run:
         if self._stage < len(self.plan.stages):
             self._begin_stage(values)
         else:
-            self._end(Answer(answer.version, tuple(values), answer.tensors, self._note, tuple(self._variants)))
+            self._end(
+                ApplicationResponse(answer.version, tuple(values), answer.tensors, self._note, tuple(self._variants))
+            )
 
     def failed(self, question: _Question, error: IdunnoError) -> None:
         if self._outer.over:
@@ -214,7 +216,7 @@ class Run:
                 planned = [self._next_ready(planned)]
             asked = [_Question(self, one, self._input, self._outer) for one in planned]
         self._asked, self._left = asked, len(asked)
-        if not self._rows and isinstance(asked[0].content, Packed):
+        if not self._rows and isinstance(asked[0].content, PackedRows):
             self._rows = asked[0].content.rows
         for question in asked:
             if not self._outer.over:
@@ -309,11 +311,11 @@ class Run:
         content = self._outer.content
         rows = self._rows or (stage_rows.likely_rows(content) if isinstance(content, Body) else 1)
         self.plan.figures.defaults += 1
-        self._end(Answer(0, (self.plan.default,) * rows, (), "", tuple(self._variants), why, is_late))
+        self._end(ApplicationResponse(0, (self.plan.default,) * rows, (), "", tuple(self._variants), why, is_late))
 
-    def _end(self, outcome: Answer | IdunnoError) -> None:
+    def _end(self, outcome: ApplicationResponse | IdunnoError) -> None:
         self.cancel()
-        if isinstance(outcome, Answer):
+        if isinstance(outcome, ApplicationResponse):
             self.plan.figures.answered += 1
             self._outer.done(outcome)
         else:
@@ -331,13 +333,18 @@ def _renumbered(cause: str, places: Sequence[int]) -> str:
     return f"row {places[int(found[1])]}: {cause[found.end() :]}"
 
 
-class _Question(Prediction):
+class _Question(InferenceRequest):
     """What a stage asks one of its models. `places`: of its rows, if the stage was chosen."""
 
     __slots__ = ("_began", "_given", "_outer", "_run", "_trial", "answers", "is_late", "places", "planned")
 
     def __init__(
-        self, run: Run, planned: PlannedVariant, given: Body | Packed, outer: Prediction, places: Sequence[int] = ()
+        self,
+        run: Run,
+        planned: PlannedVariant,
+        given: Body | PackedRows,
+        outer: InferenceRequest,
+        places: Sequence[int] = (),
     ) -> None:
         variant = planned.variant
         super().__init__(
@@ -389,7 +396,7 @@ class _Question(Prediction):
         self._run.failed(self, error)
 
 
-class _Shadow(Prediction):
+class _Shadow(InferenceRequest):
     """Asks a variant what another one has answered. Only `part` of the answers is compared, if
     the stage names one. `figures`: where the differences count."""
 
@@ -399,7 +406,7 @@ class _Shadow(Prediction):
         self,
         applications: Applications,
         planned: PlannedVariant,
-        given: Body | Packed,
+        given: Body | PackedRows,
         answer: Outputs,
         part: str,
         figures: VariantFigures,

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError
-from idunno.gateway.inference.core.request import Outputs, Prediction, Predictions, digest
+from idunno.gateway.inference.core.request import InferenceRequest, Outputs, Predictions, digest
 
 BYTES_MAX: Final = 64 * 1024 * 1024
 ANSWER_BYTES_MAX: Final = BYTES_MAX // 16
@@ -33,12 +33,12 @@ class _Kept(NamedTuple):
     size: int
 
 
-class _Joined(Prediction):
+class _Joined(InferenceRequest):
     """Equal requests, asked as one."""
 
     __slots__ = ("_cache", "key", "members", "started")
 
-    def __init__(self, cache: Cache, key: bytes, first: Prediction, now: float) -> None:
+    def __init__(self, cache: Cache, key: bytes, first: InferenceRequest, now: float) -> None:
         super().__init__(
             first.model,
             first.content,
@@ -65,7 +65,7 @@ class Cache:
         self._size = 0
         self._asked: dict[bytes, _Joined] = {}
 
-    def submit(self, prediction: Prediction, version: int, max_age_s: float) -> None:
+    def submit(self, prediction: InferenceRequest, version: int, max_age_s: float) -> None:
         """`version`: the one that serves."""
         key, now = digest(prediction, version), self._clock()
         kept = self._kept.get(key)
@@ -81,7 +81,7 @@ class Cache:
         joined = self._asked[key] = _Joined(self, key, prediction, now)
         self._predictions.submit(joined)
 
-    def cancel(self, prediction: Prediction) -> None:
+    def cancel(self, prediction: InferenceRequest) -> None:
         """The client left. Its request may have gone past this cache."""
         self._predictions.cancel(prediction)
         prediction.over = True

@@ -12,9 +12,9 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from idunno.gateway.inference.core.request import ROWS_MAX, Packed, Route
+from idunno.gateway.inference.core.request import ROWS_MAX, ModelRoute, PackedRows
 from idunno.inputs.common.shapes import Shape, fitted, is_one
-from idunno.models.signature import Contract, Port, row_size
+from idunno.models.signature import Signature, TensorSpec, row_size
 
 CODES: Final = {
     "float16": "e",
@@ -41,19 +41,19 @@ _nesting: Final = re.compile(rb"[\s\[]*").match
 class Packer:
     """Packs rows for the only input of a model."""
 
-    def __init__(self, port: Port, digest: str) -> None:
-        self._port, self._digest = port, digest
-        self._code = CODES[port.type]
-        depth = len(port.row_shape) + 1
-        value: Any = _Float if port.type.startswith("float") else _Int
+    def __init__(self, spec: TensorSpec, digest: str) -> None:
+        self._spec, self._digest = spec, digest
+        self._code = CODES[spec.type]
+        depth = len(spec.row_shape) + 1
+        value: Any = _Float if spec.type.startswith("float") else _Int
         self._decoders: list[msgspec.json.Decoder[list[Any]]] = []
         for _ in range(max(depth, 2)):
             value = list[value]
             self._decoders.append(msgspec.json.Decoder(value))
         self._rows: dict[Shape, int] = {}  # how many there are in a value of this shape; 0: it is unclear
-        self._one = struct.Struct(f"<{row_size(port)}{self._code}")
+        self._one = struct.Struct(f"<{row_size(spec)}{self._code}")
 
-    def pack(self, body: bytes) -> Packed | None:
+    def pack(self, body: bytes) -> PackedRows | None:
         """None: the model's process reads it."""
         if body[:1] == b"[" and body[1:2].isdigit():  # the usual case
             depth = 1
@@ -75,28 +75,28 @@ class Packer:
             if not 0 < rows <= ROWS_MAX:
                 return None
             pack = self._one if rows == 1 else struct.Struct(f"<{len(values)}{self._code}")
-            return Packed((pack.pack(*values),), rows, self._digest)
+            return PackedRows((pack.pack(*values),), rows, self._digest)
         except (msgspec.MsgspecError, struct.error, OverflowError, UnicodeDecodeError):
             return None
 
     def _count(self, shape: Shape) -> int:
         rows = self._rows.get(shape)
         if rows is None:
-            wanted = self._port.row_shape
+            wanted = self._spec.row_shape
             rows = 1 if is_one(shape, wanted) else shape[0] if fitted(shape[1:], wanted) is not None else 0
             if len(self._rows) < _SHAPES_MAX:
                 self._rows[shape] = rows
         return rows
 
 
-def packer(route: Route) -> Packer | None:
+def packer(route: ModelRoute) -> Packer | None:
     """None: nothing for this model can be packed here."""
-    contract = route.contract
-    if contract is None or len(contract.inputs) != 1 or not is_packable(contract):
+    signature = route.signature
+    if signature is None or len(signature.inputs) != 1 or not is_packable(signature):
         return None
-    return Packer(contract.inputs[0], route.digest)
+    return Packer(signature.inputs[0], route.digest)
 
 
-def is_packable(contract: Contract) -> bool:
+def is_packable(signature: Signature) -> bool:
     """Whether each input has a row of a fixed number of numbers for each query."""
-    return all(port.type in CODES and port.batch_axis is not None and row_size(port) for port in contract.inputs)
+    return all(spec.type in CODES and spec.batch_axis is not None and row_size(spec) for spec in signature.inputs)

@@ -7,19 +7,19 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError, ModelFailed, TooLarge
-from idunno.gateway.inference.core.request import ANSWER_BYTES_MAX, Outputs, Packed, Prediction, Tensor
+from idunno.gateway.inference.core.request import ANSWER_BYTES_MAX, InferenceRequest, Outputs, PackedRows, Tensor
 
 FEWER: Final = "send fewer rows, or use `idunno infer`, which is made for many"
 _row: Final = re.compile(r"row (\d+): ").match
 """How a process names a row of a request that has several (runner/requests.py)."""
 
 
-class Part(Prediction):
+class Part(InferenceRequest):
     """Some rows of another prediction."""
 
     __slots__ = ("_first", "_place", "_rows", "_whole")
 
-    def __init__(self, whole: Whole, place: int, first: int, content: Packed) -> None:
+    def __init__(self, whole: Whole, place: int, first: int, content: PackedRows) -> None:
         """`place`: among the parts. `first`: the number of its first row."""
         of = whole.prediction
         super().__init__(
@@ -28,7 +28,7 @@ class Part(Prediction):
         self._whole, self._place, self._first, self._rows = whole, place, first, content.rows
 
     @property
-    def of(self) -> Prediction:
+    def of(self) -> InferenceRequest:
         return self._whole.prediction
 
     @property
@@ -53,7 +53,7 @@ class Part(Prediction):
 class Whole:
     """A prediction whose parts are on their way."""
 
-    def __init__(self, prediction: Prediction, content: Packed, rows: int) -> None:
+    def __init__(self, prediction: InferenceRequest, content: PackedRows, rows: int) -> None:
         self.prediction = prediction
         self.parts = [Part(self, at, at * rows, part) for at, part in enumerate(_cut(content, rows))]
         self._answers: list[Outputs | None] = [None] * len(self.parts)
@@ -83,12 +83,12 @@ class Whole:
             self.prediction.failed(error)
 
 
-def _cut(content: Packed, rows: int) -> Iterator[Packed]:
+def _cut(content: PackedRows, rows: int) -> Iterator[PackedRows]:
     sizes = [len(data) // content.rows for data in content.inputs]
     for first in range(0, content.rows, rows):
         last = min(first + rows, content.rows)
         parts = tuple(data[first * size : last * size] for data, size in zip(content.inputs, sizes, strict=True))
-        yield Packed(parts, last - first, content.digest)
+        yield PackedRows(parts, last - first, content.digest)
 
 
 def _joined(answers: Sequence[Outputs]) -> Outputs:

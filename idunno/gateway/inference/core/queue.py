@@ -18,9 +18,9 @@ from typing import Final, TypeAlias
 
 from idunno.base.errors import Exhausted
 from idunno.gateway.inference.core.parts import Part, Whole
-from idunno.gateway.inference.core.request import Body, Packed, Prediction, Relayed
+from idunno.gateway.inference.core.request import Body, InferenceRequest, PackedRows, Relayed
 from idunno.ipc.chunk_size import ChunkSize
-from idunno.models.signature import Contract
+from idunno.models.signature import Signature
 
 WAITING_MAX: Final = 65_536
 """Rows and files. More cannot be answered in time by any model that this queue is needed for."""
@@ -43,7 +43,7 @@ class Line:
 
     def __init__(self, key: Key) -> None:
         self.key, self.speed = key, ChunkSize()
-        self.clients: OrderedDict[Hashable, deque[Prediction]] = OrderedDict()
+        self.clients: OrderedDict[Hashable, deque[InferenceRequest]] = OrderedDict()
 
     def most_rows(self) -> int:
         """In one batch."""
@@ -53,9 +53,9 @@ class Line:
 class Queue:
     def __init__(self) -> None:
         self._lines: OrderedDict[Key, Line] = OrderedDict()  # the one whose turn it is comes first
-        self._alone: deque[Prediction] = deque()
+        self._alone: deque[InferenceRequest] = deque()
         self._rows = 0
-        self.contract: Contract | None = None  # None: not known here, and left to the process
+        self.signature: Signature | None = None  # None: not known here, and left to the process
 
     def __bool__(self) -> bool:
         return self._rows > 0
@@ -65,10 +65,10 @@ class Queue:
         """That wait. A file counts as one."""
         return self._rows
 
-    def put(self, prediction: Prediction) -> None:
+    def put(self, prediction: InferenceRequest) -> None:
         """Raises Exhausted."""
         content = prediction.content
-        if isinstance(content, Packed):
+        if isinstance(content, PackedRows):
             key, rows = (prediction.values, content.digest), content.rows
         else:
             rows = _rows(prediction)
@@ -82,9 +82,9 @@ class Queue:
         line = self._lines.get(key)
         if line is None:
             line = self._add(key)
-        is_whole = self.contract is not None and self.contract.whole
-        if rows > 1 and isinstance(content, Packed) and not is_whole and rows > (most := line.most_rows()):
-            parts: deque[Prediction] = deque(Whole(prediction, content, most).parts)
+        is_whole = self.signature is not None and self.signature.whole
+        if rows > 1 and isinstance(content, PackedRows) and not is_whole and rows > (most := line.most_rows()):
+            parts: deque[InferenceRequest] = deque(Whole(prediction, content, most).parts)
         else:
             parts = deque((prediction,))
         waiting = line.clients.get(prediction.client)
@@ -93,7 +93,7 @@ class Queue:
         else:
             waiting.extend(parts)
 
-    def take(self, idle: int = 1, *, is_for_others: bool = False) -> tuple[list[Prediction], Line | None]:
+    def take(self, idle: int = 1, *, is_for_others: bool = False) -> tuple[list[InferenceRequest], Line | None]:
         """The next predictions to be asked together, for one of so many idle processes or for
         another node. Give the line the time that they took."""
         while self._alone:
@@ -111,7 +111,7 @@ class Queue:
         """How many wait. A request of many rows counts once for each of its parts."""
         return sum(not one.over for one in self._each())
 
-    def clear(self) -> list[Prediction]:
+    def clear(self) -> list[InferenceRequest]:
         """Take all that is left."""
         left = [one for one in self._each() if not one.over]
         for line in self._lines.values():
@@ -120,7 +120,7 @@ class Queue:
         self._rows = 0
         return left
 
-    def late(self, now: float) -> list[Prediction]:
+    def late(self, now: float) -> list[InferenceRequest]:
         """Those whose time is over. They leave the queue when their turn comes."""
         return [one for one in self._each() if not one.over and one.deadline <= now]
 
@@ -133,9 +133,9 @@ class Queue:
         line = self._lines[key] = Line(key)
         return line
 
-    def _batch(self, line: Line, idle: int) -> list[Prediction]:
-        clients, batch = line.clients, list[Prediction]()
-        is_unmerged = self.contract is not None and self.contract.merged is False
+    def _batch(self, line: Line, idle: int) -> list[InferenceRequest]:
+        clients, batch = line.clients, list[InferenceRequest]()
+        is_unmerged = self.signature is not None and self.signature.merged is False
         most = 1 if is_unmerged and not line.speed.is_quicker_than(SHARED_S) else line.most_rows()
         if idle > 1:
             most = min(most, max(line.speed.rows(SHARED_S), -(-self._rows // idle)))
@@ -144,7 +144,7 @@ class Queue:
             client, waiting = clients.popitem(False)
             prediction = waiting.popleft()
             content = prediction.content
-            count = content.rows if type(content) is Packed else _rows(prediction)
+            count = content.rows if type(content) is PackedRows else _rows(prediction)
             if batch and rows + count > most and not prediction.over:
                 waiting.appendleft(prediction)
                 clients[client] = waiting
@@ -155,7 +155,7 @@ class Queue:
             self._rows -= count
             if not prediction.over and (not isinstance(prediction, Part) or prediction.is_wanted):
                 batch.append(prediction)
-                if isinstance(content, Packed):
+                if isinstance(content, PackedRows):
                     size += sum(map(len, content.inputs))
                 elif isinstance(content, Body):
                     size += len(content.content)
@@ -164,15 +164,15 @@ class Queue:
                 rows += count
         return batch
 
-    def _each(self) -> Iterator[Prediction]:
+    def _each(self) -> Iterator[InferenceRequest]:
         yield from self._alone
         for line in self._lines.values():
             for waiting in line.clients.values():
                 yield from waiting
 
 
-def _rows(prediction: Prediction) -> int:
+def _rows(prediction: InferenceRequest) -> int:
     content = prediction.content
-    if isinstance(content, Packed):
+    if isinstance(content, PackedRows):
         return content.rows
     return len(content.question.sizes) if isinstance(content, Relayed) else 1

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from idunno.base.errors import IdunnoError
-from idunno.ipc.inference import Question
-from idunno.models.signature import Contract
+from idunno.ipc.inference import BatchRequest
+from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
 
 ROWS_MAX: Final = 4_096
@@ -42,7 +42,7 @@ class Body(msgspec.Struct, frozen=True, gc=False):
     bytes decide. "": unknown."""
 
 
-class Packed(msgspec.Struct, frozen=True, gc=False):
+class PackedRows(msgspec.Struct, frozen=True, gc=False):
     """Rows by a contract: for each of its inputs the values of all rows, row-major and
     little-endian in the input's type."""
 
@@ -56,7 +56,7 @@ class Relayed(msgspec.Struct, frozen=True, gc=False):
     """What another node asks of this one: a question for a process, which may hold many
     requests."""
 
-    question: Question
+    question: BatchRequest
     data: bytes
 
 
@@ -98,7 +98,7 @@ class Trip(msgspec.Struct, gc=False):
     """The node of the process. None: this one."""
 
 
-class Prediction:
+class InferenceRequest:
     """One request. A route makes a subclass that knows where the answer goes."""
 
     __slots__ = ("client", "content", "deadline", "deaths", "model", "over", "trip", "values", "version")
@@ -106,7 +106,7 @@ class Prediction:
     def __init__(
         self,
         model: str,
-        content: Packed | Body | Relayed,
+        content: PackedRows | Body | Relayed,
         *,
         client: Hashable,
         deadline: float,
@@ -130,7 +130,7 @@ class Prediction:
         raise NotImplementedError
 
 
-class Route(msgspec.Struct, frozen=True, kw_only=True):
+class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """A model, as this node knows it."""
 
     model: str
@@ -142,20 +142,20 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     """Why it does not serve."""
     is_unloaded: bool = False
     """It answers nothing, although processes may hold it for jobs."""
-    contract: Contract | None = None
+    signature: Signature | None = msgspec.field(default=None, name="contract")
     """Without its labels. None: not known here; each request goes as a Body."""
     digest: str = ""
     """Of the contract's inputs, for Packed."""
-    contract_comes: bool = False
+    signature_comes: bool = msgspec.field(default=False, name="contract_comes")
     """The node is reading it. This route is replaced within seconds, with it or without."""
     holders: tuple[str, ...] = ()
     """The other nodes that have a process for it, or start one when they are asked."""
-    others: tuple[Route, ...] = ()
+    others: tuple[ModelRoute, ...] = ()
     """The other versions that answer, because applications name them or they are on trial."""
     trial: tuple[int, int] | None = None
     """The version on trial, and the percent of the requests that it answers."""
 
-    def of(self, version: int) -> Route | None:
+    def of(self, version: int) -> ModelRoute | None:
         """None: that version does not answer. 0 is the one that serves."""
         if version in (0, self.version):
             return self
@@ -164,23 +164,23 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def timeout_s(self) -> float:
         """The longest that the model.toml of a version allows for a call; 0: none says it."""
-        return max(one.contract.timeout_s if one.contract is not None else 0.0 for one in (self, *self.others))
+        return max(one.signature.timeout_s if one.signature is not None else 0.0 for one in (self, *self.others))
 
 
-def deadline_s(routes: Iterable[Route | None]) -> float:
+def deadline_s(routes: Iterable[ModelRoute | None]) -> float:
     """For a request to these models that names none: it may wait as long as any other, and then
     have each call that model.toml allows."""
     return min(DEADLINE_S + sum(route.timeout_s for route in routes if route is not None), DEADLINE_MAX_S)
 
 
-def parts_of(content: Packed | Body) -> tuple[bytes | memoryview, ...]:
-    return content.inputs if isinstance(content, Packed) else (content.content,)
+def parts_of(content: PackedRows | Body) -> tuple[bytes | memoryview, ...]:
+    return content.inputs if isinstance(content, PackedRows) else (content.content,)
 
 
-def digest(prediction: Prediction, version: int) -> bytes:
+def digest(prediction: InferenceRequest, version: int) -> bytes:
     """Equal for equal questions to one version of a model."""
     content, parts = prediction.content, tuple[bytes | memoryview, ...]()
-    if isinstance(content, Packed):
+    if isinstance(content, PackedRows):
         kind, parts = content.digest, content.inputs
     elif isinstance(content, Body):
         kind, parts = f"file {content.kind}", (content.content,)
@@ -206,7 +206,7 @@ class Predictions(Protocol):
     """What the routes use of the inner half."""
 
     @property
-    def routes(self) -> Mapping[str, Route]:
+    def routes(self) -> Mapping[str, ModelRoute]:
         """The models by name. A route is replaced when something changes, never changed."""
         ...
 
@@ -222,8 +222,8 @@ class Predictions(Protocol):
 
     def load(self, model: str) -> Load: ...
 
-    def submit(self, prediction: Prediction) -> None: ...
+    def submit(self, prediction: InferenceRequest) -> None: ...
 
-    def cancel(self, prediction: Prediction) -> None:
+    def cancel(self, prediction: InferenceRequest) -> None:
         """The client left: forget the prediction. It may be answered already."""
         ...

@@ -14,7 +14,7 @@ APPLICATION: Final = "app:"
 """Before the name of an application among those of models, because one of each may share a name."""
 
 
-class Figures(msgspec.Struct):
+class RequestStats(msgspec.Struct):
     answered: int = 0
     """Requests."""
     failures: dict[str, int] = {}
@@ -58,6 +58,6 @@ class Counts(msgspec.Struct, frozen=True):
     model: str
     version: int
     """The one that serves. The figures are those of all versions."""
-    figures: Figures
+    figures: RequestStats
     batches: int
     waiting: int

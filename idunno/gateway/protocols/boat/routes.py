@@ -13,15 +13,15 @@ import msgspec
 from idunno.base.aliases import DEFAULT, ECHO
 from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
 from idunno.features.durable.routes import location
-from idunno.gateway.access.clients import People
-from idunno.gateway.applications.core.runs import Answer
+from idunno.gateway.access.clients import UserClients
+from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.control.node_api import STOP_NODE
 from idunno.gateway.http import request as requests
 from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
 from idunno.gateway.http.request import TEXT, Request
-from idunno.gateway.http.router import Route
+from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.request import Body, Outputs
-from idunno.gateway.protocols.common.models import HttpPrediction, Known, Models
+from idunno.gateway.protocols.common.models import HttpPrediction, ModelEndpoint, Models
 from idunno.wire.calls import Empty, Role
 
 log = logging.getLogger("idunno.gateway")
@@ -41,27 +41,27 @@ class _Control(msgspec.Struct):
     cmd: str
 
 
-def routes(models: Models, people: People) -> Iterator[Route]:
+def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
     for method in ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"):
-        yield Route(
+        yield HttpRoute(
             method, "/", lambda request: request.answer(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
         )
-    yield Route("GET", "/status", people.action(partial(_status, people=people)), early=True)
-    yield Route("POST", "/predict", partial(_predict, models=models), Role.USER)
-    yield Route("POST", "/control", people.action(partial(_control, people=people)), Role.ADMIN, early=True)
+    yield HttpRoute("GET", "/status", people.action(partial(_status, people=people)), early=True)
+    yield HttpRoute("POST", "/predict", partial(_predict, models=models), Role.USER)
+    yield HttpRoute("POST", "/control", people.action(partial(_control, people=people)), Role.ADMIN, early=True)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     return (400, b"", TEXT) if isinstance(error, (Refused, NoRoute, MethodNotAllowed)) else requests.refusal(error)
 
 
-async def _status(request: Request, people: People) -> None:
+async def _status(request: Request, people: UserClients) -> None:
     async with people.onlooker() as cluster:
         status = await cluster.status()
     request.answer(msgspec.json.encode({"is_leader": status.scheduler == status.node}))
 
 
-async def _control(request: Request, people: People) -> None:
+async def _control(request: Request, people: UserClients) -> None:
     try:
         command = msgspec.json.decode(request.body, type=_Control).cmd
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
@@ -79,7 +79,7 @@ def _predict(request: Request, models: Models) -> None:
     _Prediction(models, request, _asked(models), _row(request.body)).submit()
 
 
-def _asked(models: Models) -> Known:
+def _asked(models: Models) -> ModelEndpoint:
     models.check_alias(DEFAULT, ECHO)
     for name in (DEFAULT, ECHO):
         if name in models.applications.plans or name in models.predictions.routes:
@@ -106,7 +106,7 @@ class _Prediction(HttpPrediction):
         return True
 
     def answer(self, answer: Outputs) -> None:
-        assert isinstance(answer, Answer)
+        assert isinstance(answer, ApplicationResponse)
         output = answer.values[0] if len(answer.values) == 1 else b"[%b]" % b",".join(answer.values)
         said = {"query_id": answer.number, "output": msgspec.Raw(output), "default": bool(answer.default)}
         body = msgspec.json.encode(said)

@@ -25,10 +25,10 @@ from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, DecodeError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import check_label
-from idunno.gateway.access.clients import People, folder_of
+from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import Route, liveness
+from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.wire.calls import Role
 
@@ -96,10 +96,10 @@ def parsed(text: str) -> Any:
 
 
 class Admin:
-    def __init__(self, people: People) -> None:
+    def __init__(self, people: UserClients) -> None:
         self._people = people
 
-    def routes(self) -> Iterator[Route]:
+    def routes(self) -> Iterator[HttpRoute]:
         yield liveness("/admin/ping", lambda request: request.answer(b"PONG"))
         for work in (
             *(_Call.add_app, _Call.delete_app, _Call.add_model_links, _Call.delete_model_links, _Call.add_model),
@@ -113,7 +113,7 @@ class Admin:
         ):
             yield self._route(work, Role.READER)
 
-    def _route(self, work: Callable[[_Call], Awaitable[Any]], role: Role) -> Route:
+    def _route(self, work: Callable[[_Call], Awaitable[Any]], role: Role) -> HttpRoute:
         async def answer(request: Request) -> None:
             people = self._people
             async with people.onlooker() if role is Role.READER else people.cluster(request) as cluster:
@@ -124,7 +124,7 @@ class Admin:
             if not request.is_over:
                 request.answer(found.encode() if isinstance(found, str) else msgspec.json.encode(found))
 
-        return Route("POST", f"/admin/{work.__name__}", self._people.action(answer), role)
+        return HttpRoute("POST", f"/admin/{work.__name__}", self._people.action(answer), role)
 
 
 class _Call:

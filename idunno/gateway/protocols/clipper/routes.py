@@ -12,15 +12,15 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
-from idunno.gateway.access.clients import People
+from idunno.gateway.access.clients import UserClients
 from idunno.gateway.applications.core.plans import Plan
-from idunno.gateway.applications.core.runs import Answer
+from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import Route
+from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.protocols.clipper.admin import LINK, MODEL, Admin, Refused, is_version, parsed, version_name
 from idunno.gateway.protocols.clipper.meters import Meter
-from idunno.gateway.protocols.common.models import HttpPrediction, Known, Models
+from idunno.gateway.protocols.common.models import HttpPrediction, ModelEndpoint, Models
 from idunno.wire.calls import Role
 
 LATE: Final = "Failed to retrieve a prediction response within the specified latency SLO"
@@ -57,12 +57,12 @@ class _Feedback(msgspec.Struct):
     label: float
 
 
-def routes(models: Models, people: People) -> Iterator[Route]:
+def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
     queries = Queries(models)
     yield from Admin(people).routes()
-    yield Route("GET", "/metrics", queries.metrics, early=True)
-    yield Route("POST", "/{name}/predict", queries.predict, Role.USER)
-    yield Route("POST", "/{name}/update", queries.update, Role.USER)
+    yield HttpRoute("GET", "/metrics", queries.metrics, early=True)
+    yield HttpRoute("POST", "/{name}/predict", queries.predict, Role.USER)
+    yield HttpRoute("POST", "/{name}/update", queries.update, Role.USER)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -84,7 +84,7 @@ class Queries:
         if not inputs:
             raise JsonError("JSON object does not have required keys input or input_batch")
         if query.version is not None:
-            known = Known(known.route, known.figures, known.breaker, self._of_version(plan, query.version))
+            known = ModelEndpoint(known.route, known.figures, known.breaker, self._of_version(plan, query.version))
         prediction = _Prediction(self._models, request, known, _body(inputs, plan.application.input_type))
         if query.version is not None and plan.application.labels.get(LINK) and prediction.is_durable():
             prediction.model = self._version_for_job(plan, query.version)
@@ -130,7 +130,7 @@ class Queries:
             self._meters[name] = Meter(self._began)
         return self._meters[name]
 
-    def _application(self, name: str) -> tuple[Known, Plan]:
+    def _application(self, name: str) -> tuple[ModelEndpoint, Plan]:
         plan = self._models.applications.plans.get(name)
         if plan is None:
             self._models.check_knows()
@@ -164,7 +164,7 @@ class _Prediction(HttpPrediction):
     meters: tuple[Meter, ...]
 
     def answer(self, answer: Outputs) -> None:
-        assert isinstance(answer, Answer)
+        assert isinstance(answer, ApplicationResponse)
         found: list[dict[str, Any]]
         if answer.default:
             why = {"default_explanation": LATE if answer.is_late else AWAY}

@@ -18,7 +18,7 @@ from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.request import Body
 from idunno.inputs.common.cells import number
 from idunno.inputs.common.detection import HEAD_BYTES, SUFFIXES, is_text
-from idunno.models.signature import TEXT, Contract, row_size
+from idunno.models.signature import TEXT, Signature, row_size
 
 FORM: Final = b"application/x-www-form-urlencoded"
 WHAT_TO_SEND: Final = "send a row or a list of rows as JSON, a CSV, or a picture"
@@ -29,7 +29,7 @@ _file_name: Final = re.compile(
 ).fullmatch
 
 
-def body_of(request: Request, contract: Contract | None) -> Body:
+def body_of(request: Request, signature: Signature | None) -> Body:
     """Raises InvalidArgument if there is none, and DecodeError for a damaged form."""
     content, kind = request.body, request.headers.get(b"content-type", b"")
     found = []
@@ -45,25 +45,25 @@ def body_of(request: Request, contract: Contract | None) -> Body:
             raise InvalidArgument(f"the form has {len(files)} files: send one with each request")
         if not files and len(found) > 1:
             return _record(found)
-        if not files and _takes_a_text(contract):
+        if not files and _takes_a_text(signature):
             with suppress(UnicodeDecodeError):  # the reader of files says what to do
                 return Body(json.dumps(found[0].content.decode()).encode(), "json")
         content, kind = (files or found)[0].content, (files or found)[0].type
-    elif not _hint(content, kind.lower()) and (text := _typed_text(content, contract)) is not None:
+    elif not _hint(content, kind.lower()) and (text := _typed_text(content, signature)) is not None:
         return Body(json.dumps(text).encode(), "json")
     if not content.strip():
         raise InvalidArgument(f"the request has no body: {WHAT_TO_SEND}")
     return Body(content, _hint(content, kind.lower()))
 
 
-def _takes_a_text(contract: Contract | None) -> bool:
-    return contract is not None and [(port.type, row_size(port)) for port in contract.inputs] == [(TEXT, 1)]
+def _takes_a_text(signature: Signature | None) -> bool:
+    return signature is not None and [(spec.type, row_size(spec)) for spec in signature.inputs] == [(TEXT, 1)]
 
 
-def _typed_text(content: bytes, contract: Contract | None) -> str | None:
+def _typed_text(content: bytes, signature: Signature | None) -> str | None:
     """None: the body is something else."""
-    takes_any = contract is not None and contract.inputs[0].meaning in ("values", "arguments")
-    if not (takes_any or _takes_a_text(contract)) or len(content) > PLAIN_BYTES_MAX:
+    takes_any = signature is not None and signature.inputs[0].meaning in ("values", "arguments")
+    if not (takes_any or _takes_a_text(signature)) or len(content) > PLAIN_BYTES_MAX:
         return None
     line = content.decode(errors="surrogateescape")  # what is no UTF-8 is not printable
     if line.lstrip()[:1] in ("", "[", "{") or not line.isprintable():

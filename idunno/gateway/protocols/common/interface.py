@@ -11,21 +11,21 @@ from importlib import import_module
 from typing import Protocol, cast
 
 from idunno.base.errors import IdunnoError
-from idunno.gateway.access.clients import People
-from idunno.gateway.http.router import Route
+from idunno.gateway.access.clients import UserClients
+from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.protocols.common.models import Models
-from idunno.gateway.protocols.registry import DIALECTS, check_dialect
+from idunno.gateway.protocols.registry import PROTOCOLS, check_protocol
 
 
-class Dialect(Protocol):
-    def routes(self, models: Models, people: People) -> Iterable[Route]: ...
+class HttpProtocol(Protocol):
+    def routes(self, models: Models, people: UserClients) -> Iterable[HttpRoute]: ...
 
     def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
         """Status, body and type of the answer to a refused request."""
         ...
 
 
-def dialect(name: str) -> Dialect:
+def dialect(name: str) -> HttpProtocol:
     """Raises InvalidArgument."""
-    check_dialect(name)
-    return cast(Dialect, import_module(DIALECTS[name]))
+    check_protocol(name)
+    return cast(HttpProtocol, import_module(PROTOCOLS[name]))

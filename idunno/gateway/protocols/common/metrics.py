@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from idunno.features.dashboard.api import METRICS_MODELS_MAX, Metric
 from idunno.gateway.inference.core.request import Load
-from idunno.gateway.inference.core.stats import BOUNDS_S, Figures
+from idunno.gateway.inference.core.stats import BOUNDS_S, RequestStats
 
 KIND: Final = b"text/plain; version=0.0.4; charset=utf-8"
 SHOWN_BOUNDS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 30.0)
@@ -24,7 +24,7 @@ SHOWN_BOUNDS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 30.0)
 class Served(NamedTuple):
     model: str
     version: int
-    figures: Figures
+    figures: RequestStats
     load: Load
 
 

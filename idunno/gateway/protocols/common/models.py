@@ -18,12 +18,20 @@ from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache, max_age
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, History, NodeRequest
 from idunno.gateway.inference.core.packing import packer
-from idunno.gateway.inference.core.request import Body, Outputs, Packed, Prediction, Predictions, Route, deadline_s
-from idunno.gateway.inference.core.stats import APPLICATION, Counts, Figures
+from idunno.gateway.inference.core.request import (
+    Body,
+    InferenceRequest,
+    ModelRoute,
+    Outputs,
+    PackedRows,
+    Predictions,
+    deadline_s,
+)
+from idunno.gateway.inference.core.stats import APPLICATION, Counts, RequestStats
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.protocols.oip.core.responses import Writer
 
-CONTRACT_S: Final = 0.01
+SIGNATURE_S: Final = 0.01
 """How often a request looks whether the contract that it needs has come."""
 _CACHE: Final = b"cache-control"
 KEY: Final = b"idempotency-key"
@@ -32,26 +40,26 @@ PREFER: Final = b"prefer"
 log = logging.getLogger("idunno.gateway")
 
 
-class Known:
+class ModelEndpoint:
     """What the routes make of a model's contract, once."""
 
     __slots__ = ("breaker", "deadline_s", "figures", "name", "others", "packer", "plan", "reader", "route", "writer")
 
-    def __init__(self, route: Route, figures: Figures, breaker: Breaker, plan: Plan | None = None) -> None:
+    def __init__(self, route: ModelRoute, figures: RequestStats, breaker: Breaker, plan: Plan | None = None) -> None:
         """`plan`: of the application that has this name, or of the model's trial."""
         self.route, self.figures, self.breaker = route, figures, breaker
         self.name = msgspec.json.encode(route.model)
         self.plan, self.deadline_s = plan, deadline_s([route])
         self.packer = packer(route) if plan is None else None  # each version packs by its own contract
         self.reader, self.writer = oip.Reader(route), Writer(route)
-        self.others = {other.version: Known(other, figures, Breaker()) for other in route.others}
+        self.others = {other.version: ModelEndpoint(other, figures, Breaker()) for other in route.others}
 
 
-ReadLarge: TypeAlias = Callable[[Route, bytes, int | None], Awaitable[tuple[oip.Asked, Packed | Body]]]
+ReadLarge: TypeAlias = Callable[[ModelRoute, bytes, int | None], Awaitable[tuple[oip.Asked, PackedRows | Body]]]
 """Reads a large request of the Open Inference Protocol (reader_process.py)."""
 
 
-async def _read_here(route: Route, body: bytes, json_size: int | None) -> tuple[oip.Asked, Packed | Body]:
+async def _read_here(route: ModelRoute, body: bytes, json_size: int | None) -> tuple[oip.Asked, PackedRows | Body]:
     return oip.Reader(route).read(body, json_size)
 
 
@@ -72,19 +80,19 @@ class Models:
         """Has a prediction answered as a durable request (durable.py)."""
         self.clashes: frozenset[tuple[str, str]] = frozenset()
         """Aliases that hide a name of another owner, each with that name (base/aliases.py)."""
-        self._known: dict[str, Known] = {}
-        self._known_applications: dict[str, Known] = {}
+        self._known: dict[str, ModelEndpoint] = {}
+        self._known_applications: dict[str, ModelEndpoint] = {}
 
-    def asked(self, name: str) -> Known:
+    def asked(self, name: str) -> ModelEndpoint:
         """The application of this name, or else the model. Raises NotFound."""
         plan = self.applications.plans.get(name)
         if plan is None:
             return self.known(name)
         known = self._known_applications.get(name)
         if known is None or known.plan is not plan:
-            route = Route(model=name, version=0, state="deployed")
-            known = self._known_applications[name] = Known(
-                route, known.figures if known else Figures(), Breaker(), plan
+            route = ModelRoute(model=name, version=0, state="deployed")
+            known = self._known_applications[name] = ModelEndpoint(
+                route, known.figures if known else RequestStats(), Breaker(), plan
             )
             for gone in self._known_applications.keys() - self.applications.plans.keys():
                 del self._known_applications[gone]
@@ -92,11 +100,11 @@ class Models:
         known.deadline_s = deadline_s(self.predictions.routes.get(one.model) for one in plan.application.variants())
         return known
 
-    def route(self, model: str) -> Route:
+    def route(self, model: str) -> ModelRoute:
         """Raises NotFound."""
         return self.known(model).route
 
-    def known(self, model: str, version: int = 0) -> Known:
+    def known(self, model: str, version: int = 0) -> ModelEndpoint:
         """`version`: 0 for the one that serves. Raises NotFound."""
         if version:
             serving = self.known(model)
@@ -112,10 +120,10 @@ class Models:
             self._known.pop(model, None)
             self.check_knows()
             raise NotFound(f"there is no model {model[:80]!r}; see /models")
-        figures = Figures() if known is None else known.figures
+        figures = RequestStats() if known is None else known.figures
         is_same = known is not None and known.route.version == route.version and known.route.state == route.state
         breaker = known.breaker if known is not None and is_same else Breaker()
-        made = self._known[model] = Known(route, figures, breaker, self.applications.trial(model))
+        made = self._known[model] = ModelEndpoint(route, figures, breaker, self.applications.trial(model))
         for name in self._known.keys() - self.predictions.routes.keys():
             del self._known[name]
         return made
@@ -165,7 +173,7 @@ class Models:
         self.check_knows()
 
 
-class HttpPrediction(Prediction):
+class HttpPrediction(InferenceRequest):
     """A prediction whose answer goes to an HTTP request."""
 
     __slots__ = ("_models", "_started", "known", "request")
@@ -174,8 +182,8 @@ class HttpPrediction(Prediction):
         self,
         models: Models,
         request: Request,
-        known: Known,
-        content: Packed | Body,
+        known: ModelEndpoint,
+        content: PackedRows | Body,
         *,
         version: int = 0,
         values: bool = True,
@@ -217,7 +225,7 @@ class HttpPrediction(Prediction):
         now, history = models.clock(), models.history
         number = history.number = history.number + 1
         self.request.id_header = history.header % number
-        rows = len(answer.values) or (content.rows if type(content) is Packed else 1)
+        rows = len(answer.values) or (content.rows if type(content) is PackedRows else 1)
         known.figures.add(rows, self._started, now, self.trip)
         known.breaker.worked()
         self.answer(answer)
@@ -239,10 +247,12 @@ class HttpPrediction(Prediction):
         version, text = self.version or self.known.route.version, str(error)[:ERROR_CHARACTERS_MAX]
         self._record(number, version, error.http_status, text, 0, now)
 
-    def packed_anew(self, known: Known) -> Packed | Body | None:
+    def packed_anew(self, known: ModelEndpoint) -> PackedRows | Body | None:
         """The content for another version, which has replaced the one that it was packed for.
         None: the client must send it again. Raises IdunnoError."""
-        return self.content if isinstance(self.content, Packed) and self.content.digest == known.route.digest else None
+        return (
+            self.content if isinstance(self.content, PackedRows) and self.content.digest == known.route.digest else None
+        )
 
     def _is_asked_anew(self) -> bool:
         """Raises IdunnoError."""
@@ -272,17 +282,17 @@ def wants_no_wait(request: Request) -> bool:
     return b"respond-async" in request.headers.get(PREFER, b"").lower()
 
 
-def when_contract_is_here(request: Request, again: Handler) -> None:
+def when_signature_is_here(request: Request, again: Handler) -> None:
     """For a request whose model's `contract_comes`."""
 
     def look() -> None:
         if not request.is_over:
             request.handle(again)
 
-    asyncio.get_running_loop().call_later(CONTRACT_S, look)
+    asyncio.get_running_loop().call_later(SIGNATURE_S, look)
 
 
-def check_serves(route: Route) -> None:
+def check_serves(route: ModelRoute) -> None:
     """Raises NotReady."""
     if route.state != "deployed":
         raise NotReady(f"model {route.model} is {route.state}{route.reason and f': {route.reason}'}")

@@ -20,13 +20,13 @@ from idunno.base.aliases import SERVICE
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.base.ids import ENDPOINT
 from idunno.base.version import VERSION
-from idunno.gateway.access.clients import People
+from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.errors import NotImplementedYet
 from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import Route, liveness
+from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Outputs
-from idunno.gateway.protocols.common.models import HttpPrediction, Known, Models
-from idunno.models import signature as contracts
+from idunno.gateway.protocols.common.models import HttpPrediction, ModelEndpoint, Models
+from idunno.models import signature as signatures
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.wire.calls import Role
 
@@ -58,26 +58,26 @@ class _Serve(msgspec.Struct):
     data: msgspec.Raw
 
 
-def routes(models: Models, people: People) -> Iterator[Route]:
+def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
     serving = Serving(models)
     yield liveness("/health", lambda request: request.answer(b"OK", kind=TEXT))
-    yield Route(
+    yield HttpRoute(
         "GET",
         "/gateway/buildinfo",
         lambda request: _answer(request, {"name": "idunno", "version": VERSION}),
         early=True,
     )
-    yield Route("POST", "/gateway/application/{name}", serving.by_signature, Role.USER)
-    yield Route("POST", "/gateway/servable/{name}", serving.by_signature, Role.USER)
-    yield Route("POST", "/api/v1/serve/{name}", serving.endpoint, Role.USER)
-    yield Route("POST", "/api/v1/pipelines/serve/{key}", serving.pipeline, Role.USER)
-    yield Route("POST", "/api/v1/weightedServices/serve", serving.by_id, Role.USER)
-    yield Route("POST", "/api/v1/modelService/serve", serving.by_id, Role.USER)
-    yield Route("POST", "/api/v1/modelService/serve/{model}", serving.model, Role.USER)
-    yield Route("POST", "/api/v1/modelService/serve/{model}/{version}", serving.model, Role.USER)
+    yield HttpRoute("POST", "/gateway/application/{name}", serving.by_signature, Role.USER)
+    yield HttpRoute("POST", "/gateway/servable/{name}", serving.by_signature, Role.USER)
+    yield HttpRoute("POST", "/api/v1/serve/{name}", serving.endpoint, Role.USER)
+    yield HttpRoute("POST", "/api/v1/pipelines/serve/{key}", serving.pipeline, Role.USER)
+    yield HttpRoute("POST", "/api/v1/weightedServices/serve", serving.by_id, Role.USER)
+    yield HttpRoute("POST", "/api/v1/modelService/serve", serving.by_id, Role.USER)
+    yield HttpRoute("POST", "/api/v1/modelService/serve/{model}", serving.model, Role.USER)
+    yield HttpRoute("POST", "/api/v1/modelService/serve/{model}/{version}", serving.model, Role.USER)
     for methods, path, work, role in MANAGER:
         for method in methods.split():
-            yield Route(method, f"/api/v1/{path}", people.action(_managed(models, people, work, role)), role)
+            yield HttpRoute(method, f"/api/v1/{path}", people.action(_managed(models, people, work, role)), role)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -127,11 +127,11 @@ class Serving:
         except IdunnoError as error:
             raise _Of3(error) from error
 
-    def _with_id(self, key: str) -> Known:
+    def _with_id(self, key: str) -> ModelEndpoint:
         names = (*self._models.applications.plans, *self._models.predictions.routes)
         return self._models.asked(_named(key, names, "service"))
 
-    def _ask(self, request: Request, known: Known, rows: bytes, version: int = 0) -> None:
+    def _ask(self, request: Request, known: ModelEndpoint, rows: bytes, version: int = 0) -> None:
         if rows.lstrip()[:1] != b"[":
             raise InvalidArgument("send the rows as a JSON list")
         _List(self._models, request, known, Body(rows, "json"), version=version).submit()
@@ -150,8 +150,8 @@ class _Object(HttpPrediction):
     __slots__ = ()
 
     def answer(self, answer: Outputs) -> None:
-        contract, part = self._of_stage(-1)
-        only = part or (contract.outputs[0].name if contract is not None and contract.outputs else "result")
+        signature, part = self._of_stage(-1)
+        only = part or (signature.outputs[0].name if signature is not None and signature.outputs else "result")
         rows = [
             msgspec.json.decode(value, type=dict[str, msgspec.Raw]) if value[:1] == b"{" else {only: msgspec.Raw(value)}
             for value in answer.values
@@ -160,28 +160,30 @@ class _Object(HttpPrediction):
         is_one = len(rows) == 1 and not self._is_batch()
         _answer(self.request, rows[0] if is_one else {name: [row.get(name) for row in rows] for name in names})
 
-    def _of_stage(self, place: int) -> tuple[contracts.Contract | None, str]:
+    def _of_stage(self, place: int) -> tuple[signatures.Signature | None, str]:
         """The contract of its first model, which stands for all, and the part that goes on."""
         plan = self.known.plan
         if plan is None or not plan.stages:
-            return self.known.route.contract, ""
+            return self.known.route.signature, ""
         variant = plan.stages[place].answering[0].variant
         route = self._models.applications.route(variant.model, variant.version)
-        return route.contract if route is not None else None, plan.stages[place].output
+        return route.signature if route is not None else None, plan.stages[place].output
 
     def _is_batch(self) -> bool:
         """Whether the first input has all axes of its shape, also that of the rows."""
-        (contract, _), first = self._of_stage(0), _first_input(self.request.body)
-        if contract is None or first is None:
+        (signature, _), first = self._of_stage(0), _first_input(self.request.body)
+        if signature is None or first is None:
             return False
-        ports = (one for one in contract.inputs if one.batch_axis == 0 and one.type != contracts.JSON)
+        ports = (one for one in signature.inputs if one.batch_axis == 0 and one.type != signatures.JSON)
         return any(one.name.encode() == first[1] and len(one.shape) == first[2].count(b"[") for one in ports)
 
     def failed(self, error: IdunnoError) -> None:
         super().failed(_Of3(error))
 
 
-def _managed(served: Models, people: People, work: Callable[..., Awaitable[Any]], role: Role) -> Callable[..., Any]:
+def _managed(
+    served: Models, people: UserClients, work: Callable[..., Awaitable[Any]], role: Role
+) -> Callable[..., Any]:
     async def answer(request: Request, **names: str) -> None:
         async with people.onlooker() if role is Role.READER else people.cluster(request) as cluster:
             applications = {one.name: one for one in await cluster.applications() if not one.trial}
@@ -220,7 +222,7 @@ class _Manager:
         found = []
         for name in [_named(key, self._models, "model")] if key else self._models:
             info = self._models[name]
-            versions = (await self._cluster.contract(name)).versions if info.state == "deployed" else []
+            versions = (await self._cluster.signature(name)).versions if info.state == "deployed" else []
             found += [_runtime(info, version) for version in reversed(versions)]
         _, has_maximum, rest = self._request.target.partition(b"maximum=")
         maximum = rest.partition(b"&")[0][:9]

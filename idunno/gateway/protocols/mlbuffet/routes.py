@@ -18,14 +18,20 @@ from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelF
 from idunno.base.ids import check_label
 from idunno.client.serving.descriptions import describe, description
 from idunno.features.dashboard.api import Metric
-from idunno.gateway.access.clients import People, folder_of
+from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.errors import NoRoute
 from idunno.gateway.http.forms import Field, fields
 from idunno.gateway.http.request import JSON, REASONS, TEXT, Request
-from idunno.gateway.http.router import Route, liveness
+from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Load, Outputs
 from idunno.gateway.protocols.common import metrics
-from idunno.gateway.protocols.common.models import CONTRACT_S, HttpPrediction, Known, Models, when_contract_is_here
+from idunno.gateway.protocols.common.models import (
+    SIGNATURE_S,
+    HttpPrediction,
+    ModelEndpoint,
+    Models,
+    when_signature_is_here,
+)
 from idunno.runtimes.onnx.files import first_shape
 from idunno.wire.calls import Role
 
@@ -76,23 +82,23 @@ class WrongInput(InvalidArgument):
     http_status = 404
 
 
-def routes(models: Models, people: People) -> Iterator[Route]:
+def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
     inferrer, waits = Inferrer(models, people), people.action
     yield liveness("/", lambda request: _answer(request, GREETING))
-    yield Route("GET", "/help", lambda request: request.answer(HELP, kind=TEXT), early=True)
-    yield Route("GET", "/api/test", inferrer.test)
-    yield Route("POST", "/api/test/sendtomodelhost", inferrer.test_with_data)
-    yield Route("GET", "/api/v1/updatemodels", _answer)  # every node follows all changes by itself
-    yield Route("GET", "/api/v1/models", inferrer.names)
-    yield Route("GET", "/api/v1/models/information", waits(inferrer.descriptions))
-    yield Route("GET", "/api/v1/models/{name}", inferrer.show)
-    yield Route("PUT", "/api/v1/models/{name}", waits(inferrer.upload), Role.USER)
-    yield Route("POST", "/api/v1/models/{name}", waits(inferrer.describe), Role.USER)
-    yield Route("DELETE", "/api/v1/models/{name}", waits(inferrer.delete), Role.USER)
-    yield Route("POST", "/api/v1/train/{name}", waits(inferrer.train), Role.USER)
+    yield HttpRoute("GET", "/help", lambda request: request.answer(HELP, kind=TEXT), early=True)
+    yield HttpRoute("GET", "/api/test", inferrer.test)
+    yield HttpRoute("POST", "/api/test/sendtomodelhost", inferrer.test_with_data)
+    yield HttpRoute("GET", "/api/v1/updatemodels", _answer)  # every node follows all changes by itself
+    yield HttpRoute("GET", "/api/v1/models", inferrer.names)
+    yield HttpRoute("GET", "/api/v1/models/information", waits(inferrer.descriptions))
+    yield HttpRoute("GET", "/api/v1/models/{name}", inferrer.show)
+    yield HttpRoute("PUT", "/api/v1/models/{name}", waits(inferrer.upload), Role.USER)
+    yield HttpRoute("POST", "/api/v1/models/{name}", waits(inferrer.describe), Role.USER)
+    yield HttpRoute("DELETE", "/api/v1/models/{name}", waits(inferrer.delete), Role.USER)
+    yield HttpRoute("POST", "/api/v1/train/{name}", waits(inferrer.train), Role.USER)
     for method in ("GET", "POST"):
-        yield Route(method, "/api/v1/models/{name}/prediction", inferrer.predict, Role.USER)
-        yield Route(method, "/metrics", inferrer.metrics, early=True)
+        yield HttpRoute(method, "/api/v1/models/{name}/prediction", inferrer.predict, Role.USER)
+        yield HttpRoute(method, "/metrics", inferrer.metrics, early=True)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -102,7 +108,7 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 
 
 class Inferrer:
-    def __init__(self, models: Models, people: People) -> None:
+    def __init__(self, models: Models, people: UserClients) -> None:
         self._models, self._people, self._counts = models, people, Counter[str]()
 
     def test(self, request: Request) -> None:
@@ -126,8 +132,8 @@ class Inferrer:
 
     def predict(self, request: Request, name: str) -> None:
         known = self._models.asked(self._found(name, applications=True))
-        if known.route.contract_comes:
-            return when_contract_is_here(request, lambda request: self.predict(request, name))
+        if known.route.signature_comes:
+            return when_signature_is_here(request, lambda request: self.predict(request, name))
         self._counts["model_request_operations_total"] += 1
         return _Prediction(self._models, request, known, _input(request)).submit()
 
@@ -147,15 +153,15 @@ class Inferrer:
 
     async def _show(self, request: Request, model: str) -> None:
         async with self._people.onlooker() as cluster:
-            contract, said = await cluster.contract(model), await _description(cluster, model)
-        takes, gives = contract.inputs[0], contract.outputs
+            signature, said = await cluster.signature(model), await _description(cluster, model)
+        takes, gives = signature.inputs[0], signature.outputs
         _answer(
             request,
             input_name=takes.name,
             num_inputs=takes.row_shape[0] if takes.row_shape else 1,
             output_name=gives[0].name if gives else "",
             description=said,
-            model_type=contract.kind,
+            model_type=signature.kind,
         )
 
     async def upload(self, request: Request, name: str) -> None:
@@ -209,7 +215,7 @@ class Inferrer:
         """A script's next line counts on the change, of which this gateway hears a moment later."""
         routes, ends = self._models.predictions.routes, self._models.clock() + HEARD_S
         while (routes[model].version if model in routes else None) != version and self._models.clock() < ends:  # noqa: ASYNC110
-            await asyncio.sleep(CONTRACT_S)
+            await asyncio.sleep(SIGNATURE_S)
 
     def _found(self, name: str, *, applications: bool = False) -> str:
         """iris.onnx may have been deployed as iris. Raises NotFound, Conflict."""
@@ -237,18 +243,18 @@ class _Prediction(HttpPrediction):
         super().failed(error)
 
 
-def _first_output(value: bytes, known: Known) -> msgspec.Raw:
+def _first_output(value: bytes, known: ModelEndpoint) -> msgspec.Raw:
     """MLBuffet answers no other one."""
-    contract = known.route.contract
-    if contract is None or len(contract.outputs) < 2 or not value.startswith(b"{"):
+    signature = known.route.signature
+    if signature is None or len(signature.outputs) < 2 or not value.startswith(b"{"):
         return msgspec.Raw(value)
-    return msgspec.json.decode(value, type=dict[str, msgspec.Raw]).get(contract.outputs[0].name, msgspec.Raw(value))
+    return msgspec.json.decode(value, type=dict[str, msgspec.Raw]).get(signature.outputs[0].name, msgspec.Raw(value))
 
 
 async def _description(cluster: Cluster, model: str) -> str:
     said = await description(cluster, model)
     try:
-        return said if said is not None else (await cluster.contract(model)).description
+        return said if said is not None else (await cluster.signature(model)).description
     except NotFound:  # no worker has loaded it yet
         return ""
 

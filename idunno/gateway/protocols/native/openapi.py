@@ -12,7 +12,7 @@ import msgspec
 
 from idunno.base.version import VERSION
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import Route
+from idunno.gateway.http.router import HttpRoute
 
 SUMMARIES: Final = {
     "GET /": "This server: its node and models",
@@ -86,7 +86,7 @@ INFERRED: Final[dict[str, Any]] = {
 _names: Final = re.compile(r"{(\w+)}").findall
 
 
-def with_document(routes: Iterable[Route]) -> list[Route]:
+def with_document(routes: Iterable[HttpRoute]) -> list[HttpRoute]:
     """The routes, and one that describes them."""
     found = list(routes)
     document = b""
@@ -94,12 +94,12 @@ def with_document(routes: Iterable[Route]) -> list[Route]:
     def answer(request: Request) -> None:
         request.answer(document)
 
-    found.append(Route("GET", "/openapi.json", answer))
+    found.append(HttpRoute("GET", "/openapi.json", answer))
     document = msgspec.json.encode(describe(found))
     return found
 
 
-def describe(routes: Iterable[Route]) -> dict[str, Any]:
+def describe(routes: Iterable[HttpRoute]) -> dict[str, Any]:
     paths: dict[str, dict[str, Any]] = {}
     for method, path, *_ in routes:
         paths.setdefault(path, {})[method.lower()] = _operation(method, path)

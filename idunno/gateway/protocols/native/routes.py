@@ -9,14 +9,21 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.version import VERSION
-from idunno.gateway.applications.core.runs import Answer
+from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import Route, liveness
+from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core import request as prediction
-from idunno.gateway.inference.core.request import Body, Outputs, Packed
+from idunno.gateway.inference.core.request import Body, Outputs, PackedRows
 from idunno.gateway.protocols.common import metrics
 from idunno.gateway.protocols.common.bodies import body_of, likely_mistake
-from idunno.gateway.protocols.common.models import KEY, PREFER, HttpPrediction, Known, Models, when_contract_is_here
+from idunno.gateway.protocols.common.models import (
+    KEY,
+    PREFER,
+    HttpPrediction,
+    ModelEndpoint,
+    Models,
+    when_signature_is_here,
+)
 from idunno.models.signature import call_timeout_s
 from idunno.wire.calls import Role
 
@@ -26,18 +33,18 @@ for 5 ms."""
 _VERSION: Final = re.compile(rb"[?&]version=")
 
 
-class Plain:
+class NativeRoutes:
     def __init__(self, models: Models) -> None:
         self._models = models
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/", self.index)
-        yield Route("GET", "/models", self.list)
-        yield Route("GET", "/models/{model}", self.model)
-        yield Route("POST", "/models/{model}", self.predict, Role.USER)
-        yield Route("GET", "/metrics", self.metrics, early=True)
+    def routes(self) -> Iterator[HttpRoute]:
+        yield HttpRoute("GET", "/", self.index)
+        yield HttpRoute("GET", "/models", self.list)
+        yield HttpRoute("GET", "/models/{model}", self.model)
+        yield HttpRoute("POST", "/models/{model}", self.predict, Role.USER)
+        yield HttpRoute("GET", "/metrics", self.metrics, early=True)
         yield liveness("/healthz", self.healthz)
-        yield Route("GET", "/readyz", self.readyz)
+        yield HttpRoute("GET", "/readyz", self.readyz)
 
     def index(self, request: Request) -> None:
         _answer(
@@ -59,19 +66,19 @@ class Plain:
         if (plan := self._models.applications.plans.get(model)) is not None:
             return _answer(request, {"model": model, "kind": "application", "application": plan.application})
         route = self._models.route(model)
-        if route.contract_comes:
-            return when_contract_is_here(request, lambda request: self.model(request, model))
-        contract = route.contract
+        if route.signature_comes:
+            return when_signature_is_here(request, lambda request: self.model(request, model))
+        signature = route.signature
         said: dict[str, Any] = {}
-        if contract is not None:
+        if signature is not None:
             said = {
-                "kind": contract.kind,
-                "inputs": [msgspec.structs.asdict(port) for port in contract.inputs],
-                "outputs": [msgspec.structs.asdict(port) for port in contract.outputs],
-                "batched": contract.batched,
-                "why": contract.why,
-                "merged": contract.merged,
-                "timeout_s": call_timeout_s(contract),
+                "kind": signature.kind,
+                "inputs": [msgspec.structs.asdict(spec) for spec in signature.inputs],
+                "outputs": [msgspec.structs.asdict(spec) for spec in signature.outputs],
+                "batched": signature.batched,
+                "why": signature.why,
+                "merged": signature.merged,
+                "timeout_s": call_timeout_s(signature),
             }
         return _answer(request, _summary(route) | said)
 
@@ -83,7 +90,7 @@ class Plain:
         packed = None
         if known.packer is not None and len(body) <= PACKED_BYTES_MAX and KEY not in headers and PREFER not in headers:
             packed = known.packer.pack(body)
-        _Values(self._models, request, known, packed or body_of(request, known.route.contract)).submit()
+        _Values(self._models, request, known, packed or body_of(request, known.route.signature)).submit()
 
     def metrics(self, request: Request) -> None:
         predictions = self._models.predictions
@@ -108,7 +115,7 @@ class _Values(HttpPrediction):
 
     def answer(self, answer: Outputs) -> None:
         note = b',"note":%b' % msgspec.json.encode(answer.note) if answer.note else b""
-        if type(answer) is Answer:
+        if type(answer) is ApplicationResponse:
             note += b',"variants":%b' % msgspec.json.encode(answer.variants)
             note += b',"default":true,"why":%b' % msgspec.json.encode(answer.default) if answer.default else b""
             note += b',"job":"%b"' % answer.job.encode() if answer.job else b""
@@ -117,8 +124,8 @@ class _Values(HttpPrediction):
             % (self.known.name, answer.version, b",".join(answer.values), note)
         )
 
-    def packed_anew(self, known: Known) -> Packed | Body:
-        return body_of(self.request, known.route.contract)
+    def packed_anew(self, known: ModelEndpoint) -> PackedRows | Body:
+        return body_of(self.request, known.route.signature)
 
     def failed(self, error: IdunnoError) -> None:
         content = self.content.content if isinstance(self.content, Body) else b""
@@ -127,7 +134,7 @@ class _Values(HttpPrediction):
         super().failed(error)
 
 
-def _summary(route: prediction.Route) -> dict[str, Any]:
+def _summary(route: prediction.ModelRoute) -> dict[str, Any]:
     return {"model": route.model, "version": route.version, "state": route.state, "reason": route.reason}
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.features.dashboard.api import METRICS, Metric
-from idunno.gateway.access.clients import People
+from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.request import Load
 from idunno.gateway.protocols.common import metrics
@@ -18,7 +18,7 @@ from idunno.wire.calls import Empty
 ANSWER_S: Final = 2.0
 
 
-async def scrape(request: Request, models: Models, people: People) -> None:
+async def scrape(request: Request, models: Models, people: UserClients) -> None:
     try:
         async with people.onlooker() as cluster:
             told = (await cluster.session.call(METRICS, Empty(), timeout_s=ANSWER_S)).metrics

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Iterator
 from typing import Final, Protocol
 
 from idunno.base.errors import DeadlineExceeded, ModelFailed
-from idunno.gateway.access.clients import People
+from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import Route
+from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.protocols.oip.core.load_files import load_files
 from idunno.scheduler.api.applications import SPREAD_NEWS
 from idunno.scheduler.api.calls import GET_MODEL, LOAD, GetModel, LoadModel
@@ -28,12 +28,12 @@ class Node(Protocol):
 
 
 class Repository:
-    def __init__(self, people: People, node: Node) -> None:
+    def __init__(self, people: UserClients, node: Node) -> None:
         self._people, self._node = people, node
 
-    def routes(self) -> Iterator[Route]:
+    def routes(self) -> Iterator[HttpRoute]:
         for how, work in ("load", self._load), ("unload", self._unload):
-            yield Route("POST", f"/v2/repository/models/{{model}}/{how}", self._people.action(work), Role.USER)
+            yield HttpRoute("POST", f"/v2/repository/models/{{model}}/{how}", self._people.action(work), Role.USER)
 
     async def _load(self, request: Request, model: str) -> None:
         person = await self._people.access.person(request)  # first: files take long to read

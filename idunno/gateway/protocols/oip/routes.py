@@ -18,10 +18,16 @@ from idunno.base.version import VERSION
 from idunno.gateway.http import encodings
 from idunno.gateway.http.errors import NotImplementedYet
 from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import Route, liveness
+from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core import request as prediction
-from idunno.gateway.inference.core.request import Body, Outputs, Packed, parts_of
-from idunno.gateway.protocols.common.models import HttpPrediction, Known, Models, check_serves, when_contract_is_here
+from idunno.gateway.inference.core.request import Body, Outputs, PackedRows, parts_of
+from idunno.gateway.protocols.common.models import (
+    HttpPrediction,
+    ModelEndpoint,
+    Models,
+    check_serves,
+    when_signature_is_here,
+)
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.wire.calls import Role
 
@@ -33,23 +39,23 @@ _NS: Final = 1_000_000_000
 _UNREAD: Final = Body(b"")
 
 
-class Oip:
+class OipRoutes:
     def __init__(self, models: Models) -> None:
         self._models, self._tasks = models, Tasks()
 
-    def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/v2", self.server, early=True)
+    def routes(self) -> Iterator[HttpRoute]:
+        yield HttpRoute("GET", "/v2", self.server, early=True)
         yield liveness("/v2/health/live", self.live)
-        yield Route("GET", "/v2/health/ready", self.ready)
-        yield Route("GET", "/v2/models", self.models)
-        yield Route("GET", "/v2/models/stats", self.all_statistics)
+        yield HttpRoute("GET", "/v2/health/ready", self.ready)
+        yield HttpRoute("GET", "/v2/models", self.models)
+        yield HttpRoute("GET", "/v2/models/stats", self.all_statistics)
         for model in ("/v2/models/{model}", "/v2/models/{model}/versions/{version}"):
-            yield Route("GET", model, self.model)
-            yield Route("GET", f"{model}/ready", self.model_ready)
-            yield Route("POST", f"{model}/infer", self.infer, Role.USER)
-            yield Route("GET", f"{model}/stats", self.statistics)
-            yield Route("GET", f"{model}/config", self.config)
-        yield Route("POST", "/v2/repository/index", self.index)
+            yield HttpRoute("GET", model, self.model)
+            yield HttpRoute("GET", f"{model}/ready", self.model_ready)
+            yield HttpRoute("POST", f"{model}/infer", self.infer, Role.USER)
+            yield HttpRoute("GET", f"{model}/stats", self.statistics)
+            yield HttpRoute("GET", f"{model}/config", self.config)
+        yield HttpRoute("POST", "/v2/repository/index", self.index)
 
     # -- the server --------------------------------------------------------------------------------
 
@@ -70,8 +76,8 @@ class Oip:
 
     def model(self, request: Request, model: str, version: str = "") -> None:
         route = self._serving(model, version)
-        if route.contract_comes:
-            return when_contract_is_here(request, lambda request: self.model(request, model, version))
+        if route.signature_comes:
+            return when_signature_is_here(request, lambda request: self.model(request, model, version))
         return _answer(request, oip.metadata(route))
 
     def model_ready(self, request: Request, model: str, version: str = "") -> None:
@@ -84,8 +90,8 @@ class Oip:
     def infer(self, request: Request, model: str, version: str = "") -> None:
         number = _version(model, version) if version else 0
         known = self._models.known(model, number)
-        if known.route.contract_comes:
-            return when_contract_is_here(request, lambda request: self.infer(request, model, version))
+        if known.route.signature_comes:
+            return when_signature_is_here(request, lambda request: self.infer(request, model, version))
         tensors = _Tensors(self._models, request, known, _UNREAD, version=number, values=False)
         try:
             content = tensors.packed_anew(known)
@@ -97,7 +103,7 @@ class Oip:
         tensors.content = content
         return tensors.submit()
 
-    def _serving(self, model: str, version: str) -> prediction.Route:
+    def _serving(self, model: str, version: str) -> prediction.ModelRoute:
         """Raises NotFound for a version that does not serve."""
         return self._models.known(model, _version(model, version) if version else 0).route
 
@@ -110,7 +116,7 @@ class Oip:
         routes = self._models.predictions.routes.values()
         _answer(request, {"model_stats": [self._statistics(route) for route in routes]})
 
-    def _statistics(self, route: prediction.Route) -> dict[str, Any]:
+    def _statistics(self, route: prediction.ModelRoute) -> dict[str, Any]:
         found = self._models.known(route.model).figures
         return {
             "name": route.model,
@@ -146,7 +152,7 @@ class _Wanted(msgspec.Struct):
 class _Tensors(HttpPrediction):
     __slots__ = ("_asked", "_json_size")
 
-    def packed_anew(self, known: Known) -> Packed | Body | None:
+    def packed_anew(self, known: ModelEndpoint) -> PackedRows | Body | None:
         """None: the request is too large to be read while others wait."""
         body, headers = self.request.body, self.request.headers
         json_size = self._json_size = _size(headers[_JSON_SIZE]) if _JSON_SIZE in headers else None
@@ -207,7 +213,7 @@ def _size(header: bytes) -> int:
     return int(header)
 
 
-def _listed(route: prediction.Route) -> dict[str, str]:
+def _listed(route: prediction.ModelRoute) -> dict[str, str]:
     state = "READY" if route.state == "deployed" else "UNAVAILABLE"
     return {"name": route.model, "version": str(route.version), "state": state, "reason": route.reason}
 

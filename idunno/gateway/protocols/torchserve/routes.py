@@ -14,14 +14,14 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
-from idunno.gateway.access.clients import People
+from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.errors import NoRoute
 from idunno.gateway.http.request import JSON, TEXT, Request
-from idunno.gateway.http.router import Route
+from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core import request as prediction
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.protocols.common.bodies import body_of
-from idunno.gateway.protocols.common.models import HttpPrediction, Known, Models, when_contract_is_here
+from idunno.gateway.protocols.common.models import HttpPrediction, ModelEndpoint, Models, when_signature_is_here
 from idunno.wire.calls import Role
 
 BINARY: Final = b"application/octet-stream"
@@ -42,12 +42,12 @@ class _Bytes(msgspec.Struct, forbid_unknown_fields=True):
     b64: str
 
 
-def routes(models: Models, people: People) -> Iterator[Route]:
-    yield Route("GET", "/ping", partial(_ping, models=models))
-    yield Route("GET", "/models", partial(_list, models=models))
+def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
+    yield HttpRoute("GET", "/ping", partial(_ping, models=models))
+    yield HttpRoute("GET", "/models", partial(_list, models=models))
     for method in ("POST", "PUT"):  # the `curl -T` of its manual is a PUT
         for path in ("/predictions/{model}", "/predictions/{model}/{version}"):
-            yield Route(method, path, partial(_predict, models=models), Role.USER)
+            yield HttpRoute(method, path, partial(_predict, models=models), Role.USER)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -77,26 +77,26 @@ def _predict(request: Request, models: Models, model: str, version: str = "") ->
     known, number = models.asked(model), 0
     if version:
         answering = (known.route, *known.route.others)
-        if any(route.contract_comes for route in answering):
-            return when_contract_is_here(request, partial(_predict, models=models, model=model, version=version))
+        if any(route.signature_comes for route in answering):
+            return when_signature_is_here(request, partial(_predict, models=models, model=model, version=version))
         number = next((route.version for route in answering if version in _names(route)), 0)
         if not number:
             raise NoVersion(f"model {model} serves version {_names(known.route)[0]}, not {version[:40]}")
         known = models.known(model, number)
-    return _Prediction(models, request, known, body_of(request, known.route.contract), version=number).submit()
+    return _Prediction(models, request, known, body_of(request, known.route.signature), version=number).submit()
 
 
-def _names(route: prediction.Route) -> tuple[str, ...]:
+def _names(route: prediction.ModelRoute) -> tuple[str, ...]:
     """What a path may call this version."""
-    stated = "" if route.contract is None else route.contract.stated_version
+    stated = "" if route.signature is None else route.signature.stated_version
     return (stated,) if stated else (f"{route.version}.0", str(route.version))
 
 
 class _Prediction(HttpPrediction):
     __slots__ = ()
 
-    def packed_anew(self, known: Known) -> Body:
-        return body_of(self.request, known.route.contract)
+    def packed_anew(self, known: ModelEndpoint) -> Body:
+        return body_of(self.request, known.route.signature)
 
     def answer(self, answer: Outputs) -> None:
         output = answer.values[0] if len(answer.values) == 1 else b"[%b]" % b",".join(answer.values)

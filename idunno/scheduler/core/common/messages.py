@@ -30,7 +30,7 @@ class Lease(msgspec.Struct, frozen=True):
     input_version: int
     rules: str = ""  # of reading the input; "": the first release's
     # Queries that failed alone on another worker: each is run alone first (deadly_queries.py).
-    deadly: list[int] = []
+    poison: list[int] = msgspec.field(default=[], name="deadly")
 
 
 class Assignment(msgspec.Struct, frozen=True):
@@ -104,7 +104,7 @@ class Poll(msgspec.Struct, frozen=True):
     has_spare: bool = False  # it takes one lease more than `free` if that is urgent
 
 
-class PollAnswer(msgspec.Struct, frozen=True):
+class PollResponse(msgspec.Struct, frozen=True):
     term: int
     leases: list[Lease]
     assignments_mark: int
@@ -145,7 +145,7 @@ class AttemptFailed(msgspec.Struct, frozen=True):
     attempt: int
     error: str
     fatal: bool = False
-    deadly: list[int] = []  # queries that failed alone
+    poison: list[int] = msgspec.field(default=[], name="deadly")  # queries that failed alone
 
 
 class WorkerReport(msgspec.Struct, frozen=True):
@@ -174,7 +174,7 @@ class Demands(msgspec.Struct, frozen=True):
     demands: list[Demand]
 
 
-POLL: Final = Method("worker.poll", Poll, PollAnswer, Role.NODE)
+POLL: Final = Method("worker.poll", Poll, PollResponse, Role.NODE)
 MODEL_FILES: Final = Method("worker.model-files", AskFiles, ModelFiles, Role.NODE)
 PLAN_DONE: Final = Method("worker.plan-done", PlanDone, Empty, Role.NODE)
 TASK_DONE: Final = Method("worker.task-done", TaskDone, Empty, Role.NODE)

@@ -27,7 +27,7 @@ SLOW_MS: Final = 2_000
 TaskKey: TypeAlias = tuple[str, int]  # job, task
 
 
-class SecondCopies:
+class BackupTasks:
     def __init__(self, workers: dict[NodeId, Worker], leases: dict[TaskKey, Lease]) -> None:
         self._workers, self._leases = workers, leases
         self._copies: dict[TaskKey, Lease] = {}

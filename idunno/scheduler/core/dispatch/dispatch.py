@@ -29,12 +29,12 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import Cut
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Held
-from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS, SecondCopies
+from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS, BackupTasks
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.dispatch.health import Health
 from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled, Worker
 from idunno.scheduler.core.dispatch.model_turns import ModelTurns
-from idunno.scheduler.core.dispatch.poison_rows import DeadlyQueries
+from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead, Pick, Queues, Ready, Tried
 from idunno.scheduler.core.dispatch.verdicts import Verdicts
 from idunno.scheduler.core.placement.kept_models import KeptModels
@@ -65,13 +65,13 @@ class Dispatch:
         self._ready = ready
         self.workers: dict[NodeId, Worker] = {}
         self.leases: dict[tuple[str, int], Lease] = {}
-        self.copies = SecondCopies(self.workers, self.leases)
+        self.copies = BackupTasks(self.workers, self.leases)
         self.health = Health()
-        self.deadly = DeadlyQueries()
+        self.poison = PoisonRows()
         self.paused: frozenset[NodeId] = frozenset()
         self._holders: dict[str, set[NodeId]] = {}  # model -> workers that have it ready
         self.verdicts = Verdicts(
-            self.health, self.deadly, ready, self._holders, self._name, lambda node: node in self.paused, self._decided
+            self.health, self.poison, ready, self._holders, self._name, lambda node: node in self.paused, self._decided
         )
         self.decisions = decisions
         self.wall_ms = 0

@@ -49,7 +49,7 @@ def failed_at(attempts: Iterable[Attempt]) -> frozenset[NodeId]:
     return frozenset(attempt.node for attempt in attempts if not was_lost(attempt))
 
 
-class SetAside(msgspec.Struct, frozen=True):
+class Exclusion(msgspec.Struct, frozen=True):
     """A worker that gets no tasks, except one at a time to try."""
 
     node: NodeId
@@ -196,16 +196,16 @@ class Health:
                 return node not in worse
         return True
 
-    def set_aside(self, holders: Mapping[str, Set[NodeId]]) -> list[SetAside]:
+    def set_aside(self, holders: Mapping[str, Set[NodeId]]) -> list[Exclusion]:
         """The workers that are set aside now. `holders`: the holders of each model."""
-        found: dict[tuple[NodeId, str], SetAside] = {}
+        found: dict[tuple[NodeId, str], Exclusion] = {}
         for model in holders if self._failing_always else holders.keys() & self._failing.keys():
             for node in self._aside(model, holders[model]):
                 about, strikes = "" if node in self._failing_always else model, self._counting(node, model)
                 last = max(strikes, key=lambda one: one.last_ms)
                 tasks = sum(one.count for one in strikes)
                 since_ms = min(one.first_ms for one in strikes)
-                found[node, about] = SetAside(node, about, tasks, last.error, self._again_ms(node, model), since_ms)
+                found[node, about] = Exclusion(node, about, tasks, last.error, self._again_ms(node, model), since_ms)
         return [found[key] for key in sorted(found)]
 
     def _aside(self, model: str, holders: Set[NodeId]) -> Set[NodeId]:

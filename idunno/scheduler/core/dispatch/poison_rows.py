@@ -14,7 +14,7 @@ from typing import Final
 QUERIES_MAX: Final = 256
 
 
-class DeadlyQueries:
+class PoisonRows:
     def __init__(self) -> None:
         self._found: defaultdict[str, dict[int, frozenset[int]]] = defaultdict(dict)
 

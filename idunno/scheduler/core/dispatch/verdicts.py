@@ -7,8 +7,8 @@ from typing import Protocol
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
-from idunno.scheduler.core.dispatch.health import Health, SetAside
-from idunno.scheduler.core.dispatch.poison_rows import DeadlyQueries
+from idunno.scheduler.core.dispatch.health import Exclusion, Health
+from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PATIENCE_MS, PLAN, Ready
 
 
@@ -23,23 +23,23 @@ class Verdicts:
     def __init__(
         self,
         health: Health,
-        deadly: DeadlyQueries,
+        poison: PoisonRows,
         ready: Ready,
         holders: dict[str, set[NodeId]],
         name: Callable[[NodeId], str],
         is_paused: Callable[[NodeId], bool],
         decided: Record,
     ) -> None:
-        self._health, self._deadly, self._ready, self._holders = health, deadly, ready, holders
+        self._health, self._poison, self._ready, self._holders = health, poison, ready, holders
         self._name, self._is_paused, self._decided = name, is_paused, decided
-        self._told_aside: dict[tuple[NodeId, str], SetAside] = {}
+        self._told_aside: dict[tuple[NodeId, str], Exclusion] = {}
 
     def judge(self, model: str, job: str, task: int, done_by: NodeId | None, error: str, now_ms: int) -> None:
         """An attempt at the task ended, as applied. If `done_by` is None, it failed with
         `error`."""
         failed_on = self._ready.failed_on(job, task)
         changed = False
-        if done_by is not None and self._deadly.of(job, task):
+        if done_by is not None and self._poison.of(job, task):
             # Its bad queries failed there too, so the task is to blame, not the workers before.
             changed = self._health.judge(model, (job, task), failed_on | {done_by}, None, error, now_ms)
             failed_on = frozenset()
@@ -71,7 +71,7 @@ class Verdicts:
             return "its last attempt is for another worker, if one has the model"
         return f"another worker may take it, or the same one if no other does within {PATIENCE_MS // 1000} s"
 
-    def set_aside(self, model: str | None = None) -> list[SetAside]:
+    def set_aside(self, model: str | None = None) -> list[Exclusion]:
         """The workers that get no tasks of the model (None: of any one model), except one at a time
         to try."""
         if model is None:

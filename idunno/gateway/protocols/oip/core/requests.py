@@ -23,8 +23,8 @@ import msgspec
 
 from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
 from idunno.gateway.inference.core.packing import CODES
-from idunno.gateway.inference.core.request import ROWS_MAX, Body, Packed, Route
-from idunno.models.signature import BYTES, JSON, TEXT, Contract, Port, row_size, takes_whole
+from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, PackedRows
+from idunno.models.signature import BYTES, JSON, TEXT, Signature, TensorSpec, row_size, takes_whole
 
 DATATYPES: Final = {
     "bool": "BOOL",
@@ -109,21 +109,21 @@ _decode: Final = msgspec.json.Decoder(InferRequest).decode
 class Reader:
     """Reads requests for one version of a model."""
 
-    def __init__(self, route: Route) -> None:
+    def __init__(self, route: ModelRoute) -> None:
         self._route = route
-        contract = route.contract
-        self._outputs = frozenset(port.name for port in contract.outputs) if contract is not None else frozenset()
+        signature = route.signature
+        self._outputs = frozenset(spec.name for spec in signature.outputs) if signature is not None else frozenset()
         self._flat: msgspec.json.Decoder[FlatRequest[Any]] | None = None
-        ports = contract.inputs if contract is not None else ()
+        specs = signature.inputs if signature is not None else ()
         self._as_sent = set[tuple[str, str, tuple[int | None, ...]]]()  # inputs whose bytes go on as they are
-        if all(port.type in ITEM_CODES and port.batch_axis == 0 and row_size(port) for port in ports):
-            self._as_sent = {(port.name, datatype(port.type), port.row_shape) for port in ports}
-        if len(ports) == 1 and ports[0].type in CODES and ports[0].batch_axis == 0 and row_size(ports[0]):
-            (port,) = ports
-            number = float if port.type.startswith("float") else int
+        if all(spec.type in ITEM_CODES and spec.batch_axis == 0 and row_size(spec) for spec in specs):
+            self._as_sent = {(spec.name, datatype(spec.type), spec.row_shape) for spec in specs}
+        if len(specs) == 1 and specs[0].type in CODES and specs[0].batch_axis == 0 and row_size(specs[0]):
+            (spec,) = specs
+            number = float if spec.type.startswith("float") else int
             self._flat = msgspec.json.Decoder(FlatRequest[number])  # type: ignore[valid-type]
-            self._name, self._datatype, self._row = port.name, datatype(port.type), list(port.shape[1:])
-            self._width, self._code = row_size(port) or 0, CODES[port.type]
+            self._name, self._datatype, self._row = spec.name, datatype(spec.type), list(spec.shape[1:])
+            self._width, self._code = row_size(spec) or 0, CODES[spec.type]
             self._one = struct.Struct(f"<{self._width}{self._code}")
 
     def is_quick(self, body: bytes, json_size: int | None) -> bool:
@@ -136,14 +136,14 @@ class Reader:
             (one.name, one.datatype, tuple(one.shape[1:])) for one in read(body, json_size)[0].inputs
         }
 
-    def read(self, body: bytes, json_size: int | None) -> tuple[Asked, Packed | Body]:
+    def read(self, body: bytes, json_size: int | None) -> tuple[Asked, PackedRows | Body]:
         """The request, and what the model gets. Raises DecodeError, InvalidArgument, TooLarge."""
         if json_size is None and self._flat is not None:
             found = self._read_flat(self._flat, body)
             if found is not None:
                 return found
         request, tensors = raw_request(body, self._route) if json_size == 0 else read(body, json_size)
-        if takes_requests(self._route.contract):
+        if takes_requests(self._route.signature):
             if tensors:
                 raise InvalidArgument(f"{self._route.model} reads its requests itself, as JSON: send tensors as data")
             return request, Body(body[:json_size], "json")
@@ -157,7 +157,7 @@ class Reader:
 
     def _read_flat(
         self, decoder: msgspec.json.Decoder[FlatRequest[Any]], body: bytes
-    ) -> tuple[Asked, Packed | Body] | None:
+    ) -> tuple[Asked, PackedRows | Body] | None:
         """The usual request in a fifth of the time; None if it is any other, or wrong."""
         try:
             request = decoder.decode(body)
@@ -179,7 +179,7 @@ class Reader:
                 return None
         except (msgspec.MsgspecError, UnicodeDecodeError, ValueError, IndexError, struct.error, OverflowError):
             return None
-        return request, Packed((packed,), rows, self._route.digest)
+        return request, PackedRows((packed,), rows, self._route.digest)
 
 
 def no_output(name: str, known: Iterable[str]) -> InvalidArgument:
@@ -208,55 +208,55 @@ def _quoted(found: re.Match[bytes]) -> bytes:
     return found[0] if found[0].startswith(b'"') else b'"%b"' % found[0]
 
 
-def raw_request(body: bytes, route: Route) -> tuple[InferRequest, memoryview]:
+def raw_request(body: bytes, route: ModelRoute) -> tuple[InferRequest, memoryview]:
     """A body that is nothing but the tensor for the only input."""
-    ports = route.contract.inputs if route.contract else ()
-    if len(ports) != 1 or ports[0].type not in ITEM_BYTES or not row_size(ports[0]):
+    specs = route.signature.inputs if route.signature else ()
+    if len(specs) != 1 or specs[0].type not in ITEM_BYTES or not row_size(specs[0]):
         raise InvalidArgument(f"a tensor alone is not enough for {route.model}: send the request's JSON before it")
-    (port,) = ports
-    rows, rest = divmod(len(body), (row_size(port) or 1) * ITEM_BYTES[port.type])
+    (spec,) = specs
+    rows, rest = divmod(len(body), (row_size(spec) or 1) * ITEM_BYTES[spec.type])
     if rest:
-        raise InvalidArgument(f"{len(body)} bytes are no whole number of rows: the model's input is {port}")
-    shape = [rows if axis == port.batch_axis else n or 0 for axis, n in enumerate(port.shape)]
-    tensor = InputTensor(port.name, shape, DATATYPES[port.type], {"binary_data_size": len(body)})
+        raise InvalidArgument(f"{len(body)} bytes are no whole number of rows: the model's input is {spec}")
+    shape = [rows if axis == spec.batch_axis else n or 0 for axis, n in enumerate(spec.shape)]
+    tensor = InputTensor(spec.name, shape, DATATYPES[spec.type], {"binary_data_size": len(body)})
     return InferRequest([tensor], parameters={"binary_data_output": True}), memoryview(body)
 
 
-def content(request: InferRequest, tensors: memoryview, route: Route) -> Packed | Body:
+def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> PackedRows | Body:
     """What the model gets. Raises InvalidArgument."""
-    files = route.contract is not None and route.contract.inputs[0].type == BYTES
+    files = route.signature is not None and route.signature.inputs[0].type == BYTES
     found = [_values(tensor, part, files) for tensor, part in _with_parts(request.inputs, tensors)]
-    if route.contract is not None and route.contract.kind != "onnx":
+    if route.signature is not None and route.signature.kind != "onnx":
         try:
-            _in_order(found, route.contract.inputs)
+            _in_order(found, route.signature.inputs)
         except InvalidArgument:
-            return Body(json.dumps(_queries(found, route.contract)).encode(), "json")
-    if route.contract is None:
-        ports = tuple(Port(one.name, one.type, (None, *one.shape[1:]), 0) for one in found)
+            return Body(json.dumps(_queries(found, route.signature)).encode(), "json")
+    if route.signature is None:
+        specs = tuple(TensorSpec(one.name, one.type, (None, *one.shape[1:]), 0) for one in found)
     else:
-        ports = route.contract.inputs
-        found = _in_order(found, ports)
-    rows = _count(found, ports)
-    if route.contract is not None and all(port.type in ITEM_CODES and port.batch_axis is not None for port in ports):
-        packed = [_rows_first(one, port) for one, port in zip(found, ports, strict=True)]
-        if all(row_size(port) for port in ports):
-            return Packed(tuple(packed), rows, route.digest)
-    return Body("\n".join(map(json.dumps, _objects(found, ports, rows))).encode(), "jsonl")
+        specs = route.signature.inputs
+        found = _in_order(found, specs)
+    rows = _count(found, specs)
+    if route.signature is not None and all(spec.type in ITEM_CODES and spec.batch_axis is not None for spec in specs):
+        packed = [_rows_first(one, spec) for one, spec in zip(found, specs, strict=True)]
+        if all(row_size(spec) for spec in specs):
+            return PackedRows(tuple(packed), rows, route.digest)
+    return Body("\n".join(map(json.dumps, _objects(found, specs, rows))).encode(), "jsonl")
 
 
-def _queries(found: Sequence[Values], contract: Contract) -> list[Any]:
+def _queries(found: Sequence[Values], signature: Signature) -> list[Any]:
     """The rows of any tensors: those of an only one as they are, those of several by name."""
     if not found or not all(one.shape for one in found):
         raise InvalidArgument("the request needs inputs with an axis for queries")
-    port = contract.inputs[0]
-    named = len(found) > 1 or (port.meaning == "columns" and found[0].shape[1:] in ([], [1]) and not port.columns)
+    spec = signature.inputs[0]
+    named = len(found) > 1 or (spec.meaning == "columns" and found[0].shape[1:] in ([], [1]) and not spec.columns)
     for one in found:
-        if one.shape[1:] == [1] and (named or (one.type == TEXT and takes_whole(contract))):
+        if one.shape[1:] == [1] and (named or (one.type == TEXT and takes_whole(signature))):
             one.shape = one.shape[:1]
-        if one.type == TEXT and port.type == JSON and not named:
+        if one.type == TEXT and spec.type == JSON and not named:
             one.items = list(map(_value_in, one.items))
-    ports = [Port(one.name, one.type, (None, *one.shape[1:]), 0) for one in found]
-    rows = list(_objects(found, ports, _count(found, ports)))
+    specs = [TensorSpec(one.name, one.type, (None, *one.shape[1:]), 0) for one in found]
+    rows = list(_objects(found, specs, _count(found, specs)))
     return rows if named else [row[found[0].name] for row in rows]
 
 
@@ -360,30 +360,30 @@ def _from_lengths(name: str, part: bytes, files: bool) -> list[Any]:
     return found
 
 
-def _in_order(found: list[Values], ports: Sequence[Port]) -> list[Values]:
+def _in_order(found: list[Values], specs: Sequence[TensorSpec]) -> list[Values]:
     """The inputs as the model has them."""
     by_name = {one.name: one for one in found}
-    names = [port.name for port in ports]
+    names = [spec.name for spec in specs]
     if len(by_name) != len(found) or by_name.keys() != set(names):
         raise InvalidArgument(
             f"the request has the inputs {', '.join(one.name for one in found) or 'none'}; the model takes {', '.join(names)}"
         )
-    for port in ports:
-        one = by_name[port.name]
-        fits = len(one.shape) == len(port.shape) and all(
-            n is None or n == m or axis == port.batch_axis
-            for axis, (n, m) in enumerate(zip(port.shape, one.shape, strict=True))
+    for spec in specs:
+        one = by_name[spec.name]
+        fits = len(one.shape) == len(spec.shape) and all(
+            n is None or n == m or axis == spec.batch_axis
+            for axis, (n, m) in enumerate(zip(spec.shape, one.shape, strict=True))
         )
-        if one.type != port.type or not fits:
+        if one.type != spec.type or not fits:
             raise InvalidArgument(
-                f"{port.name} is {datatype(port.type)} of shape {shape_of(port)}, the request has "
+                f"{spec.name} is {datatype(spec.type)} of shape {shape_of(spec)}, the request has "
                 f"{datatype(one.type)} of shape {one.shape}"
             )
     return [by_name[name] for name in names]
 
 
-def _count(found: Sequence[Values], ports: Sequence[Port]) -> int:
-    counts = {one.shape[port.batch_axis] for one, port in zip(found, ports, strict=True) if port.batch_axis is not None}
+def _count(found: Sequence[Values], specs: Sequence[TensorSpec]) -> int:
+    counts = {one.shape[spec.batch_axis] for one, spec in zip(found, specs, strict=True) if spec.batch_axis is not None}
     rows = counts.pop() if len(counts) == 1 else 0 if counts else 1
     if rows > ROWS_MAX:
         raise TooLarge(f"the request has {rows} rows: {ROWS_MAX} are taken at once; use `idunno infer` for more")
@@ -392,7 +392,7 @@ def _count(found: Sequence[Values], ports: Sequence[Port]) -> int:
     return rows
 
 
-def _rows_first(one: Values, port: Port) -> bytes | memoryview:
+def _rows_first(one: Values, spec: TensorSpec) -> bytes | memoryview:
     """The values in the model's type, row by row."""
     packed: bytes | memoryview | None = one.packed
     if packed is None:
@@ -400,7 +400,7 @@ def _rows_first(one: Values, port: Port) -> bytes | memoryview:
             packed = struct.pack(f"<{len(one.items)}{ITEM_CODES[one.type]}", *one.items)
         except (struct.error, OverflowError) as error:
             raise InvalidArgument(f"{one.name} has a value that {datatype(one.type)} cannot hold: {error}") from error
-    axis = port.batch_axis or 0
+    axis = spec.batch_axis or 0
     if not axis:
         return packed
     size = ITEM_BYTES[one.type] * math.prod(one.shape[axis + 1 :])
@@ -412,14 +412,14 @@ def swapped(data: Any, first: int, second: int, size: int) -> Iterable[Any]:
     return (data[at : at + size] for b in range(second) for at in range(b * size, first * second * size, second * size))
 
 
-def _objects(found: Sequence[Values], ports: Sequence[Port], rows: int) -> Iterable[dict[str, Any]]:
+def _objects(found: Sequence[Values], specs: Sequence[TensorSpec], rows: int) -> Iterable[dict[str, Any]]:
     """Each query as a JSON object, by the inputs' names."""
     columns = []
-    for one, port in zip(found, ports, strict=True):
+    for one, spec in zip(found, specs, strict=True):
         items = one.items
         if one.packed is not None:
             items = list(struct.unpack(f"<{math.prod(one.shape)}{ITEM_CODES[one.type]}", one.packed))
-        axis, shape = port.batch_axis, one.shape
+        axis, shape = spec.batch_axis, one.shape
         if not items and len(shape) > 1:  # lists would lose its other axes
             raise InvalidArgument(f"{one.name}: shape {shape} has an axis of length 0, which is not taken")
         if axis is None:
@@ -430,7 +430,7 @@ def _objects(found: Sequence[Values], ports: Sequence[Port], rows: int) -> Itera
         size = len(items) // rows
         shape = shape[:axis] + shape[axis + 1 :]
         columns.append([_nested(items[at * size : (at + 1) * size], shape) for at in range(rows)])
-    names = [port.name for port in ports]
+    names = [spec.name for spec in specs]
     for row in zip(*columns, strict=True):
         yield dict(zip(names, row, strict=True))
 
@@ -450,43 +450,43 @@ def datatype(type_: str) -> str:
     return DATATYPES.get(type_, "BYTES")
 
 
-def takes_requests(contract: Contract | None) -> bool:
+def takes_requests(signature: Signature | None) -> bool:
     """Whether a whole request is one query of the model, and its answer a whole response."""
-    return contract is not None and contract.inputs[0].meaning == "request"
+    return signature is not None and signature.inputs[0].meaning == "request"
 
 
-def answers_one(contract: Contract) -> bool:
+def answers_one(signature: Signature) -> bool:
     """Whether a run answers one query, so that nothing has an axis for queries."""
-    return all(port.batch_axis is None for port in contract.inputs)
+    return all(spec.batch_axis is None for spec in signature.inputs)
 
 
-def shape_of(port: Port) -> list[int]:
+def shape_of(spec: TensorSpec) -> list[int]:
     """-1: any length."""
-    return [-1 if n is None or axis == port.batch_axis else n for axis, n in enumerate(port.shape)]
+    return [-1 if n is None or axis == spec.batch_axis else n for axis, n in enumerate(spec.shape)]
 
 
-def metadata(route: Route) -> dict[str, Any]:
+def metadata(route: ModelRoute) -> dict[str, Any]:
     """Raises NotReady where the contract is not known."""
-    contract = route.contract
-    if contract is None:
+    signature = route.signature
+    if signature is None:
         raise NotReady(
             f"only nodes that hold model {route.model} say what it takes: ask one that `idunno models` names. Predictions "
             "are answered here, too"
         )
-    one = answers_one(contract)
+    one = answers_one(signature)
     return {
         "name": route.model,
         "versions": [str(route.version)],
-        "platform": "onnx_onnxv1" if contract.kind == "onnx" else contract.kind,
+        "platform": "onnx_onnxv1" if signature.kind == "onnx" else signature.kind,
         **{
             side: [
-                {"name": port.name, "datatype": datatype(port.type), "shape": [*repeated, *shape_of(port)]}
-                for port, repeated in listed
+                {"name": spec.name, "datatype": datatype(spec.type), "shape": [*repeated, *shape_of(spec)]}
+                for spec, repeated in listed
             ]
             for side, listed in (
-                ("inputs", [(port, ()) for port in contract.inputs]),
+                ("inputs", [(spec, ()) for spec in signature.inputs]),
                 # What belongs to the whole run is answered with each query.
-                ("outputs", [(p, () if one or p.batch_axis is not None else (-1,)) for p in contract.outputs]),
+                ("outputs", [(p, () if one or p.batch_axis is not None else (-1,)) for p in signature.outputs]),
             )
         },
     }

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.gateway.inference.core.request import Outputs, Route, Tensor
+from idunno.gateway.inference.core.request import ModelRoute, Outputs, Tensor
 from idunno.gateway.protocols.oip.core.requests import (
     ITEM_BYTES,
     ITEM_CODES,
@@ -41,14 +41,14 @@ _encode: Final = msgspec.json.Encoder().encode
 class Writer:
     """Writes the answers of one version of a model."""
 
-    def __init__(self, route: Route) -> None:
-        outputs = route.contract.outputs if route.contract is not None else ()
-        self._axes = {port.name: port.batch_axis for port in outputs if port.batch_axis}
-        self._one = route.contract is not None and answers_one(route.contract)
-        self._whole_of = route.model if takes_requests(route.contract) else ""
+    def __init__(self, route: ModelRoute) -> None:
+        outputs = route.signature.outputs if route.signature is not None else ()
+        self._axes = {spec.name: spec.batch_axis for spec in outputs if spec.batch_axis}
+        self._one = route.signature is not None and answers_one(route.signature)
+        self._whole_of = route.model if takes_requests(route.signature) else ""
         self._start = b'{"model_name":%b,"model_version":"' % _encode(route.model)
-        call_s = call_timeout_s(route.contract)
-        self._call_us = math.inf if route.contract is None else call_s * 1e6
+        call_s = call_timeout_s(route.signature)
+        self._call_us = math.inf if route.signature is None else call_s * 1e6
         warning = f"a call of this model is ended after {call_s:g} s, before this request's timeout; {how_to_raise('timeout')}"
         self._warning = b'"parameters":%b,' % _encode({"warning": warning})
         self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}

@@ -14,19 +14,19 @@ from idunno.models.signature import DEFAULT, UNTRIED, batching_note, call_timeou
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.client.serving.signatures import ModelContract
+    from idunno.client.serving.signatures import ModelSignature
     from idunno.features.drift.api import Quality
-    from idunno.models.signature import PictureRule, Port
+    from idunno.models.signature import ImagePreprocessing, TensorSpec
 
 NAMES_SHOWN: Final = 8
 """Of columns and labels. `--json` has all of them."""
 
 
-def show_contract(model: str, *, as_toml: bool) -> None:
+def show_signature(model: str, *, as_toml: bool) -> None:
     from idunno.cli.common.quorum import with_quorum
 
-    async def body(cluster: Cluster) -> tuple[ModelContract, Quality | None]:
-        found = await with_quorum(cluster, cluster.contract(model))
+    async def body(cluster: Cluster) -> tuple[ModelSignature, Quality | None]:
+        found = await with_quorum(cluster, cluster.signature(model))
         return found, None if as_toml else await quality.if_allowed(cluster, model)
 
     found, days = work(body)
@@ -39,35 +39,35 @@ def show_contract(model: str, *, as_toml: bool) -> None:
     result(_json(found) | {"quality": days}, lambda: click.echo("\n".join(map(render.printable, _page(found, days)))))
 
 
-def _json(found: ModelContract) -> dict[str, Any]:
+def _json(found: ModelSignature) -> dict[str, Any]:
     """All fields, those with default values too."""
     from msgspec.structs import asdict
 
     parts = asdict(found)
     order = ("model", "version", "state", "kind", "inputs", "outputs", "batched", "why", "versions")
     document = {name: parts.pop(name) for name in order} | parts
-    document["inputs"] = [asdict(port) for port in found.inputs]
-    document["outputs"] = [asdict(port) for port in found.outputs]
-    document["picture"] = asdict(found.picture) if found.picture is not None else None
+    document["inputs"] = [asdict(spec) for spec in found.inputs]
+    document["outputs"] = [asdict(spec) for spec in found.outputs]
+    document["picture"] = asdict(found.image) if found.image is not None else None
     return document
 
 
-def _page(found: ModelContract, days: Quality | None) -> Iterator[str]:
+def _page(found: ModelSignature, days: Quality | None) -> Iterator[str]:
     from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
 
     yield f"{found.model} version {found.version} ({found.kind}) is {found.state}"
     if others := [str(version) for version in found.versions if version != found.version]:
         yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
     unknown = found.sources.get("missing")
-    for what, ports in (("takes", found.inputs), ("gives", found.outputs)):
+    for what, specs in (("takes", found.inputs), ("gives", found.outputs)):
         yield f"{what}{_source(found, 'inputs' if what == 'takes' else 'outputs')}"
-        yield from (f"  {_port(port, is_input=what == 'takes')}" for port in ports)
+        yield from (f"  {_spec(spec, is_input=what == 'takes')}" for spec in specs)
         if what == "takes" and unknown:
             yield f"  a missing text stays empty: {unknown}"
-    if found.picture is not None:
+    if found.image is not None:
         yield f"pictures{_source(found, 'picture')}"
-        yield from (f"  {step}" for step in picture_steps(found.picture))
-    elif any(port.meaning == "picture" for port in found.inputs):
+        yield from (f"  {step}" for step in image_steps(found.image))
+    elif any(spec.meaning == "picture" for spec in found.inputs):
         yield "pictures"
         how = found.sources.get("picture", "it is not known how to prepare them")
         yield f"  {how}" if found.inputs[0].type == "bytes" else f"  not taken: {how}"
@@ -98,16 +98,16 @@ def _page(found: ModelContract, days: Quality | None) -> Iterator[str]:
     yield f"`idunno models {found.model} --toml` prints this as a model.toml, in which you may change it"
 
 
-def _source(found: ModelContract, part: str) -> str:
+def _source(found: ModelSignature, part: str) -> str:
     source = found.sources.get(part)
     return f" ({source if source == DEFAULT else f'from {source}'})" if source else ""
 
 
-def _port(port: Port, *, is_input: bool) -> str:
-    text = f"{port}: {port.meaning}" if is_input else str(port)
-    if port.missing is not None:
-        text += f", a missing one is {json.dumps(port.missing, ensure_ascii=False)}"
-    return f"{text}, in this order: {_names(port.columns)}" if port.columns else text
+def _spec(spec: TensorSpec, *, is_input: bool) -> str:
+    text = f"{spec}: {spec.meaning}" if is_input else str(spec)
+    if spec.missing is not None:
+        text += f", a missing one is {json.dumps(spec.missing, ensure_ascii=False)}"
+    return f"{text}, in this order: {_names(spec.columns)}" if spec.columns else text
 
 
 def _names(names: Sequence[str]) -> str:
@@ -116,7 +116,7 @@ def _names(names: Sequence[str]) -> str:
     return between.join(names[:NAMES_SHOWN]) + (f" and {more:,} more" if more > 0 else "")
 
 
-def picture_steps(rule: PictureRule) -> Iterator[str]:
+def image_steps(rule: ImagePreprocessing) -> Iterator[str]:
     """What is done to a picture, in order."""
     if rule.channels:
         yield {"L": "made grey", "BGR": "channels in the order blue, green, red"}.get(rule.channels, "as RGB")
