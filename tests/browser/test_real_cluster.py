@@ -174,7 +174,7 @@ def metrics_have_all_that_the_board_for_grafana_asks_for(cluster):
 
     samples = until(scraped, "the scheduler's metrics")
     assert 21_797 <= samples["idunno_model_queries_total", "digits"] <= 21_799  # requests are counted later
-    board = (TOP / "docs" / "grafana.json").read_text()
+    board = (TOP / "docs" / "reference" / "grafana.json").read_text()
     asked = {
         word
         for panel in json.loads(board)["panels"]

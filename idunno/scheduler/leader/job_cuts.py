@@ -1,5 +1,5 @@
 # Cuts the rest of a running job anew when its tasks take far more or
-# less time than they should (docs/decisions/0019-a-running-job-is-cut-anew.md).
+# less time than they should (docs/decisions/0019-running-jobs-are-repartitioned.md).
 #
 # Rule 1: The median of the last tasks decides, so one slow worker or one odd task changes nothing.
 # Rule 2: Each cut waits for twice as many results as the one before.

@@ -10,7 +10,7 @@ from idunno.base.errors import BY_CODE, IdunnoError, InternalError, from_code
 from idunno.cli.common.running import FAILED, UNKNOWN, exit_code_of
 from idunno.wire.codec import decode_error, encode_error
 
-PAGE = Path(__file__).parents[3] / "docs" / "errors.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "errors.md"
 YES = {"yes": True, "no": False}
 
 

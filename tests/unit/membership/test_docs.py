@@ -6,7 +6,7 @@ from pathlib import Path
 from idunno.membership.core.messages import State
 from idunno.membership.core.states import LIFE, TRANSITIONS, diagram
 
-PAGE = Path(__file__).parents[3] / "docs" / "membership.md"
+PAGE = Path(__file__).parents[3] / "docs" / "internals" / "membership.md"
 
 
 def test_the_diagram_in_the_docs_is_the_codes_table() -> None:
