@@ -37,7 +37,7 @@ def test_the_examples_of_the_python_page_run(cluster: Cluster, tmp_path: Path) -
         shutil.copy(DIGITS / name, tmp_path)
     environment = cluster.environment() | {"IDUNNO_CLUSTER": str(cluster.directory)}
     done = subprocess.run(
-        [sys.executable, "-c", examples(PROJECT / "docs" / "python.md")],
+        [sys.executable, "-c", examples(PROJECT / "docs" / "guides" / "python-client.md")],
         cwd=tmp_path,
         env=environment,
         capture_output=True,
@@ -57,7 +57,7 @@ def test_the_examples_of_the_http_page_answer_what_stands_below_them(cluster: Cl
         (tmp_path / "picture.png").write_bytes(archive.read("images/0000.png"))
     cluster.command("deploy", "digits", str(DIGITS / "digits.onnx"))
     (member,) = cluster.json("members")
-    found = re.findall(r"^(curl .*)\n# (.*)$", examples(PROJECT / "docs" / "http.md"), re.MULTILINE)
+    found = re.findall(r"^(curl .*)\n# (.*)$", examples(PROJECT / "docs" / "guides" / "http.md"), re.MULTILINE)
     assert len(found) == 4
     for command, expected in found:
         asked = command.replace("localhost:8000", member["http"])

@@ -1,4 +1,4 @@
-"""The table of docs/roles.md, row by row: every command, every role, one's own and somebody
+"""The table of docs/concepts/roles.md, row by row: every command, every role, one's own and somebody
 else's."""
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from tests.unit.coordinator.world import (
     user,
 )
 
-PAGE = Path(__file__).parents[3] / "docs" / "roles.md"
+PAGE = Path(__file__).parents[3] / "docs" / "concepts" / "roles.md"
 FILES = (ModelFile("m.onnx", "models/digits", 1, 10, (block("digits"),)),)
 
 METHODS = {method.name: method for method in (vars(api) | vars(messages)).values() if isinstance(method, Method)}
