@@ -15,7 +15,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.loops import run
+from tests.support.loops import run
 
 # The tests start hundreds of processes. Each would compile idunno anew if nothing compiled were
 # kept.

@@ -71,7 +71,7 @@ def address() -> Iterator[str]:
 @contextmanager
 def served(*folder: Path) -> Iterator[str]:
     python = os.environ.get("IDUNNO_PYTHON", ROOT / ".venv/bin/python")
-    command = [python, "-m", "tests.unit.gateway.fake_models", "0", "grpc", *folder]
+    command = [python, "-m", "tests.support.fake_models", "0", "grpc", *folder]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as server:
         try:
             yield f"127.0.0.1:{int(server.stdout.readline())}"

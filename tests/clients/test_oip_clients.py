@@ -31,7 +31,7 @@ def address() -> Iterator[str]:
     if REAL:
         yield REAL
         return
-    command = [os.environ.get("IDUNNO_PYTHON", ROOT / ".venv/bin/python"), "-m", "tests.unit.gateway.fake_models", "0"]
+    command = [os.environ.get("IDUNNO_PYTHON", ROOT / ".venv/bin/python"), "-m", "tests.support.fake_models", "0"]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as server:
         assert server.stdout is not None
         yield f"127.0.0.1:{int(server.stdout.readline())}"

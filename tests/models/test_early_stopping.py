@@ -9,7 +9,7 @@ import pickle
 import numpy as np
 import pytest
 
-from tests.unit.worker.python_models import serve, write  # noqa: F401
+from tests.support.python_models import serve, write  # noqa: F401
 
 _random = np.random.default_rng(0)
 ROWS = _random.normal(size=(200, 3)).astype("float32")

@@ -11,7 +11,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds import find_model
 from tests.models.samples import pandas, passengers
-from tests.unit.worker.python_models import serve, write  # noqa: F401
+from tests.support.python_models import serve, write  # noqa: F401
 
 
 def needs(path):

@@ -18,7 +18,7 @@ from sklearn.svm import SVC
 
 from idunno.runtimes.common import row_wise
 from tests.models.samples import pandas
-from tests.unit.worker.python_models import Process, serve  # noqa: F401
+from tests.support.python_models import Process, serve  # noqa: F401
 
 RNG = np.random.default_rng(0)
 X, Y = RNG.normal(size=(60, 3)), np.arange(60) % 2

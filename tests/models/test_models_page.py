@@ -13,10 +13,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.cluster.test_python_models import post, tensors
+from tests.cluster.serving.test_python_models import post, tensors
 from tests.models.reader import answers, blocks, follow, sections
 from tests.models.samples import from_hub, iris, passengers, photos
-from tests.unit.worker.python_models import write
+from tests.support.python_models import write
 
 pytestmark = pytest.mark.usefixtures("folder")
 

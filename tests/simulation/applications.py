@@ -34,7 +34,7 @@ from idunno.scheduler.api.applications import (
 from idunno.scheduler.api.calls import DEPLOY, GET_JOB, ROLLBACK, DeployModel, FileVersion, GetJob, RollbackModel
 from idunno.sdfs.client.file_client import source_of
 from tests.simulation.clients import GET_S, PUT_S, VERIFY_S, Client
-from tests.simulation.models import answer_to
+from tests.simulation.fakes.models import answer_to
 
 ASKED: Final = "asked"
 """The application that gets the durable requests."""

@@ -45,10 +45,10 @@ from idunno.scheduler.api.calls import (
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.sdfs.core.api import PutResponse
 from idunno.wire.rpc import connect_tcp
-from tests.simulation.loop import new_loop
+from tests.simulation.fakes.loop import new_loop
+from tests.simulation.fakes.models import answer_to
+from tests.simulation.fakes.network import Host
 from tests.simulation.machine import PORT, TLS, certificate_of
-from tests.simulation.models import answer_to
-from tests.simulation.network import Host
 
 if TYPE_CHECKING:
     from tests.simulation.world import World

@@ -10,10 +10,10 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final, TextIO
 
+from tests.simulation.checks.raftcheck import RaftChecks, made_once
 from tests.simulation.dose import Dose
 from tests.simulation.faults import KINDS
 from tests.simulation.history import History, User
-from tests.simulation.raftcheck import RaftChecks, made_once
 from tests.simulation.scenario import make
 from tests.simulation.world import World
 from tests.unit.consensus.registers import storm

@@ -27,9 +27,9 @@ from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.node.directory.identity import KnownPeers
 from idunno.node.services.dump import MACHINE_FILE
 from idunno.wire.certificates import fingerprint
-from tests.simulation.disk import DiskView
+from tests.simulation.fakes.disk import DiskView
+from tests.simulation.fakes.signatures import CA_KEY
 from tests.simulation.machine import BOOT_FILE, CLUSTER, EPOCH_MS, SEGMENT_BYTES, certificate_of
-from tests.simulation.signatures import CA_KEY
 from tests.simulation.world import _TOKEN, World
 
 

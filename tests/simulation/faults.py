@@ -18,14 +18,14 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from tests.simulation.admin import Admin
-from tests.simulation.checkers import Checkers
+from tests.simulation.checks.checkers import Checkers
 from tests.simulation.clients import Promises
-from tests.simulation.disk import Inode
 from tests.simulation.dose import Dose, stages_now
+from tests.simulation.fakes.disk import Inode
+from tests.simulation.fakes.loop import State
+from tests.simulation.fakes.network import SPREADS, Quality
 from tests.simulation.joining import grow
-from tests.simulation.loop import State
 from tests.simulation.machine import Machine
-from tests.simulation.network import SPREADS, Quality
 
 if TYPE_CHECKING:
     from tests.simulation.world import World

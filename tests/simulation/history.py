@@ -18,8 +18,7 @@ from typing import Any, Final
 from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, IdunnoError, NotFound
 from idunno.sdfs.client.file_client import source_of
-from tests.simulation.clients import Client, Promises
-from tests.simulation.linearizable import (
+from tests.simulation.checks.linearizable import (
     CONFLICT,
     DONE,
     NOT_FOUND,
@@ -41,6 +40,7 @@ from tests.simulation.linearizable import (
     told,
     versions_too_far,
 )
+from tests.simulation.clients import Client, Promises
 from tests.simulation.world import World
 
 SMALL: Final = tuple(f"shared/small-{n}" for n in range(5))

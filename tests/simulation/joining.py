@@ -15,8 +15,8 @@ from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import EnrollResponse
 from idunno.node.admin.init_and_join import enroll
 from idunno.node.directory.identity import KnownPeers
-from tests.simulation.disk import DiskView
-from tests.simulation.loop import new_loop
+from tests.simulation.fakes.disk import DiskView
+from tests.simulation.fakes.loop import new_loop
 from tests.simulation.machine import PORT, SEGMENT_BYTES, Machine
 
 if TYPE_CHECKING:

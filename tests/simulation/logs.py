@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import IdunnoError
 from idunno.node.system.logs import JsonFormatter
-from tests.simulation.loop import SimLoop, State
+from tests.simulation.fakes.loop import SimLoop, State
 
 if TYPE_CHECKING:
     from tests.simulation.machine import Machine

@@ -28,7 +28,7 @@ from idunno.base.errors import IdunnoError
 from idunno.base.ids import BlockId
 from idunno.coordinator.api import NODE_REMOVE, RemoveDead
 from idunno.node.node import Node
-from tests.simulation.copies import Copies, watch_copies
+from tests.simulation.checks.copies import Copies, watch_copies
 from tests.simulation.faults import Faults
 from tests.simulation.machine import Machine
 from tests.simulation.scenario import Cluster, make

@@ -27,12 +27,12 @@ from idunno.node.directory.identity import PEERS_FILE, Identity, KnownPeers, Sec
 from idunno.node.node import Node
 from idunno.node.platform import Platform
 from idunno.worker.hosting.process import Runner
-from tests.simulation.disk import DiskView, SimDisk
-from tests.simulation.gateway import answer_durable_requests
-from tests.simulation.loop import SimLoop, State, new_loop
-from tests.simulation.models import Cost, SimRunner
-from tests.simulation.network import Host, Network
-from tests.simulation.signatures import CA
+from tests.simulation.fakes.disk import DiskView, SimDisk
+from tests.simulation.fakes.gateway import answer_durable_requests
+from tests.simulation.fakes.loop import SimLoop, State, new_loop
+from tests.simulation.fakes.models import Cost, SimRunner
+from tests.simulation.fakes.network import Host, Network
+from tests.simulation.fakes.signatures import CA
 
 if TYPE_CHECKING:
     from tests.simulation.trace import Trace

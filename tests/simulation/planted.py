@@ -32,8 +32,8 @@ from idunno.sdfs.node.leader_orders import Orders
 from idunno.sdfs.service import FileService
 from idunno.sdfs.store.blocks import BlockStore
 from idunno.sdfs.store.sweep import Sweeper
-from tests.simulation.copies import MOMENT_S, watch_copies
-from tests.simulation.disk import DiskView, SimFile
+from tests.simulation.checks.copies import MOMENT_S, watch_copies
+from tests.simulation.fakes.disk import DiskView, SimFile
 from tests.simulation.losses import losses
 from tests.simulation.machine import Machine
 from tests.simulation.scenario import make

@@ -9,7 +9,7 @@ from typing import Final, TextIO
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from tests.simulation.admin import Admin
 from tests.simulation.applications import ApplicationUser
-from tests.simulation.checkers import Checkers
+from tests.simulation.checks.checkers import Checkers
 from tests.simulation.clients import Client, Promises
 from tests.simulation.dose import Dose
 from tests.simulation.faults import KINDS, Faults

@@ -9,7 +9,7 @@ from collections import deque
 from hashlib import blake2b
 from typing import Final, TextIO
 
-from tests.simulation.loop import Scheduler
+from tests.simulation.fakes.loop import Scheduler
 
 LINES_KEPT: Final = 20_000
 """Of the story, the newest ones."""

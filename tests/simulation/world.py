@@ -28,9 +28,11 @@ from idunno.node.node import Node
 from idunno.wire.calls import Actor, Role
 from idunno.wire.certificates import fingerprint
 from idunno.wire.tokens import make_token
-from tests.simulation.disk import DiskView
+from tests.simulation.fakes.disk import DiskView
+from tests.simulation.fakes.loop import Scheduler, SimLoop, State, new_loop
+from tests.simulation.fakes.network import Host, Network
+from tests.simulation.fakes.signatures import CA, CA_KEY, Signatures
 from tests.simulation.logs import LogWatch
-from tests.simulation.loop import Scheduler, SimLoop, State, new_loop
 from tests.simulation.machine import (
     CLUSTER,
     CLUSTER_KEY,
@@ -42,8 +44,6 @@ from tests.simulation.machine import (
     certificate_of,
     refusal,
 )
-from tests.simulation.network import Host, Network
-from tests.simulation.signatures import CA, CA_KEY, Signatures
 from tests.simulation.trace import Trace
 
 T = TypeVar("T")

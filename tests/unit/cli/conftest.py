@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from idunno.node.directory.identity import Identity, new_node_id, write_identity
+from tests.support.fake_cluster import FakeCluster
 from tests.unit.cli.support import Terminal
-from tests.unit.client.fake import FakeCluster
 
 
 @pytest.fixture

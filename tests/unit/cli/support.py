@@ -12,7 +12,7 @@ import pytest
 from idunno.cli.common import running
 from idunno.cli.root import cli
 from idunno.client.api import Cluster
-from tests.unit.client.fake import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 
 
 @dataclass

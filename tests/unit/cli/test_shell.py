@@ -14,8 +14,8 @@ from idunno.base.errors import Unavailable
 from idunno.cli.common import running
 from idunno.cli.root import cli
 from idunno.cli.shell import ClusterNames, Offer, interact, offers, quoted, split, words_of
+from tests.support.fake_cluster import model
 from tests.unit.cli.support import Terminal
-from tests.unit.client.fake import model
 
 
 def test_a_script_runs_its_lines_with_the_options_the_shell_was_given(idunno: Terminal, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from idunno.consensus.core import events as e
 from idunno.consensus.core.quorum import reached
 from idunno.consensus.core.raft import Raft
 from idunno.coordinator.state_machine.voter_policy import voters_of
-from tests.simulation.linearizable import (
+from tests.simulation.checks.linearizable import (
     DONE,
     OPEN,
     Operation,

@@ -26,7 +26,7 @@ from idunno.consensus.core.config import RaftConfig
 from idunno.consensus.core.messages import PAYLOAD_BYTES_MAX, Append, RaftEnvelope, RaftMessage
 from idunno.consensus.driver import RaftDriver
 from idunno.consensus.storage.log import Log
-from tests.unit.fakes import MemoryDisk
+from tests.support.memory_disk import MemoryDisk
 
 FAST = RaftConfig(heartbeat_ms=15, election_timeout_ms=90, election_spread_ms=90, lost_leader_spread_ms=20)
 WAIT_S = 5.0

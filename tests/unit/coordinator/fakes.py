@@ -17,7 +17,7 @@ from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.wire.calls import A, Actor, Caller, Lane, Method, Peer, Q, Role
-from tests.unit.coordinator.world import SYSTEM, genesis
+from tests.support.state_machine import SYSTEM, genesis
 
 
 class FakeDriver:

@@ -16,7 +16,7 @@ from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, STATE_MACHINE_VERSION_MIN, ModelFile
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Actor
-from tests.unit.coordinator.world import (
+from tests.support.state_machine import (
     ADMIN,
     ALICE,
     BOB,

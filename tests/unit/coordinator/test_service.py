@@ -26,8 +26,8 @@ from idunno.wire import certificates
 from idunno.wire.calls import Actor, Empty, Peer, Role
 from idunno.wire.http_keys import hash_key
 from idunno.wire.tokens import make_token, parse_token
+from tests.support.state_machine import ADMIN, ALICE, HOUR_MS, N1, N2, N3
 from tests.unit.coordinator.fakes import FakeCall, FakeCluster
-from tests.unit.coordinator.world import ADMIN, ALICE, HOUR_MS, N1, N2, N3
 
 CA_PEM, CA_KEY_PEM = certificates.make_ca()
 NOBODY = Actor("", Role.ANYONE)

@@ -8,7 +8,7 @@ import pytest
 
 from idunno.client.api import Cluster
 from idunno.fs import IdunnoFileSystem, connection
-from tests.unit.client.fake import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import fsspec
 import pytest
 
 from idunno.fs import IdunnoFileSystem
-from tests.unit.client.fake import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 
 pytestmark = pytest.mark.filterwarnings(
     "ignore:.*not stored, because:RuntimeWarning"

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.unit.client.program import said_by
+from tests.support.programs import said_by
 
 late_threads = pytest.mark.skipif(
     (3, 12) <= sys.version_info < (3, 12, 2), reason="these two Pythons start no thread after the main one has ended"

@@ -17,8 +17,8 @@ import pytest
 from pyarrow import parquet
 
 from idunno.fs import IdunnoFileSystem, connection
-from tests.unit.client.fake import FakeCluster
-from tests.unit.client.program import in_child
+from tests.support.fake_cluster import FakeCluster
+from tests.support.programs import in_child
 
 
 def test_the_protocol_is_registered() -> None:

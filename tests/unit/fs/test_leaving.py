@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from idunno.fs import IdunnoFileSystem
-from tests.unit.client.fake import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 
 pytestmark = pytest.mark.filterwarnings(
     "ignore:.*not stored, because:RuntimeWarning"

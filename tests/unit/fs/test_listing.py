@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from idunno.fs import IdunnoFileSystem
-from tests.unit.client.fake import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 
 PAGE = 3  # rows in a page of the fake cluster
 

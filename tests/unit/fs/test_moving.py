@@ -5,7 +5,7 @@ import pytest
 
 from idunno.base.errors import Unavailable
 from idunno.fs import ConflictError, IdunnoFileSystem
-from tests.unit.client.fake import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 
 
 def names(fake: FakeCluster) -> list[str]:

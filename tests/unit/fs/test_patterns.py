@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from idunno.fs import IdunnoFileSystem
-from tests.unit.client.fake import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 
 NAME = "001_x_by[22]"  # as a pattern it would stand for 001_x_by2
 

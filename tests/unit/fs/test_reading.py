@@ -17,7 +17,7 @@ from idunno.base.ids import BlockId
 from idunno.fs import IdunnoFileSystem
 from idunno.fs.streams import AHEAD, Reader
 from idunno.sdfs.core.api import BlockCopies, FileInfo
-from tests.unit.client.fake import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 
 BLOCK = 8 * 1024 * 1024
 LARGE = random.Random(1).randbytes(5 * BLOCK + 1000)

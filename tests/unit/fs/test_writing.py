@@ -22,7 +22,7 @@ from idunno.fs.connection import Connection
 from idunno.fs.streams import Writer
 from idunno.sdfs.client.upload import Source
 from idunno.sdfs.core.api import PutResponse
-from tests.unit.client.fake import FakeCluster
+from tests.support.fake_cluster import FakeCluster
 
 pytestmark = pytest.mark.filterwarnings(
     "ignore:.*not stored, because:RuntimeWarning"

@@ -19,8 +19,8 @@ from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.messages import POLL, TASK_DONE, Held, Lease, Poll, PollResponse, TaskDone
 from idunno.scheduler.service import SchedulerService
 from idunno.wire.calls import Actor, Item, Method, Peer, Role
-from tests.unit.coordinator.world import genesis, timing
-from tests.unit.coordinator.world import node as node_record
+from tests.support.state_machine import genesis, timing
+from tests.support.state_machine import node as node_record
 
 if TYPE_CHECKING:
     from idunno.coordinator.coordinator import Coordinator

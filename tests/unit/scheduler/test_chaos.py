@@ -12,8 +12,8 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.scheduler.api.calls import DEPLOY, DeployModel, FileVersion
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.messages import ATTEMPT_FAILED, WORKER_REPORT, AttemptFailed, Lease, WorkerReport
-from tests.seeds import seeds
-from tests.unit.coordinator.world import block
+from tests.support.seeds import seeds
+from tests.support.state_machine import block
 from tests.unit.scheduler.cluster import ANN, World, node_id
 
 WORKERS = (1, 2, 3, 4, 5)

@@ -16,7 +16,7 @@ from idunno.scheduler.core.common.messages import MODEL_FILES, POLL, WORKER_REPO
 from idunno.scheduler.core.dispatch.health import Health
 from idunno.scheduler.handlers import models as model_calls
 from idunno.wire.calls import HEADER_BYTES_MAX, pack
-from tests.unit.coordinator.world import block
+from tests.support.state_machine import block
 from tests.unit.scheduler.cluster import ANN, World, node_id, until
 from tests.unit.scheduler.users import deploy, deployed, planned
 

@@ -51,7 +51,7 @@ from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.handlers import jobs as job_calls
 from idunno.scheduler.state import views
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Empty, Role, pack
-from tests.unit.coordinator.world import done
+from tests.support.state_machine import done
 from tests.unit.scheduler.cluster import ANN, BOB, ROOT, World, node_id, until
 from tests.unit.scheduler.users import deploy, deployed, info, planned, put, ready, submitted
 

@@ -38,7 +38,7 @@ from idunno.scheduler.core.common.messages import (
     WorkerReport,
 )
 from idunno.wire.calls import HEADER_BYTES_MAX, pack
-from tests.unit.coordinator.world import block, timing
+from tests.support.state_machine import block, timing
 from tests.unit.scheduler.cluster import ANN, World, node_id, until
 from tests.unit.scheduler.users import deploy, deployed, info, planned
 

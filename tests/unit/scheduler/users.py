@@ -15,7 +15,7 @@ from idunno.scheduler.api.calls import (
 )
 from idunno.scheduler.core.common.messages import WORKER_REPORT, WorkerReport
 from idunno.wire.calls import Actor
-from tests.unit.coordinator.world import block
+from tests.support.state_machine import block
 from tests.unit.scheduler.cluster import ANN, World
 
 

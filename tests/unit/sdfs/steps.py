@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from tests.seeds import SHARE
+from tests.support.seeds import SHARE
 from tests.unit.sdfs.world import Node, run
 
 

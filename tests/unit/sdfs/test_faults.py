@@ -27,7 +27,7 @@ from idunno.sdfs.core.api import ABORT, BEGIN, COMMIT, WRITE_BLOCK, Abort, Begin
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.wire.calls import Actor, Peer, Role
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 from tests.unit.sdfs.steps import Steps, strike_each
 from tests.unit.sdfs.world import CONFIG, MB, OTHER, USER, Node, World, content_of, until
 

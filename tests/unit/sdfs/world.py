@@ -36,9 +36,9 @@ from idunno.sdfs.store.blocks import BlockStore
 from idunno.wire.calls import A, Actor, Call, Caller, Empty, Handler, Lane, Method, Peer, Q, Role, Stream
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.server import Server
-from tests import loops
-from tests.unit.coordinator import world as coordinator
-from tests.unit.fakes import MemoryDisk, _MemoryFile
+from tests.support import loops
+from tests.support import state_machine as coordinator
+from tests.support.memory_disk import MemoryDisk, _MemoryFile
 
 T = TypeVar("T")
 

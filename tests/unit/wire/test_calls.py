@@ -28,7 +28,7 @@ from idunno.wire.calls import BODY_BYTES_MAX, Actor, Empty, Method, Peer, Role
 from idunno.wire.codec import Greeting, RequestHead, encode
 from idunno.wire.frames import Frame, Kind, encode_frame
 from idunno.wire.rpc import Connection, LocalCaller, Server, connect_tcp, connect_unix
-from tests.unit.wire.support import (
+from tests.support.wire import (
     BUG,
     ECHO,
     HANG,

@@ -41,7 +41,7 @@ from idunno.worker.agent import Agent, WorkerConfig
 from idunno.worker.hosting import host
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.hosting.process import ChildFactory, ModelDied, Runner, RunnerFactory
-from tests.unit.worker.helpers import EXAMPLES, MemoryFiles, labels, rng, until
+from tests.support.worker import EXAMPLES, MemoryFiles, labels, rng, until
 
 ME = NodeId("00000000000000aa")
 

@@ -1,0 +1,249 @@
+# A response depends on its request alone, whatever else is in the model's process at that moment.
+# ruff: noqa: F811
+from __future__ import annotations
+
+import json
+
+import numpy as np
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from idunno.ipc.control import Count, Run, Settle
+from idunno.ipc.inference import RowsRequest
+from idunno.models.signature import rules_of
+from idunno.runner.requests import PASSES
+from tests.support.python_models import Process, serve  # noqa: F401
+from tests.support.table_models import MODELS, deterministic, source
+from tests.unit.runner.test_batch_invariance import made
+
+CALLS = "CALLS = []\ndef predict(batch: {}):\n    CALLS.append(len(batch))\n    return {}"
+
+
+def calls_of(served):
+    """The sizes of the calls from now on."""
+    calls = served.child.model()._predictor.predict.__closure__[0].cell_contents.__globals__["CALLS"]
+    calls.clear()
+    return calls
+
+
+ROW = st.fixed_dictionaries(
+    {"shop": st.sampled_from([7, 8, 9, None])},
+    optional={"x": st.none() | st.integers(0, 9) | st.sampled_from([0.5, 2.5, 2000.0])},
+)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MODELS)
+def test_a_request_gets_the_same_response_alone_and_with_others(serve, name):
+    model = serve(source(name), MODELS[name].toml).child.model()
+    crowded = Process(model)
+
+    @settings(max_examples=10, suppress_health_check=list(HealthCheck))
+    @given(st.lists(st.lists(ROW, min_size=1, max_size=4), min_size=2, max_size=5))
+    def check(requests):
+        alone = [Process(model)(request)[0] for request in requests]
+        assert list(map(deterministic, crowded(*requests))) == list(map(deterministic, alone))
+
+    check()
+
+
+@pytest.mark.parametrize("toml", ["", "batch = true"])
+def test_code_is_merged_only_on_its_owners_word(serve, toml):
+    served = serve(CALLS.format("np.ndarray", "batch * 2"), f"{toml}\nshape = [1]")
+    process, calls = Process(served.child.model()), calls_of(served)
+    assert (served.signature.batched, served.signature.merged) == (True, bool(toml))
+    assert process([[1], [2]], [3]) == [[[2], [4]], [[6]]]
+    packed = process.ask(
+        RowsRequest(1, rules_of(served.signature), [2, 1], [24], False, 1e12), np.arange(3.0).tobytes()
+    )
+    assert [one.values for one in packed] == [(b"[0.0]", b"[2.0]"), (b"[4.0]",)]
+    assert calls == ([3, 3] if toml else [2, 1, 2, 1])
+
+
+def test_only_requests_with_equal_columns_and_types_share_a_call(serve):
+    served = serve(CALLS.format("pd.DataFrame", "batch['shop'].astype(str)"), "batch = true")
+    process, calls = Process(served.child.model()), calls_of(served)
+    mixed = [{"shop": 7}] * 40 + [{"shop": None}]
+    found = process({"shop": 7}, {"shop": 7.5}, {"x": 1}, mixed, {"shop": 8})
+    assert found[:3] == [["7"], ["7.5"], "model-failed"]
+    assert (found[3][:40], found[4]) == (["7.0"] * 40, ["8"])
+    assert sorted(calls) == [1, 1, 2, 41]
+
+
+def test_a_request_that_the_model_rejects_whole_does_not_fail_a_small_one_beside_it(serve):
+    served = serve("def predict(batch): return [1 / int(row[0]) for row in batch]", "batch = true\nshape = [1]")
+    process = Process(served.child.model())
+    process(*[[[1]] * 500] * 3)  # now it knows that the model is quick
+    assert process([[0]] * 3, [2], [[0]] * 1500)[1] == [0.5]
+
+
+def test_a_tensor_has_its_own_type_and_shape_beside_those_of_other_requests(tmp_path):
+    process = Process(made(tmp_path, "g (float[N,M] x) => (float[N,M] y) { y = Relu(x) }"))
+    requests = [[1, 2]], "no numbers", [[1, 2, 3], [4, 5, 6]]
+    short, refused, long = process.outputs(*requests, tensors=True)
+    assert [short, long] == [process.outputs(one, tensors=True)[0] for one in requests[::2]]
+    assert (long.tensors[0].type, long.tensors[0].shape, refused.code) == ("float32", (2, 3), "invalid-argument")
+
+
+def test_one_callers_rows_that_pass_by_chance_decide_nothing_for_the_next(serve):
+    process = Process(
+        serve("def predict(batch: list[dict]): return sorted(batch, key=lambda row: row['day'] or 0)").child.model()
+    )
+    process([{"day": 1, "shop": 7}, {"day": 1, "shop": 8}])
+    (response,) = process.outputs([{"day": 2}, {"day": 1}])
+    assert response.values == (b'{"day":2}', b'{"day":1}')
+    assert response.note
+
+
+@pytest.mark.parametrize(
+    ("returned", "response"),
+    [
+        ("x.rolling(2, min_periods=1).mean()", [6, 4, 3]),
+        ("x - x.mean()", [2, -2, 0]),
+        ("x.sort_values()", [6, 2, 4]),
+        ("x.mean() + np.arange(len(x))", [4, 5, 6]),
+        ("x[(x > 3).sort_values(kind='stable').index]", [6, 2, 4]),
+    ],
+)
+def test_table_code_gets_a_request_whole_unless_its_outputs_come_back_in_another_order(serve, returned, response):
+    served = serve(f"def predict(batch: pd.DataFrame):\n    x = batch['x']\n    return {returned}")
+    process, rows = Process(served.child.model()), [{"x": 6}, {"x": 2}, {"x": 4}]
+    assert process(rows, rows) == [response] * 2
+    served(rows)
+    assert not served.signature.batched
+    assert process(rows) == [response]
+    (tensor,) = process.outputs(rows, tensors=True)[0].tensors
+    assert np.frombuffer(tensor.data, tensor.type).tolist() == response
+
+
+def test_rows_that_fail_together_change_nothing_for_the_next_caller(serve):
+    code = """
+        def predict(batch: pd.DataFrame):
+            assert batch["unit"].nunique() == 1
+            return batch["x"].cumsum()
+    """
+    served = serve(code)
+    process, mixed = Process(served.child.model()), [{"unit": "m", "x": 1}, {"unit": "ft", "x": 2}]
+    process(mixed)
+    served(mixed)
+    assert process([{"unit": "m", "x": 1}, {"unit": "m", "x": 2}]) == [[1, 3]]
+
+
+def test_outputs_whose_width_depends_on_the_batch_can_be_compared(serve):
+    served = serve("import pandas\ndef predict(batch: pd.DataFrame): return pandas.get_dummies(batch).to_numpy(float)")
+    assert served([{"x": 1, "c": "a"}, {"x": 2, "c": "b"}, {"x": 3, "c": "c"}]) == [[1, 1], [2, 1], [3, 1]]
+
+
+def test_a_request_brings_no_missing_value_that_its_caller_did_not_send(serve):
+    served = serve("CALLS = []\ndef predict(batch: list[dict]):\n    CALLS.extend(batch)\n    return batch")
+    seen, rows = calls_of(served), [{"x": 1}, {"x": 2}]
+    assert Process(served.child.model())(rows) == [rows]
+    assert len(seen) > 2  # it was checked
+    assert all(row in rows for row in seen)
+
+
+def test_a_model_with_state_gets_no_synthetic_missing_value(serve):
+    code = "SUM = [0]\ndef predict(batch):\n    SUM[0] += batch.sum()\n    return {'x': batch, 'sum': batch + SUM[0]}"
+    assert serve(code, "shape = [1]")([1])[0]["sum"] != [None]
+
+
+def test_a_process_whose_model_has_kept_a_synthetic_missing_value_ends(serve):
+    with pytest.raises(SystemExit):
+        serve("SUM = [0]\ndef predict(batch):\n    SUM[0] += batch.sum()\n    return batch + 0 * SUM[0]", "shape = [1]")
+
+
+def test_the_type_of_a_merged_tensor_is_that_of_its_own_numbers(serve):
+    served = serve("def predict(batch: list[list[float]]): return [max(x, 0) for (x,) in batch]", "batch = true")
+    found = Process(served.child.model()).outputs([-1], [0.5], tensors=True)
+    assert [one.tensors[0].type for one in found] == ["int64", "float64"]
+
+
+def test_requests_are_not_checked_for_ever_and_table_code_gets_each_whole(serve):
+    served = serve(CALLS.format("pd.DataFrame", "batch['x'] * 2"))
+    process = Process(served.child.model())
+    for _ in range(PASSES):
+        process([{"x": 1}, {"x": 2}])
+    calls = calls_of(served)
+    assert process([{"x": x} for x in range(4000)]) == [list(range(0, 8000, 2))]
+    assert calls == [4000]
+    assert served.signature.batched is None  # only jobs settle that
+
+
+# -- jobs ------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("returned", "batched"),
+    [
+        ("{'mean': np.sort(x), 'lower': x - np.random.rand(len(x))}", False),
+        ("np.c_[np.sort(x), np.random.rand(len(x))]", False),
+        ("{'id': x * 1e6, 'share': np.sort(x)}", False),
+        ("np.sort(x) + np.random.rand(len(x))", False),
+        ("{'time': x * 86400 + 1.7e9, 'share': x / x.sum()}", False),
+        ("{'mean': x, 'lower': x - np.random.rand(len(x))}", True),
+        ("np.c_[x, np.random.rand(len(x))]", True),
+    ],
+)
+def test_the_check_reverses_rows_and_sees_past_random_fields(serve, returned, batched):
+    served = serve(f"def predict(batch: pd.DataFrame):\n    x = batch['x'].to_numpy(float)\n    return {returned}")
+    served([{"x": x} for x in (10, 20, 30)])
+    assert (served.signature.batched, served.signature.merged) == (batched, False)
+
+
+def planned(served, rows):
+    """The contract after the tries with which a new job begins."""
+    (path := served.work / "rows.json").write_text(json.dumps(rows))
+    rules = served.child.handle(Count(str(path), "json", "2")).rules
+    return served.child.handle(Run(str(path), "json", 0, 2, "", rules, inline=999, only_timed=True)).signature
+
+
+def test_a_new_job_is_checked_on_rows_from_across_its_input(serve):
+    served = serve("def predict(batch: list[dict]): return sorted(batch, key=lambda row: row['day'])")
+    assert planned(served, [{"day": -(at // 100), "shop": at} for at in range(300)]).batched is False
+
+
+@pytest.mark.parametrize(
+    ("returned", "outputs", "sizes"),
+    [
+        ("batch['x'].fillna(batch['x'].mean())", [1, 2, None, 3, 4], [2, 1, 2]),
+        ("batch['x'].astype(str).fillna('nan')", ["1", "2", "nan", "3", "4"], [2, 1, 2]),
+        ("batch['x'].fillna(0)", [1, 2, 0, 3, 4], [5]),
+    ],
+)
+def test_rows_with_missing_values_run_alone_if_they_change_outputs(serve, returned, outputs, sizes):
+    served = serve(CALLS.format("pd.DataFrame", returned))
+    assert planned(served, [{"x": 1}, {"x": 2}, {"x": 3}]).missing_apart is (len(sizes) > 1)
+    calls = calls_of(served)
+    assert served([{"x": x} for x in (1, 2, None, 3, 4)]) == outputs
+    assert calls == sizes
+
+
+def test_an_array_model_that_imputes_is_found_at_deploy_and_its_callers_are_told(serve):
+    code = "def predict(batch): return np.where(np.isnan(batch), np.nan_to_num(batch).max(), batch)[:, 0]"
+    process = Process(serve(code, "shape = [1]").child.model())
+    complete, lacking = process.outputs([[1], [2]], [[1], [None]])
+    assert (complete.note, lacking.values, bool(lacking.note)) == ("", (b"1.0", b"0.0"), True)
+
+
+def test_rows_with_equal_outputs_cost_one_call_each_until_one_differs(serve):
+    served = serve(CALLS.format("list[dict]", "[row['x'] == 7 for row in batch]"))
+    calls = calls_of(served)
+    assert served([{"x": x % 5} for x in range(200)]) == [False] * 200
+    assert (calls, served.signature.batched) == ([1] * 200, None)
+    assert served([{"x": 1}] * 50 + [{"x": 7}]) == [False] * 50 + [True]
+    assert served.signature.batched is True
+
+
+def test_a_batch_without_memory_is_no_verdict_and_is_tried_only_a_few_times(serve):
+    served = serve(CALLS.format("list[dict]", "batch if len(batch) == 1 else bytearray(2**60)"))
+    calls, rows = calls_of(served), [{"x": x} for x in range(100)]
+    assert served(rows) == rows
+    assert (served.signature.batched, sum(size > 1 for size in calls)) == (None, 3)
+
+
+@pytest.mark.parametrize(("toml", "merged"), [("", False), ("batch = true", True)])
+def test_a_signature_of_an_earlier_release_gets_the_merging_rule(serve, toml, merged):
+    served = serve("def predict(batch): return batch", f"{toml}\nshape = [1]")
+    assert served.child.handle(Settle(replace(served.signature, merged=None))).signature.merged is merged

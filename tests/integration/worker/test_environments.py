@@ -1,0 +1,215 @@
+# Requirements are resolved once, by the real pip against an index that the test serves.
+from __future__ import annotations
+
+import asyncio
+import functools
+import hashlib
+import http.server
+import socket
+import threading
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from idunno.base.errors import Conflict, InvalidArgument, ModelFailed, NotFound
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.records import Block, ModelFile
+from idunno.ipc.last_lines import LastLines
+from idunno.models.requirements import read_requirements
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.scheduler.core.common.messages import Assignment
+from idunno.worker.environments.environments import Environments, Progress
+from idunno.worker.environments.installed import Installed
+from idunno.worker.environments.pip_settings import pip_settings
+from idunno.worker.environments.wheel_lists import StoredLists, Wheel
+from idunno.worker.hosting.model_code import Unresolvable
+from tests.support.wheels import wheel
+
+
+class Store:
+    def __init__(self):
+        self.named, self.blocks = {}, {}
+
+    def file(self, path, content):
+        block = hashlib.sha256(content).hexdigest()
+        self.blocks[block] = content
+        return ModelFile(path, path, 1, len(content), (Block(block, len(content)),))
+
+    async def fetch(self, blocks, sink, **_):
+        await sink(0, self.blocks[blocks[0].block])
+
+    async def put(self, source, name, *, size, if_version, **_):
+        versions = self.named.setdefault(name, [])
+        if if_version not in (None, len(versions)):
+            raise Conflict(name)
+        versions.append(bytes(await source(size)))
+        return SimpleNamespace(version=len(versions))
+
+    async def get(self, name, sink, **_):
+        if not self.named.get(name):
+            raise NotFound(name)
+        await sink(0, self.named[name][-1])
+        return SimpleNamespace(version=len(self.named[name]))
+
+
+def worker(folder, store, *, is_on=True, **settings):
+    variables = {"PIP_CONFIG_FILE": "/dev/null", "HOME": str(folder), **(settings or {"PIP_NO_INDEX": "1"})}
+    return Environments(
+        Sandboxes(str(folder), is_on=is_on), store, ClusterStateMachine(), bytes_max=10**9, variables=variables
+    )
+
+
+async def installed(environments, files):
+    async with environments.held(files, Progress()) as folder:
+        return sorted(path.name for path in Path(folder).iterdir())
+
+
+@pytest.fixture
+def index(tmp_path):
+    wheel(tmp_path / "index" / "top", "top", "1.0", "low<3", more={"top-1.0.data/purelib/beside.py": ""})
+    for version in ("2.0", "3.0"):
+        wheel(tmp_path / "index" / "low", "low", version)
+    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path / "index")
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+@pytest.mark.slow
+async def test_one_worker_resolves_and_others_install_the_same_without_an_index(tmp_path, index):
+    store = Store()
+    files = [store.file("requirements.txt", b"top\n")]
+    first = await installed(worker(tmp_path / "n1", store, PIP_INDEX_URL=index), files)
+    assert first == ["__pycache__", "beside.py", "low", "low-2.0.dist-info", "top", "top-1.0.dist-info"]
+    assert await installed(worker(tmp_path / "n2", store), files) == first
+
+    for name in [name for name in store.named if "/wheels/" in name]:
+        del store.named[name]
+    assert await installed(worker(tmp_path / "n2", store), files) == first  # after a restart it has them
+    assert not list((tmp_path / "n2" / "environments" / "work").iterdir())
+
+
+@pytest.mark.slow
+async def test_a_failure_has_pips_last_lines_and_is_not_stored(tmp_path, index):
+    store = Store()
+    with pytest.raises(
+        Unresolvable, match=r"^pip cannot resolve requirements.txt: Could not find .* low==9 .*2.0, 3.0"
+    ):
+        await installed(worker(tmp_path, store, PIP_INDEX_URL=index), [store.file("requirements.txt", b"low==9")])
+    assert not store.named
+
+
+@pytest.mark.slow
+async def test_an_index_that_does_not_answer_is_named_without_its_password(tmp_path):
+    store = Store()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        place = f"127.0.0.1:{silent.getsockname()[1]}"
+        environments = worker(tmp_path, store, PIP_INDEX_URL=f"http://me:hunter2@{place}", PIP_TIMEOUT="0.1")
+        with pytest.raises(ModelFailed, match=f"the index does not answer at http://.*{place}") as caught:
+            await installed(environments, [store.file("requirements.txt", b"low")])
+    assert "hunter2" not in str(caught.value)
+    assert not isinstance(caught.value, Unresolvable)  # another worker may reach it
+
+
+@pytest.mark.slow
+async def test_a_wheel_that_needs_an_address_is_refused(tmp_path):
+    store = Store()
+    path = wheel(tmp_path, "top", "1.0", f"low @ {tmp_path.as_uri()}/low-1.0.tar.gz")
+    files = [store.file("requirements.txt", b"top"), store.file(f"wheels/{path.name}", path.read_bytes())]
+    with pytest.raises(ModelFailed, match="needs a package by its address"):
+        await installed(worker(tmp_path, store), files)
+
+
+async def test_a_worker_without_a_sandbox_takes_only_the_code_of_admins(tmp_path):
+    environments = worker(tmp_path, Store(), is_on=False)
+    with pytest.raises(ModelFailed, match=r"no sandbox, because .* sandbox = false.* ann is none"):
+        environments.environment(Assignment("m", 1, "python", [], owner="ann"), [], asyncio.Event())
+    for kind, owner in (("onnx", "ann"), ("python", "root@local")):
+        async with environments.environment(Assignment("m", 1, kind, [], owner=owner), [], asyncio.Event()) as folder:
+            assert folder == ""
+
+
+async def test_the_first_list_counts_for_all_that_can_install_it():
+    store = Store()
+    foreign, first, second = (
+        [Wheel(f"a-{one}.whl", one, 1)] for one in ("1-cp39-cp39-win_amd64", "1-py3-none-any", "2-py3-none-any")
+    )
+    await StoredLists(store, "e/").add(foreign)
+    assert await StoredLists(store, "e/").read() is None
+    assert await StoredLists(store, "e/").add(first) == first
+    assert await StoredLists(store, "e/").add(second) == first
+
+
+async def test_packages_are_shared_and_the_longest_unused_environment_goes_first(tmp_path):
+    disk = Installed(tmp_path, 3_500_000)
+    a, b, c, d = (Wheel(name, name, 1) for name in "abcd")
+
+    async def install(*wheels):
+        async with disk.held(wheels):
+            for one in wheels:
+                if not await disk.has_package(one):
+                    (tmp_path / "new").mkdir()
+                    (tmp_path / "new" / one.file).write_bytes(b"x" * 1_000_000)
+                    await disk.add_package(one, tmp_path / "new")
+            await disk.finish(wheels)
+
+    await install(a, b)
+    await install(a, c)
+    assert (disk.environment([a, b]) / "a").samefile(disk.environment([a, c]) / "a")
+    async with disk.held([a, b]):
+        await install(d)
+        assert [await disk.has(one) for one in ([a, b], [a, c], [d])] == [True, False, True]
+        assert not await disk.has_package(c)
+        with pytest.raises(ModelFailed, match="raise environments_disk"):
+            await install(c, d)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+def test_requirements_are_read_as_people_save_them(encoding):
+    text = (
+        "# für uns\r\n\r\nnumpy == 2.1  # new\r\ntorch[opt]==2.5+cpu ; os_name == 'posix' \\\r\n  --hash=sha256:ab\r\n"
+    )
+    assert read_requirements(text.encode(encoding)) == [
+        "numpy==2.1",
+        'torch[opt]==2.5+cpu; os_name == "posix" --hash=sha256:ab',
+    ]
+
+
+@pytest.mark.parametrize(
+    ("line", "told"),
+    [
+        ("-r base.txt", "put the lines of that file here"),
+        ("--extra-index-url=https://me:secret@example.invalid", "--extra-index-url is not taken"),
+        ("a @ https://me:secret@example.invalid/a.zip", "a path or address"),
+        ("a-1-py3-none-any.whl", "a path or address"),
+        (".", "a path or address"),
+        ("numpy=1.2", "is no requirement"),
+        ("numpy --global-option=x", "is no requirement"),
+    ],
+)
+def test_what_is_no_requirement_is_refused_with_its_line(line, told):
+    with pytest.raises(InvalidArgument, match=f"line 2: .*{told}") as caught:
+        read_requirements(f"six\n{line}\n".encode())
+    assert "secret" not in str(caught.value)
+
+
+def test_the_resolver_goes_by_the_configuration_of_pip(tmp_path):
+    (tmp_path / "pip.conf").write_text(
+        "[global]\nindex-url = file:///srv/mirror/simple/\nfind_links =\n  /a\n  ~/b\ntimeout = 5\nuser = true\n"
+    )
+    found = pip_settings(
+        {"HOME": "/h", "PIP_CONFIG_FILE": str(tmp_path / "pip.conf"), "PIP_DEFAULT_TIMEOUT": "7", "KEY": "x"}
+    )
+    assert (found.variables["PIP_FIND_LINKS"], found.variables["PIP_TIMEOUT"]) == ("/a /h/b", "7")
+    assert not {"KEY", "PIP_USER"} & found.variables.keys()
+    assert {"/srv/mirror", "/a", "/h/b"} <= set(found.read)
+
+
+async def test_a_long_error_of_pip_keeps_its_beginning():
+    output, lines = asyncio.StreamReader(), LastLines()
+    output.feed_data(b"Looking in links\nERROR: no such version (from versions: %b)\n" % (b"1.0, " * 200))
+    output.feed_eof()
+    await lines.read(output)
+    assert lines.last(after="ERROR: ").startswith("no such version")

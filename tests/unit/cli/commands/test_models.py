@@ -1,0 +1,91 @@
+# `idunno deploy`, `rollback`, `models` and the questions about how models are served.
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from idunno.client.api import Cluster
+from idunno.scheduler.api.applications import ModelSettings
+from idunno.scheduler.api.calls import ModelWorker
+from tests.support.fake_cluster import model
+from tests.unit.cli.support import Terminal
+
+
+def test_deploy_shows_each_worker_and_ends_with_the_ready_ones(idunno: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "m.onnx").write_bytes(b"model")
+    idunno.fake.world.model_story = [model("digits")]
+    outcome = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx"), "--json", "--weight", "2", "--workers", "9")
+    assert list(outcome.json) == ["model", "version", "state", "workers", "seconds"]
+    assert (outcome.json["state"], outcome.json["workers"]) == ("deployed", ["n1", "n2"])
+    few = "9 workers were asked for, but only 2 nodes can hold digits now"
+    assert outcome.err.splitlines() == ["n1: assigned", "n1: ready", "n2: ready", few]
+    assert idunno("deploy", "m", "m.onnx", "--workers", "3", "--max-workers", "2").status == 2
+
+
+def test_deploy_says_which_options_a_new_version_lacks(
+    idunno: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def settings(self: Cluster, name: str) -> ModelSettings:
+        return ModelSettings(name, 1, workers=2, weight=2.5, workers_min=1)
+
+    monkeypatch.setattr(Cluster, "model_settings", settings)
+    (tmp_path / "m.onnx").write_bytes(b"model")
+    idunno.fake.world.model_story = [model("digits")]
+    told = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx"), "--workers", "1").err
+    assert "the version that serves has --weight 2.5 --min-workers 1: a new one" in told
+
+
+def test_a_deployment_that_stands_still_says_what_for(idunno: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "m.onnx").write_bytes(b"model")
+    waits = model("digits", "undeployed", reason="waiting for n2 to set it up")
+    idunno.fake.world.model_story = [waits, waits, waits, model("digits")]
+    told = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx")).err.splitlines()
+    assert [line for line in told if "waiting" in line] == ["no progress: waiting for n2 to set it up"]
+
+
+def test_a_deployment_that_failed_says_its_reason_once(idunno: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "m.onnx").write_bytes(b"garbage")
+    failed = [ModelWorker(node, "failed", "no protobuf") for node in ("n1", "n2")]
+    reason = "no worker could set it up: n1, n2: no protobuf"
+    idunno.fake.world.model_story = [model("digits", "failed", workers=failed, reason=reason)]
+    outcome = idunno("deploy", "digits", str(tmp_path / "m.onnx"))
+    assert outcome.err.count("no protobuf") == 1
+    assert outcome.error == f"error: digits version 1 failed: {reason}; correct that and deploy it again"
+
+
+def test_a_model_file_that_is_not_there_is_named(idunno: Terminal, tmp_path: Path) -> None:
+    outcome = idunno("deploy", "digits", str(tmp_path / "gone"))
+    assert outcome.status == 1
+    assert outcome.error.startswith(f"error: {tmp_path}/gone: No such file or directory; check the path")
+
+
+def test_a_rollback_says_which_version_serves(idunno: Terminal) -> None:
+    idunno.fake.world.models["digits"] = model("digits", version=5)
+    assert idunno.ok("rollback", "digits").out == "digits version 4 is deployed on n1, n2\n"
+    document = idunno.ok("rollback", "digits", "--to", "2", "--json").json
+    assert list(document) == ["model", "version", "state", "workers", "seconds"]
+    assert document["version"] == 2
+    assert "version 2 is not kept" in idunno("rollback", "digits", "--to", "2").error
+    assert idunno("rollback", "digits", "--to", "0").status == 2
+
+
+def test_models_and_the_operators_questions(idunno: Terminal) -> None:
+    idunno.fake.world.models["digits"] = model("digits")
+    (row,) = idunno.ok("models", "--json").json
+    assert list(row)[:7] == ["model", "version", "state", "workers", "batch_size", "weight", "runtime"]
+    assert row["workers"] == ["n1", "n2"]
+    assert idunno.ok("rates", "--json").json == {
+        "models": [{"model": "digits", "rate": 12.5, "queries_done": 100, "workers": 2, "waiting": 7}],
+        "spread": 0.1,
+    }
+    times = idunno.ok("times", "digits", "--json").json
+    assert {"count", "mean", "std", "median", "p90", "p95", "p99"} <= set(times)
+    assert idunno.ok("assignments", "--json").json[0]["task"] == "j/0"
+    explained = idunno.ok("explain", "digits", "--json").json
+    assert (explained["waits_for"], len(explained["decisions"])) == ("a free worker", 1)
+    assert idunno.ok("batch-size", "digits", "64", "--json").json["model"] == "digits"
+    assert idunno.fake.world.asked("model.batch-size")[0].batch_size == 64
+    assert idunno.ok("undeploy", "digits", "--json").json == {"model": "digits"}
+    for command in (["models"], ["rates"], ["times", "digits"], ["assignments"], ["explain", "digits"]):
+        assert "digits" in idunno.ok(*command).out

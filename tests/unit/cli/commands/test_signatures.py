@@ -1,0 +1,115 @@
+# `idunno models NAME`: what a model takes and gives, for people, programs, and as a model.toml.
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from idunno.models import model_toml
+from idunno.models.signature import UNTRIED, ImagePreprocessing, Signature, TensorSpec, encode, signature_name
+from idunno.runner.interface.model import BatchRejected
+from tests.support.fake_cluster import model
+from tests.unit.cli.support import Terminal
+
+SIGNATURE = Signature(
+    kind="onnx",
+    inputs=(TensorSpec("x", "float32", (None, 3, 224, 224), 0, "picture"),),
+    outputs=(TensorSpec("y", "float32", (None, 12), 0),),
+    batched=False,
+    why="answers differ when queries run together",
+    picture=ImagePreprocessing(
+        "RGB", shortest_edge=256, crop=(224, 224), scale=1 / 255, mean=(0.5,) * 3, deviation=(0.25,) * 3
+    ),
+    labels=tuple(f"dog {number}" for number in range(12)),
+    sources={"inputs": "the model", "picture": "preprocessor_config.json"},
+)
+
+
+def with_signature(idunno: Terminal, signature: Signature) -> None:
+    idunno.fake.world.models["dog"] = model("dog")
+    idunno.fake.world.put(signature_name("dog", 1), encode(signature))
+
+
+def test_the_page_says_what_is_done_to_queries_and_who_says_so(idunno: Terminal) -> None:
+    with_signature(idunno, SIGNATURE)
+    assert idunno.ok("models", "dog").out.splitlines() == [
+        "dog version 1 (onnx) is deployed",
+        "takes (from the model)",
+        "  x float32[N, 3, 224, 224]: picture",
+        "gives",
+        "  y float32[N, 12]",
+        "pictures (from preprocessor_config.json)",
+        "  as RGB",
+        "  resized so that the shorter edge has 256 pixels (bilinear)",
+        "  cut to the height 224, width 224 in the middle",
+        "  values 0 to 255 divided by 255",
+        "  less the mean 0.5, 0.5, 0.5",
+        "  divided by the deviation 0.25, 0.25, 0.25",
+        "labels",
+        "  12: dog 0, dog 1, dog 2, dog 3, dog 4, dog 5, dog 6, dog 7 and 4 more",
+        "queries",
+        "  run one at a time: answers differ when queries run together",
+        "  a call may take 60 s",
+        "`idunno models dog --toml` prints this as a model.toml, in which you may change it",
+    ]
+
+
+def test_deploy_says_if_the_model_failed_on_all_made_up_queries(idunno: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "dog.onnx").write_bytes(b"model")
+    for why, told in (
+        (
+            f"{UNTRIED}: {BatchRejected(1, 'KeyError: w8')}",
+            "usual for a model of categories or ids (KeyError: w8). Try",
+        ),
+        (f"{UNTRIED}: its process died", "gave no answer (its process died). Try one with `idunno predict dog`"),
+        (SIGNATURE.why, ""),
+    ):
+        with_signature(idunno, msgspec.structs.replace(SIGNATURE, why=why))
+        idunno.fake.world.model_story = [model("dog")]
+        said = idunno.ok("deploy", "dog", str(tmp_path / "dog.onnx")).err
+        assert (told in said, "no query has tried" in said) == (True, bool(told))
+
+
+def test_json_has_every_field_also_those_with_usual_values(idunno: Terminal) -> None:
+    with_signature(idunno, msgspec.structs.replace(SIGNATURE, batched=None, why="", picture=None))
+    document = idunno.ok("models", "dog", "--json").json
+    assert list(document)[:9] == [
+        "model",
+        "version",
+        "state",
+        "kind",
+        "inputs",
+        "outputs",
+        "batched",
+        "why",
+        "versions",
+    ]
+    assert (document["batched"], document["picture"], document["versions"]) == (None, None, [1])
+    (port,) = document["outputs"]
+    assert port == {
+        "name": "y",
+        "type": "float32",
+        "shape": [None, 12],
+        "batch_axis": 0,
+        "meaning": "numbers",
+        "columns": [],
+        "missing": None,
+        "numbers": "",
+        "truths": [],
+        "bare": False,
+        "loose": False,
+    }
+
+
+def test_the_toml_can_be_read_back(idunno: Terminal) -> None:
+    with_signature(idunno, SIGNATURE)
+    parts = model_toml.read(idunno.ok("models", "dog", "--toml").out.encode())
+    assert (parts.labels, parts.batch) == (SIGNATURE.labels, False)
+
+
+@pytest.mark.parametrize(("arguments", "status"), [(["--toml"], 2), (["cat"], 1), (["dog"], 1)])
+def test_what_is_not_there_is_said(idunno: Terminal, arguments: list[str], status: int) -> None:
+    idunno.fake.world.models["dog"] = model("dog")
+    outcome = idunno("models", *arguments)
+    assert (outcome.status, bool(outcome.error)) == (status, True)

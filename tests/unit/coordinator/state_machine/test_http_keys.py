@@ -1,0 +1,89 @@
+# Keys for HTTP in the replicated machine: whose they are, and when they end.
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
+from idunno.coordinator.backup_file import for_a_report, without_secrets
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.effects import RosterChanged
+from idunno.coordinator.state_machine.state import roster as r
+from tests.support.state_machine import ADMIN, ALICE, HOUR_MS, SYSTEM, World, key, token, user
+
+SHOP = user("shop", i=60)
+
+
+def test_a_key_brings_its_user_whose_name_nobody_else_gets() -> None:
+    world = World.newest()
+    applied = world.apply(c.AddKey(key("k1", "shop"), SHOP), ADMIN)
+    assert applied.effects == (RosterChanged(),)
+    assert not world.do(c.AddKey(key("k1", "shop"), SHOP), ADMIN).changed  # a retry
+    world.do(c.AddKey(key("k2", "shop", b"2" * 32), user("shop", i=61)), ADMIN)  # the user is there
+    with pytest.raises(Conflict, match="the name shop is in use"):
+        world.do(c.AddUser(user("shop", i=62), "t-user"), SYSTEM)
+    with pytest.raises(Conflict, match="shop has the role user here"):
+        world.do(c.AddKey(key("k3", "shop"), user("shop", "admin")), ADMIN)
+    back = ClusterStateMachine.restore(world.machine.snapshot()).roster
+    assert [(one.token, one.user, one.created_by) for one in back.tokens()[2:]] == [
+        ("k1", "shop", "root"),
+        ("k2", "shop", "root"),
+    ]
+    assert [one.name for one in back.users()] == ["shop"]
+
+
+def test_keys_end_with_their_user() -> None:
+    world = World.newest()
+    world.do(c.AddKey(key("k1", "shop"), SHOP), ADMIN)
+    world.do(c.RevokeUser("shop"), ADMIN, "r1")
+    with pytest.raises(Conflict, match="shop was revoked"):
+        world.do(c.AddKey(key("k2", "shop"), SHOP), ADMIN)
+    world.do(c.RevokeUser("shop"), ADMIN, "r2")
+    world.do(c.AddUser(user("shop", i=62), "t-user"), SYSTEM)  # somebody else by now
+    first = world.machine.roster.token("k1")
+    assert first is not None
+    assert first.revoked
+
+
+def test_a_key_holds_until_it_is_revoked_and_is_forgotten_a_month_later() -> None:
+    world = World.newest()
+    world.do(c.AddKey(key("k1", "shop"), SHOP), ADMIN)
+    for now_ms in (1, 2, 3):
+        world.now_ms = now_ms * (HOUR_MS + r.TOKEN_KEPT_MS)
+        world.do(c.AddToken(token(f"t{now_ms}", "user", world.now_ms)), ADMIN)
+        assert world.machine.roster.token("k1") is not None
+    assert world.apply(c.RevokeToken("k1"), ADMIN).effects == (RosterChanged(),)
+    world.do(c.AddToken(token("t4", "user", world.now_ms)), ADMIN)
+    assert world.machine.roster.token("k1") is not None
+    for _ in range(31 * 24):  # longer steps count as time in which the cluster was off
+        world.now_ms += HOUR_MS
+        world.machine.pass_to(world.now_ms)
+    world.do(c.AddToken(token("t5", "user", world.now_ms)), ADMIN)
+    assert world.machine.roster.token("k1") is None
+
+
+def test_no_key_lets_anybody_join_and_no_token_is_a_key() -> None:
+    world = World.newest()
+    world.do(c.AddKey(key("k1", "shop"), SHOP), ADMIN)
+    with pytest.raises(Unauthenticated):
+        world.do(c.AddUser(user("eve", i=62), "k1"), SYSTEM)
+    with pytest.raises(InvalidArgument, match="only keys for HTTP"):
+        world.do(c.AddToken(msgspec.structs.replace(token("t9", "user"), user="shop")), ADMIN)
+    for bad in (token("k2", "user"), key("k2", "other"), msgspec.structs.replace(key("k2", "shop"), expires_ms=5)):
+        with pytest.raises(InvalidArgument):
+            world.do(c.AddKey(bad, SHOP), ADMIN)
+    with pytest.raises(PermissionDenied):
+        world.do(c.AddKey(key("k2", "alice"), user("alice")), ALICE)
+
+
+def test_clusters_of_the_first_release_know_no_keys() -> None:
+    with pytest.raises(IdunnoError, match="this needs 5: `idunno upgrade`"):
+        World().do(c.AddKey(key("k1", "shop"), SHOP), ADMIN)
+
+
+def test_neither_backups_nor_reports_hold_a_hash() -> None:
+    world = World.newest()
+    world.do(c.AddKey(key("k1", "shop", b"secret hash of a key, 32 bytes.."), SHOP), ADMIN)
+    for machine in (without_secrets(world.machine), for_a_report(world.machine)):
+        assert b"secret hash" not in machine.snapshot()

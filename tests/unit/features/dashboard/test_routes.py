@@ -1,0 +1,147 @@
+# The routes of the dashboard at an address that other machines reach, with a node's real sign-in.
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+from contextlib import asynccontextmanager
+
+import pytest
+
+from idunno.base.errors import NotReady
+from idunno.features.dashboard.api import LINK, WATCH
+from idunno.features.dashboard.service.sign_in import SignIns
+from idunno.gateway.control.messages import Address
+from idunno.gateway.server import HttpServer
+from idunno.node.gateway.user_calls import UserCalls
+from idunno.wire.calls import Actor, Empty, Peer, Role
+from idunno.wire.loopback import LocalCaller
+from idunno.wire.rpc import Server, connect_socket
+from tests.support.fake_models import FakePredictions
+from tests.support.state_machine import SYSTEM, World, c, user
+
+
+class Site:
+    def __init__(self):
+        self.world, self.node = World.newest(), Server(lambda fingerprint: None, name="n1")
+        self.world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
+        self.calls = UserCalls(None, lambda: self.world.machine.roster, self.node.serve_socket)
+        origins = ["http://127.0.0.1:8000", "https://gpu-box:8443"]
+        SignIns(
+            self.world.machine,
+            None,
+            self.node,
+            origins=lambda: origins,
+            now_s=lambda: 1.8e9,
+            check_caught_up=self.check_caught_up,
+        )
+        self.node.register(WATCH, self.watch)
+        self.now, self.events, self.unwatched = 0.0, asyncio.Queue(), asyncio.Event()
+        self.predictions, self.is_caught_up = FakePredictions(), True
+        self.http = HttpServer(self.predictions, lambda: self.now, address=Address(is_open=True), connect=self.connect)
+
+    def check_caught_up(self):
+        if not self.is_caught_up:
+            raise NotReady("it replays its log")
+
+    async def connect(self, person, timeout_s):
+        here, there = socket.socketpair()
+        await self.calls.serve(there, person)
+        return await connect_socket(here, "this node", timeout_s)
+
+    async def watch(self, call):
+        try:
+            await call.send(json.dumps({"you": call.actor.name}).encode() + b"\n")
+            while call.request.events:
+                await call.send(await self.events.get())
+            return Empty()
+        finally:
+            self.unwatched.set()
+
+    async def send(self, line, headers="", body=b""):
+        reader, writer = await asyncio.open_connection(*self.address)
+        headers += f"content-length: {len(body)}\r\n" if body else ""
+        writer.write(f"{line} HTTP/1.1\r\nhost: gpu-box\r\nconnection: close\r\n{headers}\r\n".encode() + body)
+        return (await reader.readuntil(b"\r\n\r\n")).decode(), reader, writer
+
+    async def ask(self, line, headers="", body=b""):
+        head, reader, writer = await self.send(line, headers, body)
+        content = await reader.read()
+        writer.close()
+        return int(head.split()[1]), head + content.decode()
+
+    async def sign_in(self):
+        link = await LocalCaller(self.node, Peer(Actor("ada", Role.USER))).call(LINK, Empty(), timeout_s=5)
+        origin, _, query = link.url.partition("/?")
+        status, answer = await self.ask(f"GET /?{query}")
+        said = dict(line.split(": ", 1) for line in answer.split("\r\n")[1:] if line)
+        assert (origin, status, said["referrer-policy"]) == ("https://gpu-box:8443", 303, "no-referrer")
+        assert said["set-cookie"].endswith("HttpOnly; SameSite=Strict; Secure")
+        return f"cookie: a=b; {said['set-cookie'].partition(';')[0]}\r\nx-idunno-proof: {said['location'][8:]}\r\n"
+
+
+@asynccontextmanager
+async def serving():
+    site, listener = Site(), socket.create_server(("127.0.0.1", 0))
+    site.address = listener.getsockname()
+    await site.http.listen(listener, None)
+    async with asyncio.timeout(30):
+        yield site
+    await site.http.close(0)
+    await site.node.close(0)
+
+
+async def test_without_a_name_there_is_only_the_empty_page():
+    async with serving() as site:
+        status, page = await site.ask("GET /", "accept: text/html\r\n")
+        assert (status, "content-security-policy: default-src 'self';" in page) == (200, True)
+        assert (await site.ask("GET /dashboard/views/now.js"))[0] == 200
+        assert (await site.ask("GET /dashboard/..%2Fapi.py"))[0] == 404
+        for path in ("", "metrics", "models", "api/snapshot", "api/events", "api/logs", "api/models/digits", "?key=x"):
+            assert (await site.ask(f"GET /{path}"))[0] == 401, path
+        for path in ("try", "deploy"):
+            # The body never comes, and is not waited for.
+            head, _, writer = await site.send(f"POST /api/{path}/digits", "content-length: 50000000\r\n")
+            writer.close()
+            assert head.startswith("HTTP/1.1 401")
+            assert (await site.ask(f"POST /api/{path}/digits"))[0] == 401
+
+
+async def test_no_cookie_or_link_counts_before_the_node_has_caught_up():
+    async with serving() as site:
+        ada = await site.sign_in()
+        site.is_caught_up = site.predictions.knows_all = False
+        for line in ("GET /api/snapshot", "GET /api/logs", "GET /?key=x", "POST /api/try/digits"):
+            assert (await site.ask(line, ada))[0] == 503, line
+        assert (await site.ask("GET /", "accept: text/html\r\n"))[0] == 200
+        with pytest.raises(NotReady):
+            await site.sign_in()
+        site.is_caught_up = site.predictions.knows_all = True
+        assert (await site.ask("GET /api/snapshot", ada))[0] == 200
+
+
+async def test_a_browser_acts_as_its_user_until_that_is_revoked():
+    async with serving() as site:
+        ada = await site.sign_in()
+        assert (await site.ask("GET /api/snapshot", ada))[1].endswith('{"you": "ada"}\n')
+        assert (await site.ask("POST /api/try/digits", ada, b"[1, 2, 3, 4]"))[0] == 200
+        assert (await site.ask("GET /api/snapshot", f"{ada}origin: https://gpu-box:9999\r\n"))[0] == 403
+        assert (await site.ask("GET /models", ada))[0] == 401
+        _, events, writer = await site.send("GET /api/events", ada)
+        assert b"ada" in await events.readline()
+        site.world.do(c.RevokeUser("ada"), SYSTEM)
+        site.now += 3
+        site.events.put_nowait(b"news\n")
+        assert await events.read() == b""
+        writer.close()
+        assert (await site.ask("POST /api/try/digits", ada, b"[1, 2, 3, 4]"))[0] == 401
+
+
+async def test_the_node_stops_gathering_when_the_page_is_closed():
+    async with serving() as site:
+        _, events, writer = await site.send("GET /api/events", await site.sign_in())
+        await events.readline()
+        writer.close()
+        while not site.unwatched.is_set():
+            site.events.put_nowait(b"news\n")
+            await asyncio.sleep(0.005)

@@ -1,0 +1,137 @@
+# What a node does for the dashboard and /metrics, with the other nodes made up.
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from idunno.base.errors import Incompatible, NotFound
+from idunno.features.dashboard.core.traffic import STEP_S, Traffic
+from idunno.features.dashboard.service.history import LOOK_S, History
+from idunno.features.dashboard.service.metrics import of_cluster, of_models
+from idunno.features.dashboard.service.snapshots import Snapshots
+from idunno.gateway.inference.core.request import Load
+from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, RequestStats
+from idunno.gateway.protocols.common import metrics
+from idunno.node.services.status_report import members, status
+from tests.support.state_machine import World
+from tests.unit.node.services.test_status_report import record, seen
+
+
+class Others:
+    """A hundred nodes, of which the last is of an earlier release. Also the disk and the server."""
+
+    def __init__(self):
+        self.facts = seen(*(record(at) for at in range(1, 101)))
+        self.members = members(self.facts.roster, self.facts.view, self.facts.me, self.facts.leader, 0)
+        self.calls, self.files, self.figures = [], {}, RequestStats()
+
+    def to(self, node):
+        async def call(method, request, **_):
+            self.calls.append(method.name)
+            if method.name == "cluster.status":
+                return status(self.facts)
+            if method.name == "node.vitals" or node == self.members[-1].id:
+                raise Incompatible("there is no such method")
+            return Traffic(STEP_S, 1, 0, (599,))
+
+        return SimpleNamespace(call=call)
+
+    def register(self, method, handler):
+        pass
+
+    async def read_all(self, path, bytes_max):
+        if path not in self.files:
+            raise NotFound(path)
+        return self.files[path]
+
+    async def replace(self, path, content):
+        self.files[path] = content
+
+    async def counts(self):
+        return [Counts("digits", 1, self.figures, 0, 0)]
+
+    def history(self):
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        self.now_s = lambda: 1.8e9 + loop.time() - began
+        return History(
+            self.facts.me, self, self, self, counts=self.counts, members=lambda: self.members, now_s=self.now_s
+        )
+
+
+@pytest.mark.virtual_time
+async def test_the_history_asks_each_node_once_a_step_and_outlives_a_restart():
+    others = Others()
+    history = others.history()
+    running = asyncio.create_task(history.run())
+    for _ in range(2 * STEP_S + 5):
+        others.figures.add(1, 0.0005, 0.0)
+        await asyncio.sleep(1)
+    running.cancel()
+    assert others.calls == ["node.traffic"] * 99 * 2
+    now_s, again = others.now_s(), others.history()
+    running = asyncio.create_task(again.run())
+    await asyncio.sleep(1)
+    running.cancel()
+    charts = again.day.charts({}, now_s, BOUNDS_S)
+    assert ([round(rate) for rate in charts.rate[-3:-1]], charts.failed[-4:-1]) == ([99, 99], [None, 98, 98])
+
+
+@pytest.mark.virtual_time
+async def test_a_killed_node_loses_a_minute_at_most_and_one_that_was_away_tells_its_part_later():
+    others = Others()
+    me, away = others.members[:2]
+    others.members = [me, replace(away, state="failed"), others.members[-1]]
+    running = asyncio.create_task(others.history().run())
+    others.figures.add(1, 0.0005, 0.0)
+    await asyncio.sleep(LOOK_S + 1)
+    running.cancel()  # without `save`
+    now_s, others.figures = others.now_s(), RequestStats()
+    history = others.history()
+    running = asyncio.create_task(history.run())
+    await asyncio.sleep(STEP_S + 1)
+    assert history.day.charts({}, now_s, BOUNDS_S).requests == 1
+    others.members[1] = away
+    await asyncio.sleep(3 * LOOK_S)
+    running.cancel()
+    assert history.day.charts({}, now_s, BOUNDS_S).requests == 1 + 600
+
+
+@pytest.mark.virtual_time
+async def test_pages_share_one_gathering_which_needs_no_vitals_and_slows_down_in_a_large_cluster():
+    others, world = Others(), World.newest()
+    others.facts = replace(others.facts, rates={"digits": 15.0})  # a scheduler's status counts requests, too
+    world.planned(8, 4)
+    seat = SimpleNamespace(own_members=lambda: others, members_since=dict, job_rates=dict)
+    differences = SimpleNamespace(by_model={}, is_due=lambda: False)
+    history = others.history()
+    snapshots = Snapshots(
+        *(others.facts.me, world.machine, seat, history, differences, others, others),
+        with_http=lambda members: asyncio.sleep(0, members),
+        now_s=others.now_s,
+    )
+    await asyncio.sleep(60)
+    assert others.calls == []
+    for _ in range(60):
+        shown, *_ = await asyncio.gather(*(snapshots.latest() for _ in range(5)))
+        await asyncio.sleep(0.5)
+    assert others.calls.count("node.vitals") <= 100 * 10
+    assert (len(shown.members), shown.members[5].load, len(shown.members[5].watches)) == (100, None, 3)
+    assert [(job.state, job.queries) for job in shown.jobs] == [("running", 8)]
+    assert shown.status.batch_rate == 0
+
+
+@pytest.mark.parametrize(("models", "most"), [(20, 800), (1_000, 3_500)])
+def test_the_series_of_a_node_are_bounded(models, most):
+    world = World.newest()
+    world.planned(8, 4)
+    per_model = len([sample for metric in of_models(world.machine, {}) for sample in metric.samples])
+    figures = RequestStats(failures=dict.fromkeys("abcdefgh", 1))  # eight kinds of error, of each model
+    served = [metrics.Served(f"m{at}", 1, figures, Load(0, 0)) for at in range(models)]
+    text = metrics.written(served, of_cluster(status(seen(record(1), record(2))))).decode()
+    series = [line.rpartition(" ")[0] for line in text.splitlines() if not line.startswith("#")]
+    assert len(series) == len(set(series))
+    assert len(series) + per_model * min(models, 100) + 20 < most

@@ -1,0 +1,53 @@
+# `cluster.check` between nodes whose calls stay in this process, and whose links are made up.
+from types import SimpleNamespace
+
+from idunno.base.errors import Incompatible, Unavailable
+from idunno.features.doctor import service as checkup
+from idunno.features.doctor.api import CHECK
+from idunno.membership.core.messages import MemberView
+from tests.unit.features.doctor.test_findings import WELL, faults
+
+
+async def test_a_datagram_that_is_lost_in_one_direction_a_dead_node_and_an_older_one(monkeypatch):
+    members = [MemberView(name, name, f"{name}:7400", "active", 0, 1, 0, "") for name in ("a", "b", "dead", "old")]
+    errors = {"dead": Unavailable("refused"), "old": Incompatible("no such method")}
+    handlers, nodes = {}, {}
+
+    def to(node):
+        async def call(method, request, *, timeout_s):
+            if node in errors:
+                raise errors[node]
+            return await handlers[node, method.name](SimpleNamespace(request=request))
+
+        return SimpleNamespace(call=call)
+
+    async def examine():
+        return WELL
+
+    async def why_no_tcp(address):
+        return "Connection refused" if address == "dead:7400" else ""
+
+    async def send_datagrams(address, datagram):
+        if address == "b:7400":
+            nodes["b"].overheard(datagram)
+        nodes["a"].overheard(b"?" * checkup.NONCE_BYTES + b"b")
+
+    monkeypatch.setattr(checkup, "why_no_tcp", why_no_tcp)
+    monkeypatch.setattr(checkup, "_send_datagrams", send_datagrams)
+    for name in "ab":
+        nodes[name] = checkup.Checkups(
+            SimpleNamespace(register=lambda method, it, name=name: handlers.update({(name, method.name): it})),
+            SimpleNamespace(to=to),
+            lambda: members,
+            name,
+            examine=examine,
+            machine_version=lambda: 5,
+            now_ms=lambda: 0,
+            random_bytes=bytes,
+        )
+    answer = await handlers["a", CHECK.name](None)
+    assert [(one.node, one.text) for one in faults(answer.findings)] == [
+        ("dead", "no node reaches it at dead:7400: Connection refused"),
+        ("old", "it runs an older release, and was not checked"),
+        ("a", "b cannot reach it at a:7400 over UDP: no datagram arrives"),
+    ]

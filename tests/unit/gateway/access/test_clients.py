@@ -1,0 +1,49 @@
+# Routes reach the cluster with the Python client, as the person who asks.
+from __future__ import annotations
+
+import socket
+
+import pytest
+
+from idunno.base.errors import InvalidArgument, PermissionDenied, Unauthenticated
+from idunno.gateway.access.clients import UserClients, folder_of
+from idunno.node.gateway.user_calls import UserCalls
+from idunno.scheduler.api.calls import UNDEPLOY
+from idunno.wire.calls import Empty
+from idunno.wire.rpc import Server, connect_socket
+from tests.support.state_machine import SYSTEM, World, c, user
+
+
+async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_the_person() -> None:
+    world, server, heard = World.newest(), Server(lambda fingerprint: None, name="n1"), []
+    world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
+    calls = UserCalls(None, lambda: world.machine.roster, server.serve_socket)
+
+    async def undeploy(call):
+        heard.append((call.actor.name, call.actor.role.value, call.peer.local))
+        return Empty()
+
+    async def connect(person, timeout_s):
+        here, there = socket.socketpair()
+        await calls.serve(there, person)
+        return await connect_socket(here, "this node", timeout_s)
+
+    server.register(UNDEPLOY, undeploy)
+    people = UserClients(None, connect)
+    async with people.cluster_of("ada") as cluster:
+        await cluster.undeploy("digits")
+    with pytest.raises(PermissionDenied):
+        async with people.onlooker() as cluster:
+            await cluster.undeploy("digits")
+    with pytest.raises(Unauthenticated, match="eve has no access"):
+        async with people.cluster_of("eve"):
+            pass
+    assert heard == [("ada", "user", False)]
+    await server.close(0)
+
+
+@pytest.mark.parametrize("name", ["../x.onnx", "/x.onnx", "a/../../x", ""])
+async def test_an_uploaded_name_stays_in_its_folder(name: str) -> None:
+    with pytest.raises(InvalidArgument, match="name"):
+        async with folder_of({name: b"x"}):
+            pass

@@ -1,0 +1,175 @@
+# Two gateways that ask each other, over TLS on loopback.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import msgspec
+import pytest
+
+from idunno.gateway.channels import outbound
+from idunno.gateway.channels.links import End
+from idunno.gateway.control.messages import Meet, Predict, encode, from_gateway
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
+from idunno.ipc.inference import BatchResponse, RowsRequest
+from tests.support.worker import until
+from tests.unit.gateway.inference.test_dispatcher import Process, Request, World, hang, next_of, world
+
+KEY = ("m", 1)
+
+
+def has_replica(w: World) -> bool:
+    return bool(w.dispatcher.neighbours.replicas(KEY, float("inf")))
+
+
+@asynccontextmanager
+async def linked() -> AsyncIterator[tuple[World, World, Process]]:
+    """n1, n2, and the process of n2."""
+    async with world() as here, world() as there:
+        process = Process(there)
+        here.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", holders=("n2",))], [])
+        await invite(here, there)
+        await until(lambda: has_replica(here))
+        yield here, there, process
+
+
+async def invite(here: World, there: World, **wrong: Any) -> None:
+    invitation = await there.dispatcher.guests.invite("n1")
+    here.dispatcher.neighbours.invited("n2", msgspec.structs.replace(invitation, host="127.0.0.1", **wrong))
+
+
+async def passed_to_node(w: World) -> bytes:
+    while not isinstance(from_gateway((packet := await next_of(w.node)).head), Predict):
+        pass
+    return bytes(packet.data)
+
+
+async def test_a_gateway_without_the_model_asks_for_a_link_and_does_not_wait_for_it() -> None:
+    async with world() as w:
+        w.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", holders=("n2",))], [])
+        w.submit(content=b"aaaa")
+        assert from_gateway((await next_of(w.node)).head) == Meet("n2")
+        assert await passed_to_node(w) == b"aaaa"
+
+
+async def test_small_and_large_requests_go_straight_to_the_other_gateway() -> None:
+    async with linked() as (here, _, process):
+        request = here.submit(content=b"aaaa")
+        await process.answer()
+        await request.ended()
+        assert (request.answer, request.trip.worker) == (Outputs(1, (b'"aaaa"',)), "n2")
+
+        large, content = Request(), b"x" * 1_000_000
+        large.content = Body(content)
+        here.dispatcher.submit(large)
+        question, data = await process.question()
+        assert data == content
+        process.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [content + b"\n"])
+        await large.ended()
+        assert large.answer == Outputs(1, (content,))
+
+
+async def test_the_process_here_answers_until_it_is_busy() -> None:
+    async with linked() as (here, _, far):
+        near = Process(here)
+        here.submit(content=b"slow")
+        assert (await near.question())[1] == b"slow"
+        request = here.submit(content=b"next")
+        await far.answer()
+        await request.ended()
+        assert request.trip.worker == "n2"
+
+
+async def test_what_another_node_asks_waits_for_the_busy_process_here() -> None:
+    async with linked() as (here, _, far):
+        near = Process(here)
+        here.submit(content=b"slow")
+        question, _ = await near.question()
+        here.tell(Predict(3, "m", 1, encode(RowsRequest(5, "rules", [1], [4], False, 9.0))), b"from")
+        await until(lambda: here.dispatcher.load("m").waiting == 1)
+        here.submit(content=b"mine")
+        assert (await far.question())[1] == b"mine"
+        near.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b"1\n"])
+        assert (await near.question())[1] == b"from"
+
+
+@pytest.mark.parametrize("fault", ["process dies", "gateway ends", "node is removed", "silence"])
+async def test_what_the_other_node_had_is_asked_again(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with linked() as (here, there, process):
+        if fault == "silence":
+            monkeypatch.setattr(outbound, "SILENT_S", 0.01)
+            monkeypatch.setattr(End, "send", lambda *_: None)
+        here.submit(content=b"aaaa")
+        if fault != "silence":
+            await process.question()
+            {
+                "process dies": process.die,
+                "gateway ends": there.dispatcher.guests.close,
+                "node is removed": lambda: there.dispatcher.guests.keep(["n2"]),
+            }[fault]()
+        assert await passed_to_node(here) == b"aaaa"
+
+
+async def test_what_is_stuck_at_another_node_is_asked_again_and_nothing_follows_it(monkeypatch) -> None:
+    async with linked() as (here, _, far):
+        stuck = here.submit(content=b"aaaa")
+        await far.question()
+        hang(here, monkeypatch)
+        here.submit(content=b"bbbb")
+        await asyncio.sleep(0)
+        assert here.dispatcher.load("m") == (1, 2)
+        await Process(here).answer()
+        await stuck.ended()
+        assert (stuck.answer, stuck.trip.worker) == (Outputs(1, (b'"aaaa"',)), None)
+
+
+async def test_other_gateways_hear_that_a_process_hangs_and_that_it_works_again(monkeypatch) -> None:
+    async with linked() as (here, there, process):
+        (replica,) = here.dispatcher.neighbours.replicas(KEY, float("inf"))
+        there.submit()
+        await until(lambda: there.dispatcher.load("m").batches == 1)
+        hang(there, monkeypatch)
+        await until(lambda: not replica.has_room)
+        request = here.submit()
+        await process.answer()
+        await process.answer()
+        await request.ended()
+        assert request.answer is not None
+
+
+async def test_a_slow_model_is_no_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(outbound, "SILENT_S", 0.02)
+    async with linked() as (here, _, process):
+        pings, send = [], End.send
+        monkeypatch.setattr(
+            End, "send", lambda end, message, data=(): (pings.append(message), send(end, message, data))
+        )
+        request = here.submit()
+        await until(lambda: len(pings) > 4 * outbound.PINGS)
+        await process.answer()
+        await request.ended()
+        assert request.trip.worker == "n2"
+
+
+async def test_a_gateway_that_stops_leaves_the_routes_and_answers_what_it_has() -> None:
+    async with linked() as (here, there, process):
+        request = here.submit()
+        await until(lambda: there.dispatcher.load("m").batches == 1)
+        there.dispatcher.guests.leave()
+        await until(lambda: not has_replica(here))
+        await process.answer()
+        await request.ended()
+        assert request.answer is not None
+
+
+@pytest.mark.parametrize("wrong", ["ticket", "fingerprint"])
+async def test_there_is_no_link_without_the_right_ticket_and_certificate(wrong: str) -> None:
+    async with world() as here, world() as there:
+        Process(there)
+        await invite(here, there, **{wrong: bytes(32)})
+        (neighbour,) = here.dispatcher.neighbours._neighbours.values()
+        await until(lambda: neighbour.is_over)
+        await asyncio.sleep(0)
+        assert not has_replica(here)

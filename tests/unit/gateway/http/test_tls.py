@@ -1,0 +1,83 @@
+# The gateway for other machines, with real sockets and certificates.
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import socket
+import ssl
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from idunno.gateway.access.core.keys import Key, Keys
+from idunno.gateway.control.messages import Address
+from idunno.gateway.http import tls
+from idunno.gateway.server import HttpServer
+from idunno.wire import certificates
+from idunno.wire.calls import Role
+from idunno.wire.http_keys import hash_key, make_key
+from tests.support.fake_models import FakePredictions
+from tests.support.worker import until
+
+CA = certificates.make_ca()
+
+
+def renew(folder: Path) -> tuple[str, str]:
+    """A new certificate with its key, in the same files."""
+    key, csr = certificates.make_key_and_csr("box")
+    paths = folder / "box.pem", folder / "box.key"
+    for path, content in zip(paths, (certificates.sign(*CA, csr, common_name="box", role=Role.NODE), key), strict=True):
+        path.write_bytes(content)
+    return str(paths[0]), str(paths[1])
+
+
+def ask(port: int, key: str) -> tuple[int, bytes, str]:
+    """Status, the server's certificate and the version of TLS."""
+    context = ssl._create_unverified_context()
+    client = http.client.HTTPSConnection("127.0.0.1", port, timeout=20, context=context)
+    client.request("POST", "/models/digits", "[1, 2, 3, 4]", {"Authorization": f"Bearer {key}"})
+    assert isinstance(client.sock, ssl.SSLSocket)
+    shown, version = client.sock.getpeercert(binary_form=True) or b"", client.sock.version() or ""
+    answer = client.getresponse()
+    assert json.loads(answer.read())
+    client.close()
+    return answer.status, shown, version
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+async def test_others_are_served_by_tls_and_a_renewed_certificate_is_taken(
+    loop: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(tls, "LOOK_S", 0.01)
+    paths, key, keys = renew(tmp_path), make_key()[0], Keys()
+    keys.change([Key("k1", hash_key(key.encode()), "shop", "user")])
+    context = tls.http_context(*paths)
+    following = asyncio.create_task(tls.follow(context, *paths))
+    server = HttpServer(FakePredictions(), address=Address(is_open=True), keys=keys)
+    listener = socket.create_server(("127.0.0.1", 0))
+    port = listener.getsockname()[1]
+    await server.listen(listener, context)
+    status, first, version = await asyncio.to_thread(ask, port, key)
+    assert (status, version) == (200, "TLSv1.3")
+    assert (await asyncio.to_thread(ask, port, "none"))[0] == 401
+    (tmp_path / "box.pem").write_bytes(b"half of it")
+    await until(lambda: "new certificate for HTTP is not used" in caplog.text)
+    assert (await asyncio.to_thread(ask, port, key))[1] == first
+    renew(tmp_path)
+    async with asyncio.timeout(20):
+        while (await asyncio.to_thread(ask, port, key))[1] == first:
+            pass
+    following.cancel()
+    with suppress(asyncio.CancelledError):
+        await following
+    await server.close(1)
+
+
+def test_a_certificate_without_its_key_is_refused(tmp_path: Path) -> None:
+    certificate, _ = renew(tmp_path)
+    other = tmp_path / "other.key"
+    other.write_bytes(certificates.make_key_and_csr("x")[0])
+    with pytest.raises(OSError, match="KEY_VALUES_MISMATCH"):
+        tls.http_context(certificate, str(other))

@@ -1,0 +1,578 @@
+# From a prediction to its answer: processes, nodes, and what happens when they end.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import msgspec
+import pytest
+
+from idunno.base.errors import IdunnoError
+from idunno.gateway.channels.node_link import NodeLink
+from idunno.gateway.control.messages import ChannelFree, Predict, Predicted, encode, from_gateway
+from idunno.gateway.inference import dispatcher as predictions
+from idunno.gateway.inference.core.request import Body, InferenceRequest, ModelRoute, Outputs, PackedRows
+from idunno.gateway.inference.core.routing import Pace
+from idunno.gateway.inference.dispatcher import Dispatcher
+from idunno.gateway.inference.pool import LONE
+from idunno.ipc.chunk_size import FIRST
+from idunno.ipc.inference import BatchResponse, BodyRequest, Output, Refusal, RowsRequest, decode_request
+from idunno.ipc.packets import Ended, Packet, Packets, pair
+from idunno.models.timeouts import TIMED_OUT
+from tests.support.worker import until
+
+
+class Request(InferenceRequest):
+    __slots__ = ("answer", "error")
+
+    def __init__(self, content: bytes = b"row1", *, in_s: float = 20.0, **more: Any) -> None:
+        deadline = asyncio.get_running_loop().time() + in_s
+        super().__init__(
+            "m", PackedRows((content,), len(content) // 4, "rules"), client=self, deadline=deadline, **more
+        )
+        self.answer: Outputs | None = None
+        self.error: IdunnoError | None = None
+
+    def done(self, answer: Outputs) -> None:
+        assert self.answer is self.error is None
+        self.answer = answer
+
+    def failed(self, error: IdunnoError) -> None:
+        assert self.answer is self.error is None
+        self.error = error
+
+    async def ended(self) -> None:
+        await until(lambda: self.over)
+
+
+class Process:
+    """The process's end of a door. It answers each row of 4 bytes with itself."""
+
+    def __init__(self, world: World) -> None:
+        world.channels += 1
+        self.number, (gateway, mine) = world.channels, pair()
+        self.packets = Packets(mine)
+        world.dispatcher.open(self.number, ("m", 1), Packets(gateway))
+
+    async def question(self) -> tuple[RowsRequest | BodyRequest, bytes]:
+        packet = await next_of(self.packets)
+        return decode_request(packet.head), bytes(packet.data)
+
+    async def answer(self, refused: list[Refusal] | None = None, **more: Any) -> int:
+        """Answer the next question. Returns how many requests it had."""
+        question, data = await self.question()
+        assert isinstance(question, RowsRequest)
+        bad = {refusal.request for refusal in refused or ()}
+        rows = [0 if at in bad else count for at, count in enumerate(question.rows)]
+        lines, at = b"", 0
+        for count, left in zip(question.rows, rows, strict=True):
+            for _ in range(count):
+                lines += msgspec.json.encode(data[at : at + 4].decode()) + b"\n" if left else b""
+                at += 4
+        head = BatchResponse(**{"id": question.id, "rows": rows, "took_s": 0.001, "refused": refused or [], **more})
+        assert self.packets.send(encode(head), [lines])
+        return len(rows)
+
+    def die(self) -> None:
+        self.packets.close()
+
+
+async def next_of(packets: Packets) -> Packet:
+    found: list[Packet] = []
+
+    def arrived() -> bool:
+        packet = packets.receive()
+        found.extend([packet] if packet is not None else [])
+        return bool(found)
+
+    await until(arrived)
+    return found[0]
+
+
+class World:
+    def __init__(self) -> None:
+        loop = asyncio.get_running_loop()
+        here, there = pair()
+        self.link, self.node, self.channels = NodeLink(Packets(here), loop.time), Packets(there), 0
+        self.dispatcher = Dispatcher(loop, self.link)
+        self.link.gateway = self.dispatcher  # type: ignore[assignment]
+        loop.add_reader(self.link.fileno(), self.link.readable)
+        self.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed")], [])
+
+    def submit(self, **more: Any) -> Request:
+        request = Request(**more)
+        self.dispatcher.submit(request)
+        return request
+
+    async def asked(self) -> tuple[Predict, bytes]:
+        """What the gateway has for other nodes."""
+        packet = await next_of(self.node)
+        message = from_gateway(packet.head)
+        assert isinstance(message, Predict)
+        return message, bytes(packet.data)
+
+    def tell(self, message: Any, data: bytes = b"") -> None:
+        assert self.node.send(encode(message), [data])
+
+
+@asynccontextmanager
+async def world() -> AsyncIterator[World]:
+    made = World()
+    yield made
+    asyncio.get_running_loop().remove_reader(made.link.fileno())
+    made.dispatcher.close()
+
+
+async def test_requests_that_come_together_are_asked_together_and_answered_each() -> None:
+    async with world() as w:
+        process = Process(w)
+        one, two, three = w.submit(content=b"aaaa"), w.submit(content=b"bbbbcccc"), w.submit(content=b"dddd")
+        refusal = Refusal(0, "invalid-argument", "no")
+        assert await process.answer([refusal]) == 3
+        await three.ended()
+        assert (type(one.error).__name__, str(one.error)) == ("InvalidArgument", "no")
+        assert two.answer == Outputs(1, (b'"bbbb"', b'"cccc"'))
+        assert three.answer == Outputs(1, (b'"dddd"',))
+
+
+async def test_who_left_and_who_is_late_gets_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(predictions, "LOOK_S", 0.01)
+    async with world() as w:
+        process = Process(w)
+        asked = w.submit(in_s=0.05)
+        await process.question()
+        left, waiting = w.submit(), w.submit(in_s=0.05)
+        w.dispatcher.cancel(left)
+        await asked.ended()
+        await waiting.ended()
+        assert "had not answered when the time was over" in str(asked.error)
+        assert "was busy with others until the time was over" in str(waiting.error)
+        assert left.answer is left.error is None
+
+
+async def test_who_is_late_does_not_wait_for_another_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(predictions, "LOOK_S", 0.01)
+    async with world() as w:
+        late, patient = w.submit(in_s=0.05), w.submit()
+        asked, _ = await w.asked()
+        await late.ended()
+        assert "had not answered when the time was over; it may still be loading" in str(late.error)
+        w.tell(Predicted(asked.id, encode(BatchResponse(1, [1, 1], 0.001))), b"1\n2\n")
+        await patient.ended()
+        assert patient.answer == Outputs(1, (b"2",))
+
+
+async def test_what_was_in_a_process_that_died_is_asked_again_alone_and_what_kills_twice_is_refused() -> None:
+    async with world() as w:
+        first, second = Process(w), Process(w)
+        good, poison = w.submit(content=b"good"), w.submit(content=b"evil")
+        victim = second if (await next_question(first, second)) is second else first
+        other = first if victim is second else second
+        victim.die()
+        for _ in range(2):
+            question, data = await other.question()
+            assert isinstance(question, RowsRequest)
+            assert question.rows == [1]  # alone
+            if data == b"evil":
+                other.packets.send(encode(BatchResponse(0, [], 0.0, died="exit status 3; last lines: a secret")), [])
+                other.die()
+                break
+            other.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b'"good"\n'])
+        await good.ended()
+        await poison.ended()
+        assert good.answer == Outputs(1, (b'"good"',))
+        assert "died of this request" in str(poison.error)
+        Process(w)
+        again = w.submit(content=b"evil")
+        await again.ended()
+        assert "is refused for 10 minutes" in str(again.error)
+        for error in map(str, (poison.error, again.error)):
+            assert ("exit status 3" in error, "`idunno predict " in error, "secret" in error) == (True, True, False)
+
+
+async def test_a_request_that_ran_into_the_models_timeout_costs_no_second_process() -> None:
+    async with world() as w:
+        first, request = Process(w), w.submit()
+        await first.question()
+        second = Process(w)
+        first.packets.send(encode(BatchResponse(0, [], 0.0, died=f"{TIMED_OUT} 60 s")), [])
+        first.die()
+        await request.ended()
+        assert "60 s" in str(request.error)
+        assert second.packets.receive() is None
+
+
+def hang(w: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All that is under way has taken too long."""
+    with monkeypatch.context() as patch:
+        patch.setattr(Pace, "patience_s", lambda *_: -1.0)
+        w.dispatcher._look()
+
+
+@pytest.mark.parametrize("then", ["it hangs on", "it dies", "it answers"])
+async def test_what_is_stuck_in_a_process_has_one_more_try_and_the_first_answer_counts(then, monkeypatch) -> None:
+    async with world() as w:
+        first = Process(w)
+        request = w.submit(content=b"aaaa")
+        question, _ = await first.question()
+        second, third = Process(w), Process(w)
+        hang(w, monkeypatch)
+        hang(w, monkeypatch)
+        if then == "it dies":
+            first.die()
+            await until(lambda: first.number not in w.dispatcher._served["m", 1].channels)
+        elif then == "it answers":
+            first.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b'"aaaa"\n'])
+            await request.ended()
+        await second.answer()
+        await request.ended()
+        assert request.answer == Outputs(1, (b'"aaaa"',))
+        assert request.trip.back
+        assert third.packets.receive() is None
+
+
+async def test_a_slow_model_does_not_run_twice_in_its_only_process_and_is_waited_for_next_time(monkeypatch) -> None:
+    async with world() as w:
+        process = Process(w)
+        request = w.submit()
+        await until(lambda: w.dispatcher.load("m").batches == 1)
+        hang(w, monkeypatch)
+        await process.answer(took_s=7.0)
+        await request.ended()
+        assert (request.error, w.dispatcher.load("m")) == (None, (1, 0))
+        assert Pace().patience_s(w.dispatcher._slowest["m", 1]) == 28.0
+
+
+async def test_what_killed_processes_is_refused_as_a_whole_and_by_that_version_alone() -> None:
+    async with world() as w:
+        content = b"evil" * 3_000  # more rows than are asked at once
+        first, second = Process(w), Process(w)
+        request = w.submit(content=content)
+        await first.question()
+        first.die()
+        await second.answer()  # another part
+        await second.question()
+        second.die()
+        await request.ended()
+        assert "died of this request" in str(request.error)
+        request = w.submit(content=content)
+        assert "is refused for 10 minutes" in str(request.error)
+        w.dispatcher.change_routes([ModelRoute(model="m", version=2, state="deployed")], [])
+        assert w.submit(content=content).error is None  # the new version may have mended that
+
+
+async def next_question(*processes: Process) -> Process:
+    found: list[Process] = []
+
+    def arrived() -> bool:
+        found.extend(one for one in processes if one.packets.receive() is not None)
+        return bool(found)
+
+    await until(arrived)
+    return found[0]
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        {"rows": [1, 1]},
+        {"rows": [2]},
+        {"outputs": [Output("y", "no type", [1], 4)]},
+        {"rows": [0], "refused": [Refusal(7, "invalid-argument", "")]},
+    ],
+)
+async def test_an_answer_that_does_not_fit_fails_only_its_requests(answer: dict[str, Any]) -> None:
+    async with world() as w:
+        process = Process(w)
+        request = w.submit()
+        await process.answer(**answer)
+        await request.ended()
+        assert "answered something else than was asked" in str(request.error)
+        request = w.submit()
+        await process.answer()
+        await request.ended()
+        assert request.answer is not None
+
+
+@pytest.mark.parametrize(
+    ("more", "size", "said"),
+    [
+        ({}, 300_000, "the answer is larger"),
+        ({"notes": {0: "x" * 300_000}}, 0, "the answer is larger"),
+        ({"rows": [10**9]}, 0, "broke the protocol"),
+        ({"outputs": [Output("y", "json", [1], -1)]}, 0, "broke the protocol"),
+        ({"outputs": [Output("y", "int8", [2**62] * 100, 0)]}, 0, "broke the protocol"),
+    ],
+)
+async def test_a_process_cannot_make_the_gateway_take_any_memory(monkeypatch, more, size, said) -> None:
+    for name in ("HEAD_BYTES_MAX", "DATA_BYTES_MAX"):
+        monkeypatch.setattr(f"idunno.gateway.channels.channel.{name}", 200_000)
+    async with world() as w:
+        process = Process(w)
+        request = w.submit()
+        question, _ = await process.question()
+        process.packets.send(
+            encode(BatchResponse(**{"id": question.id, "rows": [1], "took_s": 0, **more})), [b"\n" * size]
+        )
+        await request.ended()
+        assert said in str(request.error)
+        request = w.submit()
+        await process.answer()
+        await request.ended()
+        assert request.answer is not None
+
+
+async def test_a_note_goes_to_the_client_whose_file_it_is_about() -> None:
+    async with world() as w:
+        process = Process(w)
+        requests = [w.submit(), w.submit()]
+        await process.answer(notes={1: "b, a"})
+        for request in requests:
+            await request.ended()
+        assert [request.answer.note for request in requests if request.answer] == ["", "b, a"]
+
+
+async def test_an_answer_in_parts_keeps_its_note() -> None:
+    async with world() as w:
+        process = Process(w)
+        request = w.submit(content=b"aaaa" * (FIRST + 1))
+        await process.answer(notes={0: "it waited"})
+        await process.answer()
+        await request.ended()
+        assert request.answer.note == "it waited"
+
+
+async def test_a_process_does_not_choose_what_its_refusal_means() -> None:
+    async with world() as w:
+        process = Process(w)
+        request = w.submit()
+        await process.answer([Refusal(0, "unauthenticated", "who are you?")])
+        await request.ended()
+        assert type(request.error).__name__ == "ModelFailed"
+
+
+async def test_a_model_without_a_process_here_is_asked_through_the_node() -> None:
+    async with world() as w:
+        one, two = w.submit(content=b"aaaa"), w.submit(content=b"bbbb")
+        asked, data = await w.asked()
+        assert (asked.model, asked.version, data) == ("m", 1, b"aaaabbbb")
+        answer = encode(BatchResponse(77, [1, 1], 0.001))
+        w.tell(Predicted(asked.id, answer), b"1\n2\n")
+        await two.ended()
+        assert (one.answer, two.answer) == (Outputs(1, (b"1",)), Outputs(1, (b"2",)))
+
+        request = w.submit()
+        asked, _ = await w.asked()
+        w.tell(Predicted(asked.id, code="not-ready", text="nobody has it"))
+        await request.ended()
+        assert str(request.error) == "nobody has it"
+
+        request = w.submit()
+        asked, _ = await w.asked()
+        process = Process(w)  # it is loaded here meanwhile
+        w.tell(Predicted(asked.id, again=True))
+        await process.answer()
+        await request.ended()
+        assert request.answer is not None
+
+
+async def test_an_answer_to_an_earlier_gateway_is_given_to_nobody() -> None:
+    async with world() as before, world() as w:
+        before.submit(content=b"mine")
+        earlier, _ = await before.asked()
+        request = w.submit(content=b"your")
+        asked, _ = await w.asked()
+        w.tell(Predicted(earlier.id, encode(BatchResponse(1, [1], 0.001))), b'"mine"\n')
+        w.tell(Predicted(asked.id, encode(BatchResponse(1, [1], 0.001))), b'"your"\n')
+        await request.ended()
+        assert request.answer == Outputs(1, (b'"your"',))
+
+
+async def test_a_question_of_another_node_is_asked_as_it_is_and_never_passed_on() -> None:
+    async with world() as w:
+        process = Process(w)
+        question = encode(RowsRequest(5, "rules", [1, 1], [8], False, 9.0))
+        w.tell(Predict(3, "m", 1, question), b"aaaabbbb")
+        assert await process.answer() == 2
+        packet = await next_of(w.node)
+        answer = from_gateway(packet.head)
+        assert isinstance(answer, Predicted)
+        assert (answer.id, bytes(packet.data)) == (3, b'"aaaa"\n"bbbb"\n')
+
+        w.tell(Predict(4, "m", 1, question), b"aaaabbbb")
+        await process.question()
+        process.die()
+        answer = from_gateway((await next_of(w.node)).head)
+        assert isinstance(answer, Predicted)
+        assert answer.died
+        w.tell(Predict(5, "m", 1, question), b"aaaabbbb")
+        answer = from_gateway((await next_of(w.node)).head)
+        assert isinstance(answer, Predicted)
+        assert answer.code == "not-ready"
+
+
+async def test_no_answer_to_another_node_is_lost_when_this_one_is_slow_to_read() -> None:
+    async with world() as w:
+        process, row = Process(w), b"a" * 90_000
+        for number in range(6):
+            w.tell(Predict(number, "m", 1, encode(RowsRequest(0, "rules", [1], [4], False, 9.0))), b"aaaa")
+            question, _ = await process.question()
+            assert process.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [row, b"\n"])
+            await until(lambda: w.dispatcher.load("m").waiting == 0 and process.packets.receive() is None)
+        answers = [from_gateway((await next_of(w.node)).head) for _ in range(6)]
+        assert [answer.id for answer in answers if isinstance(answer, Predicted)] == list(range(6))
+
+
+async def test_a_channel_that_closes_answers_what_is_under_way_and_gets_nothing_more() -> None:
+    async with world() as w:
+        old, new = Process(w), None
+        request = w.submit()
+        question, _ = await old.question()
+        w.dispatcher.withdraw(old.number)
+        new = Process(w)
+        other = w.submit()
+        await new.answer()
+        await other.ended()
+        assert w.node.receive() is None  # not free yet
+        old.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b"1\n"])
+        await request.ended()
+        assert request.answer == Outputs(1, (b"1",))
+        assert from_gateway((await next_of(w.node)).head) == ChannelFree(old.number)
+        w.dispatcher.withdraw(new.number)  # idle
+        assert from_gateway((await next_of(w.node)).head) == ChannelFree(new.number)
+
+
+async def test_a_channel_that_is_told_again_is_still_one_and_loses_no_answer() -> None:
+    async with world() as w:
+        process = Process(w)
+        here, there = pair()
+        w.dispatcher.open(process.number, ("m", 1), Packets(here))
+        with pytest.raises(Ended):
+            Packets(there).receive()  # the second descriptor is closed
+        one = w.submit(content=b"aaaa")
+        await asyncio.sleep(0)
+        two = w.submit(content=b"bbbb")
+        for request in (one, two):
+            assert await process.answer() == 1
+            await request.ended()
+        assert (one.answer, two.answer) == (Outputs(1, (b'"aaaa"',)), Outputs(1, (b'"bbbb"',)))
+
+
+@pytest.mark.parametrize(
+    ("model", "version", "state", "told"),
+    [
+        ("x", 0, "deployed", "there is no model 'x'"),
+        ("m", 7, "deployed", "version 7 of model m does not serve: version 1 does"),
+        ("m", 0, "failed", "model m is failed: no memory"),
+    ],
+)
+async def test_what_does_not_serve_is_said_at_once(model: str, version: int, state: str, told: str) -> None:
+    async with world() as w:
+        w.dispatcher.change_routes([ModelRoute(model="m", version=1, state=state, reason="no memory")], [])
+        request = Request(version=version)
+        request.model = model
+        w.dispatcher.submit(request)
+        assert told in str(request.error)
+
+
+async def test_files_of_one_kind_are_asked_together() -> None:
+    async with world() as w:
+        process = Process(w)
+        requests = [Request(), Request()]
+        for request in requests:
+            request.content = Body(b"picture", "image")
+            w.dispatcher.submit(request)
+        question, data = await process.question()
+        assert isinstance(question, BodyRequest)
+        assert (question.kind, question.sizes, data) == ("image", [7, 7], b"picturepicture")
+
+
+async def test_tables_of_many_rows_are_asked_by_what_a_table_takes() -> None:
+    async with world() as w:
+        process = Process(w)
+        first, *others = requests = [Request() for _ in range(4)]
+        for request in requests:
+            request.content = Body(b"table")
+        w.dispatcher.submit(first)
+        question, _ = await process.question()
+        assert process.packets.send(encode(BatchResponse(question.id, [1000], 1.0, [])), [b"1\n" * 1000])
+        await first.ended()
+        for request in others:
+            w.dispatcher.submit(request)
+        question, _ = await process.question()
+        assert question.sizes == [5]  # one: it takes a second, though a row takes a millisecond
+
+
+def test_nothing_waits_for_a_batch_to_fill() -> None:
+    calls: list[Callable[..., object]] = []
+
+    class Loop:
+        def call_soon(self, call: Callable[..., object], *_: object) -> None:
+            calls.append(call)
+
+        def call_later(self, seconds: float, call: Callable[..., object]) -> None:
+            assert seconds == predictions.LOOK_S
+
+        def time(self) -> float:
+            return 0.0
+
+    here, _there = pair()
+    dispatcher = Dispatcher(Loop(), NodeLink(Packets(here), lambda: 0.0))  # type: ignore[arg-type]
+    dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed")], [])
+    for _ in range(3):
+        dispatcher.submit(InferenceRequest("m", Body(b"x"), client=1, deadline=1.0))
+    assert len(calls) == 1  # in this turn of the loop, for all of them
+
+
+async def test_idle_processes_share_what_takes_long_and_what_cannot_be_in_time_does_not_run() -> None:
+    async with world() as w:
+        first, second = Process(w), Process(w)
+        request = w.submit()
+        await first.answer(took_s=0.002)
+        await request.ended()
+        requests = [w.submit() for _ in range(6)]
+        await until(lambda: w.dispatcher.load("m").batches == 3)
+        assert [await first.answer(), await second.answer()] == [3, 3]
+        await requests[-1].ended()
+    async with world() as w:
+        process = Process(w)
+        w.submit()
+        await until(lambda: w.dispatcher.load("m").batches == 1)
+        hurried, patient = w.submit(in_s=10), w.submit(content=b"time", in_s=100)
+        await process.answer(took_s=50.0)
+        assert (await process.question())[1] == b"time"
+        assert "until it was too late" in str(hurried.error)
+        assert not patient.over
+
+
+async def test_a_row_is_not_thought_to_take_as_long_as_the_table_before_it() -> None:
+    async with world() as w:
+        process, table = Process(w), Request()
+        table.content = Body(b"table")
+        w.dispatcher.submit(table)
+        question, _ = await process.question()
+        row = w.submit(in_s=100)
+        assert process.packets.send(encode(BatchResponse(question.id, [1000], 500.0, [])), [b"1\n" * 1000])
+        await table.ended()
+        assert row.error is None
+        await process.answer()
+        await row.ended()
+        assert row.answer is not None
+
+
+async def test_requests_that_come_one_by_one_pass_the_queue_by_and_the_node_hears_of_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(predictions, "LOOK_S", 0.01)
+    async with world() as w:
+        process = Process(w)
+        for _ in range(LONE):
+            request = w.submit()
+            await process.answer()
+            await request.ended()
+        w.submit()
+        assert w.dispatcher.load("m") == (LONE + 1, 0)
+        (demand,) = from_gateway((await next_of(w.node)).head).demands
+        assert (demand.model, demand.version) == ("m", 1)

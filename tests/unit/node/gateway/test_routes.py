@@ -1,0 +1,44 @@
+# What a node tells its gateway of a model for which it has no process.
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from idunno.base.errors import Unavailable
+from idunno.models.signature import encode
+from idunno.node.gateway import routes as gateway_routes
+from idunno.node.gateway.routes import GatewayRoutes
+from idunno.worker.hosting.channels import ProcessChannels
+from idunno.worker.storage.signatures import digest
+from tests.support.fake_models import DIGITS
+from tests.support.worker import until
+from tests.unit.node.gateway.test_supervisor import ME, OTHER, Registry, machine_with, record
+
+
+async def test_the_signature_is_read_from_the_store_and_nobody_waits_for_a_second_try(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(gateway_routes, "READ_AGAIN_S", 0.0)
+    signature, registry, reads, told = msgspec.structs.replace(DIGITS, files=digest(())), Registry(), [], []
+    registry.record = record(on=(ME, OTHER))
+
+    async def get(name: str, sink: Any, *, timeout_s: float) -> Any:
+        reads.append(name)
+        if len(reads) == 1:
+            raise Unavailable("no copy answers")
+        await sink(0, encode(signature))
+        return SimpleNamespace(version=1)
+
+    store = SimpleNamespace(get=get)
+    routes = GatewayRoutes(
+        "n1", machine_with(registry), ProcessChannels(), store, lambda model: told.append(routes.of(model))
+    )
+    first = routes.of("m")
+    assert (first.signature, first.signature_comes, first.holders) == (None, True, ("n2",))
+    await until(lambda: len(told) == 2)
+    assert [(route.signature, route.signature_comes) for route in told] == [(None, False), (signature, False)]
+    assert len(reads) == 2
+    await routes.stop()

@@ -1,0 +1,435 @@
+# The node's side of its gateway: what it tells each one, what outlives one, and who answers instead
+# of it.
+from __future__ import annotations
+
+import asyncio
+import random
+import socket
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotReady, Unavailable
+from idunno.base.ids import Index, NodeId
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.applications import Applications
+from idunno.coordinator.state_machine.schema.effects import ModelChanged, RosterChanged
+from idunno.coordinator.state_machine.schema.records import ModelRecord, WorkerRecord
+from idunno.gateway.access.core.keys import Key
+from idunno.gateway.control.messages import (
+    Call,
+    Called,
+    ChannelCloses,
+    ChannelFree,
+    ChannelOpened,
+    FromNode,
+    Listen,
+    Predict,
+    Predicted,
+    Routes,
+    ValidKeys,
+    encode,
+    from_node,
+)
+from idunno.ipc.inference import BatchResponse, BodyRequest, decode_response
+from idunno.ipc.inference import encode as encode_question
+from idunno.ipc.packets import Packet, Packets, close_all
+from idunno.node.gateway import sockets, supervisor
+from idunno.node.gateway.predictions import RpcPredictions
+from idunno.node.gateway.supervisor import GatewaySupervisor
+from idunno.node.gateway.user_calls import UserCalls
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
+from tests.support.worker import until
+
+ME, OTHER, THIRD = NodeId("1" * 16), NodeId("2" * 16), NodeId("3" * 16)
+
+
+def record(version: int = 1, state: str = "deployed", *, on: tuple[NodeId, ...] = ()) -> ModelRecord:
+    workers = tuple(WorkerRecord(node, "ready", 0) for node in on)
+    return ModelRecord("m", version, "me", "onnx", (), 0, 0, 1000, 0, 0, state, 0, "", workers)
+
+
+class Registry:
+    def __init__(self) -> None:
+        self.record = record()
+
+    def trial(self, model: str) -> None:
+        return None
+
+    def find(self, model: str) -> ModelRecord | None:
+        return self.record if model == "m" else None
+
+    def get(self, model: str) -> ModelRecord:
+        return self.record
+
+    def serving(self, model: str) -> ModelRecord:
+        raise NotReady(self.record.reason)
+
+    def models(self) -> list[ModelRecord]:
+        return [self.record]
+
+    def version(self, model: str, version: int) -> ModelRecord | None:
+        return self.record if version == self.record.version else None
+
+
+def machine_with(registry: Registry) -> ClusterStateMachine:
+    roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get)
+    parts = {"registry": registry, "roster": roster, "applications": Applications()}
+    return cast(ClusterStateMachine, SimpleNamespace(**parts, asked_versions=lambda model: ()))
+
+
+class Gateways:
+    """Starts gateways that are ends of a socket in this process."""
+
+    def __init__(self) -> None:
+        self.started: list[Packets] = []
+        self.over = asyncio.Event()
+
+    async def __call__(self, control: socket.socket) -> Gateways:
+        self.over = asyncio.Event()
+        self.started.append(Packets(control))
+        return self
+
+    async def ended(self) -> str:
+        await self.over.wait()
+        return "signal 9 (killed)"
+
+    async def kill(self) -> None:
+        self.over.set()
+
+    async def heard(self) -> tuple[FromNode, Packet]:
+        found: list[Packet] = []
+
+        def arrived() -> bool:
+            packet = self.started[-1].receive() if self.started else None
+            found.extend([packet] if packet is not None else [])
+            return bool(found)
+
+        await until(arrived)
+        close_all(found[0].descriptors)
+        return from_node(found[0].head), found[0]
+
+    def say(self, message: Any, data: bytes = b"") -> None:
+        assert self.started[-1].send(encode(message), [data])
+
+    async def crash(self) -> None:
+        count = len(self.started)
+        self.started[-1].close()
+        self.over.set()
+        await until(lambda: len(self.started) > count)
+
+
+class World:
+    def __init__(self, people: UserCalls | None = None) -> None:
+        self.registry, self.channels, self.gateways = Registry(), ProcessChannels(), Gateways()
+        self.machine = machine_with(self.registry)
+        self.asked: list[Predict] = []
+        self.process = GatewaySupervisor(
+            "n1", self.machine, self.channels, self.gateways, lambda asked, data: self.asked.append(asked), people
+        )
+
+    def load(self) -> ProcessChannel:
+        channel = ProcessChannel()
+        channel.inherited()
+        channel.model, channel.version = "m", 1
+        self.channels.opened(channel, None)
+        return channel
+
+
+@asynccontextmanager
+async def world(monkeypatch: pytest.MonkeyPatch, people: UserCalls | None = None) -> AsyncIterator[World]:
+    monkeypatch.setattr(supervisor, "AGAIN_S", 0.001)
+    made = World(people)
+    made.process.start([])
+    made.process.caught_up()
+    yield made
+    await made.process.stop()
+
+
+async def test_each_new_gateway_is_told_everything(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with world(monkeypatch) as w:
+        channel = w.load()
+        for _ in range(2):
+            assert await next_kind(w, Listen) == Listen("n1", [])
+            routes = await next_kind(w, Routes)
+            assert [(route.model, route.version, route.state) for route in routes.changed] == [("m", 1, "deployed")]
+            assert await next_kind(w, ChannelOpened) == ChannelOpened(channel.number, "m", 1)
+            await w.gateways.crash()
+        w.registry.record = record(2, "failed")
+        w.process.follow(Index(1), ModelChanged("m"))
+        w.process.follow(Index(2), ModelChanged("gone"))
+        while not (routes := await next_kind(w, Routes)).gone:
+            pass
+        assert [(route.version, route.state) for route in routes.changed] == [(2, "failed")]
+        assert routes.gone == ["gone"]
+
+
+async def test_a_node_without_models_has_no_gateway_until_somebody_connects(monkeypatch: pytest.MonkeyPatch) -> None:
+    w = World()
+    monkeypatch.setattr(w.registry, "models", list)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        w.process.start([listener])
+        for _ in range(3):
+            await asyncio.sleep(0)
+        assert w.gateways.started == []
+        with socket.create_connection(listener.getsockname()):
+            await until(lambda: bool(w.gateways.started))
+        assert await next_kind(w, Listen) == Listen("n1", [])
+        await w.process.stop()
+
+
+async def test_a_gateway_is_told_nothing_of_the_past_while_the_log_is_replayed() -> None:
+    people = SimpleNamespace(valid_keys=lambda: ValidKeys([Key("revoked", b"", "shop", "user")]))
+    w = World(cast(UserCalls, people))
+    w.process.start([])
+    w.load()
+    assert await next_kind(w, Listen) == Listen("n1", [])
+    w.process.follow(Index(1), RosterChanged())
+    w.process.tell_now()
+    with pytest.raises(NotReady):
+        await w.process.ask("m", 1, b"", b"", 1.0)
+    assert w.gateways.started[-1].receive() is None
+    people.valid_keys, w.registry.record = lambda: ValidKeys([]), record(2)
+    w.process.caught_up()
+    keys, routes = [(await w.gateways.heard())[0] for _ in range(2)]
+    assert keys == ValidKeys([])
+    assert isinstance(routes, Routes)
+    assert (routes.are_all, [route.version for route in routes.changed]) == (True, [2])
+    await w.process.stop()
+
+
+async def test_a_gateway_knows_the_present_keys_and_what_a_call_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+    class People:
+        keys = ValidKeys([])
+
+        def valid_keys(self) -> ValidKeys:
+            return self.keys
+
+        async def carry_out(self, call: Call) -> Called:
+            w.registry.record = record(2, "undeployed")
+            w.process.follow(Index(3), ModelChanged("m"))
+            return Called(call.id)
+
+    people = People()
+    async with world(monkeypatch, cast(UserCalls, people)) as w:
+        w.load()
+        assert await next_kind(w, ValidKeys) == ValidKeys([])
+        people.keys = ValidKeys([Key("k1", b"", "shop", "user")])
+        w.process.follow(Index(2), RosterChanged())
+        assert await next_kind(w, ValidKeys) == people.keys
+        await w.gateways.crash()
+        assert await next_kind(w, ValidKeys) == people.keys
+        await next_kind(w, Routes)
+        w.gateways.say(Call(5, "model.load", b"", "shop", "user", 1.0))
+        assert [route.version for route in (await next_kind(w, Routes)).changed] == [2]
+        assert await next_kind(w, Called) == Called(5)
+
+
+async def next_kind(w: World, kind: type[Any]) -> Any:
+    while True:
+        message, _ = await w.gateways.heard()
+        if isinstance(message, kind):
+            return message
+
+
+async def test_a_question_is_answered_or_fails_with_its_gateway(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with world(monkeypatch) as w:
+        with pytest.raises(NotReady, match="node n1 has no process of model m now"):
+            await w.process.ask("m", 1, b"", b"", 1.0)
+        w.load()
+        await until(lambda: w.process.has("m", 1))
+        asking = asyncio.create_task(w.process.ask("m", 1, b"question", b"data", 20.0))
+        asked = await next_kind(w, Predict)
+        w.gateways.say(Predicted(asked.id, b"answer"), b"more")
+        answer, data = await asking
+        assert (answer.answer, data) == (b"answer", b"more")
+        asking = asyncio.create_task(w.process.ask("m", 1, b"question", b"data", 20.0))
+        await next_kind(w, Predict)
+        await w.gateways.crash()
+        with pytest.raises(Unavailable, match="the gateway of node n1 has just ended"):
+            await asking
+
+
+async def test_no_answer_is_lost_when_the_gateway_is_slow_to_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with world(monkeypatch) as w:
+        await next_kind(w, Routes)
+        for number in range(9):  # several times what the socket has room for
+            w.process.answer(Predicted(number, b"answer"), b"x" * 90_000)
+        assert [(await next_kind(w, Predicted)).id for _ in range(9)] == list(range(9))
+        for number in range(9):
+            w.process.answer(Predicted(number, b"answer"), b"x" * 90_000)
+        await w.gateways.crash()
+        await next_kind(w, Routes)
+        w.process.answer(Predicted(99), b"")
+        assert (await next_kind(w, Predicted)).id == 99  # what the last one asked is not for this one
+
+
+async def test_a_process_ends_when_the_gateway_has_left_its_channel(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with world(monkeypatch) as w:
+        channel = w.load()
+        await next_kind(w, ChannelOpened)
+        closing = asyncio.create_task(w.channels.withdraw(channel))
+        assert await next_kind(w, ChannelCloses) == ChannelCloses(channel.number)
+        assert not closing.done()
+        w.gateways.say(ChannelFree(channel.number))
+        await closing
+        closing = asyncio.create_task(w.channels.withdraw(channel))
+        await next_kind(w, ChannelCloses)
+        await w.gateways.crash()  # it will not say so any more
+        await closing
+
+
+def test_a_port_that_somebody_chose_must_be_free_and_the_default_is_the_next_one() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        with pytest.raises(Conflict, match=f"port {port} of 127.0.0.1 is taken"):
+            sockets.listen(f"127.0.0.1:{port}")
+        (listener,) = sockets.listen(f"127.0.0.1:{port}+")
+        assert listener.getsockname()[1] != port
+        assert sockets.addresses([listener]) == [f"127.0.0.1:{listener.getsockname()[1]}"]
+        listener.close()
+    assert sockets.listen("off") == []
+
+
+class Nodes:
+    """Other nodes, and the gateway of this one. `answers`: what each says, one after the other."""
+
+    def __init__(self, **answers: list[Any]) -> None:
+        self.answers, self.asked = answers, list[str]()
+        self.told: list[Predicted] = []
+        self.woken: list[bool] = []
+
+    def to(self, node: NodeId, lane: object) -> Nodes:
+        self.now = {ME: "me", OTHER: "other", THIRD: "third"}[node]
+        return self
+
+    def open(self, method: object, request: Predict, *, timeout_s: float) -> _Stream:
+        self.woken.append(request.wake)
+        return _Stream(self._next(self.now))
+
+    def register(self, method: object, handler: Callable[..., object]) -> None: ...
+
+    def has(self, model: str, version: int) -> bool:
+        return "here" in self.answers
+
+    async def ask(self, *_: object) -> tuple[Predicted, bytes]:
+        raise AssertionError("only handlers ask here")
+
+    async def wake(self, model: str, version: int) -> None:
+        raise AssertionError("only handlers wake")
+
+    def answer(self, answer: Predicted, data: bytes) -> None:
+        self.told.append(answer)
+
+    def _next(self, who: str) -> Any:
+        self.asked.append(who)
+        answers = self.answers[who]
+        return answers.pop(0) if len(answers) > 1 else answers[0]
+
+
+class _Stream:
+    def __init__(self, outcome: Any) -> None:
+        self._outcome = outcome
+
+    async def __aenter__(self) -> _Stream:
+        return self
+
+    async def __aexit__(self, *_: object) -> None: ...
+    async def send(self, data: object) -> None: ...
+    async def end(self) -> None: ...
+
+    async def receive(self) -> None:
+        if isinstance(self._outcome, IdunnoError):
+            raise self._outcome
+        if self._outcome == "silent":
+            await asyncio.Event().wait()
+
+    async def answer(self) -> Predicted:
+        assert isinstance(self._outcome, Predicted)
+        return self._outcome
+
+
+async def passed(nodes: Nodes, registry: Registry, *, left_s: float = 5.0) -> Predicted:
+    machine = machine_with(registry)
+    questions = RpcPredictions(
+        ME,
+        machine,
+        nodes,  # type: ignore[arg-type]
+        nodes,  # type: ignore[arg-type]
+        nodes,  # type: ignore[arg-type]
+        wake=nodes.wake,
+        rng=random.Random(3),
+    )
+    questions.pass_on(Predict(9, "m", 1, encode_question(BodyRequest(1, "", [1], False, left_s))), b"x")
+    await until(lambda: bool(nodes.told))
+    return nodes.told[0]
+
+
+async def test_another_node_is_asked_until_one_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    registry = Registry()
+    registry.record = record(on=(ME, OTHER, THIRD))
+    lost, not_ready = Unavailable("it is off"), Predicted(0, code="not-ready", text="it is being loaded")
+    nodes = Nodes(me=[not_ready], other=[lost], third=[not_ready, Predicted(0, b"answer")])
+    assert await passed(nodes, registry) == Predicted(9, b"answer")
+    assert set(nodes.asked) == {"me", "other", "third"}
+    assert nodes.woken[:4] == [False, False, False, True]  # nobody has it loaded
+
+    nodes = Nodes(me=[Predicted(0, code="model-failed", text="no")])
+    assert await passed(nodes, registry) == Predicted(9, code="model-failed", text="no")
+    assert len(nodes.asked) == 1  # another one would say the same
+
+    nodes = Nodes(me=[lost], other=[lost], third=[lost])
+    late = await passed(nodes, registry, left_s=0.15)
+    assert (late.code, late.text) == (DeadlineExceeded.code, "no process of model m answered in time: it is off")
+
+
+async def test_a_request_is_told_how_long_it_waited_for_its_model(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("idunno.node.gateway.predictions.TOLD_S", 0.0)
+    registry = Registry()
+    registry.record = record(on=(OTHER,))
+    asleep = Predicted(0, code="not-ready", text="it has no process")
+    answer = Predicted(0, encode_question(BatchResponse(1, [1, 1], 0.0, notes={1: "guessed"})))
+    notes = decode_response((await passed(Nodes(other=[asleep, answer]), registry)).answer).notes
+    assert notes[0].endswith(" s for the model to be loaded")
+    assert notes[1] == f"guessed; {notes[0]}"
+    assert (await passed(Nodes(other=[answer]), registry)).answer == answer.answer
+    for then in ("silent", asleep):
+        late = await passed(Nodes(other=[asleep, then]), registry, left_s=0.4)
+        assert late.text.endswith(" s for the model to be loaded (it has no process); see `idunno explain m`")
+
+
+async def test_a_mistake_of_ours_is_an_answer_too() -> None:
+    registry = Registry()
+    registry.record = record(on=(OTHER,))
+    assert (await passed(Nodes(other=["no answer at all"]), registry)).code == "internal"
+
+
+async def test_nobody_waits_for_a_node_that_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("idunno.node.gateway.predictions.SILENT_S", 0.01)
+    registry = Registry()
+    registry.record = record(on=(ME, OTHER))
+    nodes = Nodes(me=["silent"], other=[Predicted(0, b"answer")])
+    assert await passed(nodes, registry) == Predicted(9, b"answer")
+    assert nodes.asked == ["me", "other"]
+
+
+async def test_a_question_waits_for_a_model_that_is_being_set_up() -> None:
+    registry = Registry()
+    registry.record = record(state="undeployed")
+    asking = asyncio.create_task(passed(Nodes(other=[Predicted(0, b"answer")]), registry))
+    await asyncio.sleep(0)
+    registry.record = record(on=(OTHER,))
+    assert await asking == Predicted(9, b"answer")
+
+    registry.record = record(state="failed")
+    assert (await passed(Nodes(), registry)).code == NotReady.code
+
+
+async def test_the_gateway_looks_again_when_the_model_is_here_or_another_version_serves() -> None:
+    registry = Registry()
+    assert (await passed(Nodes(here=[]), registry)).again
+    registry.record = record(2)
+    assert (await passed(Nodes(), registry)).again

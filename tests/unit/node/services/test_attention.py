@@ -1,0 +1,67 @@
+# What needs a decision of a person, and what does not.
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from idunno.cli.common.attention import copies, lines
+from idunno.node.services.attention import UnreadyModel
+from idunno.node.services.status_report import LeaderView, status
+from tests.unit.node.services.test_status_report import record, seen, view
+
+THREE = record(1), record(2), record(3)
+
+
+def listed(facts):
+    return [(entry.level, entry.title, entry.command) for entry in status(facts).attention]
+
+
+def test_what_the_cluster_mends_by_itself_is_not_listed():
+    repairing = replace(seen(*THREE), leader_view=LeaderView(40, {}, recovering=False, waiting=0))
+    suspecting = seen(*THREE)
+    suspecting.view[THREE[1].node] = replace(view(THREE[1]), state="suspicious")
+    placing = replace(seen(*THREE), unready=[UnreadyModel("m", 1, False, "no worker yet", 0.0)], now_ms=2_000)
+    for facts in (seen(*THREE), seen(*THREE, leader=None), repairing, suspecting, placing):
+        assert listed(facts) == []
+    assert listed(replace(placing, now_ms=60_000)) == [("now", "m has no worker", "idunno explain m")]
+
+
+def test_the_urgent_entries_come_first_and_each_has_its_command():
+    facts = replace(
+        seen(*THREE, record(4, "stopped"), replace(record(5, "failed"), since_ms=7_000)),
+        leader_view=LeaderView(0, {}, False, 0, ("b",), {"n2": "its disk is full"}, {"n3": 2}),
+        unready=[
+            UnreadyModel("a", 2, True, "opset 99", 0.0, serving=1),
+            UnreadyModel("b", 3, True, "n1: no file", 0.0, can_roll_back=True),
+        ],
+    )
+    assert listed(facts) == [
+        ("now", "Some files cannot be read", "idunno repair"),
+        ("now", "n5 does not answer", "idunno grep -i n5 --since 1h"),
+        ("now", "b could not be set up", "idunno rollback b"),
+        ("now", "n2 stores nothing more", "idunno repair"),
+        ("soon", "Version 2 of a could not be set up", "idunno explain a"),
+        ("soon", "n4 is stopped", "idunno node run --help"),
+        ("soon", "The disk of n3 damages data", "idunno scrub n3"),
+    ]
+    dead, model = status(facts).attention[1:3]
+    assert (dead.node, dead.since) == ("n5", 7.0)
+    assert "Only if it will not come back, `idunno remove n5`" in dead.why
+    assert [line.strip() for line in lines([model])][1:] == [
+        "n1: no file. Correct that and deploy it again, or end it with `idunno undeploy b`.",
+        "next: idunno rollback b",
+    ]
+
+
+def test_without_a_quorum_no_removal_is_advised():
+    found = listed(seen(record(1), record(2, "failed"), record(3, "failed"), leader=None))
+    assert found[0] == ("now", "The cluster has no quorum", "idunno recover --help")
+    assert len(found) == 3
+    assert copies(status(seen(record(1), leader=None))) == "missing copies are not known"
+    assert not [command for _, _, command in found if "remove" in command]
+
+
+def test_a_rack_that_fails_is_one_entry():
+    facts = seen(*THREE, *(record(i, "failed", voter=False) for i in range(4, 44)))
+    [entry] = status(facts).attention
+    assert entry.title == "40 machines do not answer"
+    assert "n4, n5, n6, n7, n8 and 35 more" in entry.why

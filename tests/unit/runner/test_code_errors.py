@@ -1,0 +1,68 @@
+# A typing mistake in `predict` fails the set-up, so that the version that serves goes on.
+# ruff: noqa: F811
+import pytest
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.signature import UNTRIED
+from tests.support.python_models import HEAD, serve, write  # noqa: F401
+
+
+@pytest.mark.parametrize(
+    ("annotation", "code", "toml", "said"),
+    [
+        ("np.ndarray", "return batc", "", "'batc' is not defined.*model.py line 3"),
+        ("list[str]", "return [text.uper() for text in batch]", "", "no attribute 'uper'"),
+        ("np.ndarray", "return np.summ(batch, 1)", "", "no attribute 'summ'"),
+        ("np.ndarray", "return batch.sum(axes=1)", "", "unexpected keyword argument"),
+        ("np.ndarray", "batch.sum(1)", "", "returned None"),
+        ("np.ndarray", "return batch @ np.ones(4)", "shape = [3]", "mismatch"),
+        ("np.ndarray", "raise ValueError('not yet')", "", "not yet"),
+        ("list[dict]", "import no_such_module", "", "name its package in requirements.txt"),
+        ("list[dict]", "return [row.gett('age') for row in batch]", "", "no attribute 'gett'"),
+        ("list[bytes]", "return [open('weights').read() for _ in [1]]", "", "FileNotFoundError"),
+        ("list[Image]", "return [picture.widht for picture in batch]", "", "no attribute 'widht'"),
+    ],
+)
+def test_what_no_query_could_cause_fails_the_set_up(serve, annotation, code, toml, said):
+    with pytest.raises(ValueError, match=f"its code has a mistake: .*{said}"):
+        serve(f"def predict(batch: {annotation}): {code}", toml)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "code", "query"),
+    [
+        ("np.ndarray", "if batch[0, 0] == 77: found = [1]\n    return found", [77]),
+        ("np.ndarray", "return batch @ np.ones(3)", [1, 0, 0]),
+        ("np.ndarray", "if type(batch) is not np.ndarray or batch.min() != 77: raise ValueError\n    return [1]", [77]),
+        ("np.ndarray", "try: return [{154: 1}[(batch * 2).item()]]\n    except Exception: raise ValueError", [77]),
+        ("list[str]", "import re; return [int(re.match('a(.)', text).group(1)) for text in batch]", ["a1"]),
+        ("list[str]", "import json; return [json.loads(text).get('a') for text in batch]", ['{"a": 1}']),
+        ("list[str]", "return [getattr(np, text)(0) for text in batch]", ["cos"]),
+        ("list[dict]", "return [row['a'] for row in batch]", {"a": 1}),
+        ("pd.DataFrame", "return batch.age", {"age": 1}),
+        ("pd.DataFrame", "return [row.age * row.fare for row in batch.itertuples()]", {"age": 1, "fare": 1}),
+        ("list[dict]", "import types; return [types.SimpleNamespace(**row).age for row in batch]", {"age": 1}),
+    ],
+)
+def test_a_model_may_dislike_made_up_queries(serve, annotation, code, query):
+    assert serve(f"def predict(batch: {annotation}):\n    {code}")(query) == [1]
+
+
+def test_an_example_finds_what_made_up_queries_cannot(serve, tmp_path):
+    def deploy(code, rows="age,fare\n1,2\n"):
+        files = {"dog.py": f"{HEAD}def predict(batch: list[dict]): {code}", "dog.toml": 'example = "rows.csv"'}
+        return serve(write(tmp_path / "given", files | ({"rows.csv": rows} if rows else {})) / "dog.py")
+
+    with pytest.raises(InvalidArgument, match=r"names the example rows.csv, which is not in"):
+        deploy("return batch", "")
+    with pytest.raises(ValueError, match=r"fails its example rows.csv: .*KeyError: 'agee'"):
+        deploy("return [row['agee'] for row in batch]")
+    # It also has the last word: this one would be refused for what it does with an empty row.
+    assert deploy("return [row['age'] if row else nothing for row in batch]")({"age": 3}) == [3]
+
+
+def test_a_model_of_categories_counts_as_tried_by_its_example(serve, tmp_path):
+    code = "def predict(batch: list[str]): return [{'north': 1}[one] for one in batch]"
+    assert serve(code).signature.why.startswith(UNTRIED)
+    files = {"model.py": code, "model.toml": 'example = "one.json"', "one.json": '["north"]'}
+    assert "has answered its example" in serve(write(tmp_path / "given", files)).signature.why
