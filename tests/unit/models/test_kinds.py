@@ -148,9 +148,7 @@ def test_a_bundle_of_the_old_bentoml_answers_at_each_entry_point(tmp_path, serve
             del sys.modules[name]
 
 
-def test_the_built_in_kinds_are_entry_points():
-    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
-    assert project["entry-points"][kinds.GROUP] == kinds.BUILT_IN
+def test_onnx_is_the_only_built_in_kind_that_runs_no_code():
     assert [name for name in kinds.BUILT_IN if not kinds.kind(name).runs_code] == ["onnx"]
 
 

@@ -147,7 +147,7 @@ class FakeRunner:
             raise ModelDied("model m died: signal 8 (floating point exception)", "signal 8", killed=False)
         if self.world.load_errors:
             raise self.world.load_errors.pop(0)
-        return Loaded("x -> y", more["contract"] or self.world.signature)
+        return Loaded("x -> y", more["signature"] or self.world.signature)
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         self.world.settled.append(signature)
