@@ -23,7 +23,7 @@ from idunno.cli.commands import (
     top,
     upkeep,
 )
-from idunno.cli.common.options import Group, command
+from idunno.cli.common.options import Section, command
 from idunno.cli.common.running import USAGE
 from idunno.cli.overview import Root
 from idunno.features.dashboard import cli as dashboard
@@ -45,7 +45,7 @@ def cli(ctx: click.Context) -> None:
     ctx.exit(USAGE)
 
 
-@command("shell", example="idunno shell < script")
+@command("shell", section=Section.TOOLS, brief="interactive shell", example="idunno shell < script")
 @click.option("--keep-going", is_flag=True, help="In a script: go on after a line that fails.")
 @click.pass_context
 def shell(ctx: click.Context, keep_going: bool) -> None:
@@ -60,29 +60,27 @@ def shell(ctx: click.Context, keep_going: bool) -> None:
     ctx.exit(status)
 
 
-def _fill(root: Group) -> None:
-    for found in (
-        *local_nodes.COMMANDS,
-        *members.COMMANDS,
-        *tokens_and_users.COMMANDS,
-        *logins.COMMANDS,
-        *files.COMMANDS,
-        *upkeep.COMMANDS,
-        *models.COMMANDS,
-        *applications.COMMANDS,
-        *predictions.COMMANDS,
-        *jobs.COMMANDS,
-        *trainings.COMMANDS,
-        *recovery.COMMANDS,
-        service.service,
-        top.top,
-        doctor.doctor,
-        trace.trace,
-        logs.grep,
-        dashboard.dashboard,
-        shell,
-    ):
-        root.add_command(found)
-
-
-_fill(cli)
+# Within a section, `idunno --help` lists the commands in this order.
+for _module in (
+    models,
+    predictions,
+    jobs,
+    trainings,
+    applications,
+    local_nodes,
+    members,
+    top,
+    dashboard,
+    doctor,
+    service,
+    logins,
+    tokens_and_users,
+    recovery,
+    files,
+    upkeep,
+    logs,
+    trace,
+):
+    for _command in _module.COMMANDS:
+        cli.add_command(_command)
+cli.add_command(shell)

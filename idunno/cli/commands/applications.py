@@ -12,7 +12,7 @@ import click
 
 from idunno.cli.commands.models import say_deployed
 from idunno.cli.common import render
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, command, group, settings
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, settings
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 SIGNS = {"add": "+", "change": "~", "remove": "-"}
 
 
-@group("app", example="idunno app ls")
+@group("app", section=Section.MODELS, brief="pipelines and splits", example="idunno app ls")
 def app() -> None:
     """Applications: names under which models answer one after another, side by side, or in time."""
 
@@ -129,7 +129,7 @@ def app_rm(name: str) -> None:
     result({"name": name}, lambda: click.echo(f"{name} removed"))
 
 
-@command("promote", example="idunno promote digits")
+@command("promote", section=Section.MODELS, brief="finish a rollout", example="idunno promote digits")
 @click.argument("name", type=MODEL)
 @click.option("--canary", type=click.IntRange(1, 99), metavar="PERCENT", help="Give it only so many of the requests.")
 def promote(name: str, canary: int | None) -> None:
@@ -142,7 +142,7 @@ def promote(name: str, canary: int | None) -> None:
     say_deployed(info, began)
 
 
-@command("apply", example="idunno apply cluster.toml")
+@command("apply", section=Section.MODELS, brief="apply a TOML file", example="idunno apply cluster.toml")
 @click.argument("file", type=LOCAL)
 @click.option("--prune", is_flag=True, help="Also remove your models and applications that FILE does not name.")
 @click.option("--yes", is_flag=True, help="Prune without asking.")
@@ -168,7 +168,7 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool) -> None:
     result(document, lambda: click.echo(done if changes else "nothing to change"))
 
 
-@command("export", example="idunno export > cluster.toml")
+@command("export", section=Section.MODELS, brief="export as a TOML file", example="idunno export > cluster.toml")
 @click.argument("file", type=LOCAL, required=False)
 @click.option("--models", type=LOCAL, metavar="DIR", help="Fetch the models' files into DIR, for another cluster.")
 def export(file: str | None, models: str | None) -> None:

@@ -12,7 +12,7 @@ import click
 from idunno.base.malloc import give_back_large_blocks
 from idunno.base.os_errors import naming
 from idunno.cli.common import render
-from idunno.cli.common.options import FILE, LOCAL, NODE, PREFIX, Count, Moment, command, settings
+from idunno.cli.common.options import FILE, LOCAL, NODE, PREFIX, Count, Moment, Section, command, settings
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, seconds_since, usage, work
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def _shown(local: str) -> str:
     return "standard output" if local == STREAM else local
 
 
-@command("put", example="idunno put photo.jpg photos/1.jpg")
+@command("put", section=Section.FILES, brief="store a file or folder", example="idunno put photo.jpg photos/1.jpg")
 @click.argument("local", type=LOCAL)
 @click.argument("name", type=FILE)
 @click.argument("more", nargs=-1, metavar="")  # hidden from the usage: a shell turns `put *` into this
@@ -171,7 +171,7 @@ def _say_some(what: str, paths: list[str]) -> None:
         note(f"{what}: {', '.join(render.printable(path) for path in paths[:SOME])}{more}")
 
 
-@command("get", example="idunno get photos/1.jpg photo.jpg")
+@command("get", section=Section.FILES, brief="fetch a file or folder", example="idunno get photos/1.jpg photo.jpg")
 @click.argument("name", type=FILE)
 @click.argument("local", type=LOCAL)
 @click.option("--version", type=Count(min=1), metavar="V", help="This version instead of the latest.")
@@ -245,7 +245,12 @@ def _get_folder(name: str, local: str) -> None:
     )
 
 
-@command("get-versions", example="idunno get-versions notes.txt 3 history.txt")
+@command(
+    "get-versions",
+    section=Section.FILES,
+    brief="fetch several versions",
+    example="idunno get-versions notes.txt 3 history.txt",
+)
 @click.argument("name", type=FILE)
 @click.argument("count", type=Count(min=1), metavar="K")
 @click.argument("local", type=LOCAL)
@@ -273,7 +278,7 @@ def get_versions(name: str, count: int, local: str) -> None:
     result(document, lambda: click.echo(f"{render.counted(len(infos), 'version')} of {name} in {local}"))
 
 
-@command("versions", example="idunno versions notes.txt")
+@command("versions", section=Section.FILES, brief="list a file's versions", example="idunno versions notes.txt")
 @click.argument("name", type=FILE)
 def versions(name: str) -> None:
     """List the versions of NAME, newest first, and the nodes that hold each."""
@@ -287,7 +292,7 @@ def versions(name: str) -> None:
     )
 
 
-@command("ls", example="idunno ls photos/")
+@command("ls", section=Section.FILES, brief="list files", example="idunno ls photos/")
 @click.argument("prefix", type=PREFIX, default="")
 @click.option("--system", is_flag=True, help="Include the system's own files below .idunno/.")
 @click.option(
@@ -314,7 +319,7 @@ def ls(prefix: str, system: bool, long: bool) -> None:
     )
 
 
-@command("where", example="idunno where photos/1.jpg")
+@command("where", section=Section.FILES, brief="nodes that have a file", example="idunno where photos/1.jpg")
 @click.argument("name", type=FILE)
 def where(name: str) -> None:
     """Show the nodes that hold each block of NAME, and how many copies are wanted and found."""
@@ -339,7 +344,7 @@ def where(name: str) -> None:
     result(document, show)
 
 
-@command("store", example="idunno store n2")
+@command("store", section=Section.FILES, brief="files that a node has", example="idunno store n2")
 @click.argument("node", type=NODE, required=False)
 def store(node: str | None) -> None:
     """List the files that have a block on NODE (by default the node that answers)."""
@@ -352,7 +357,7 @@ def store(node: str | None) -> None:
     )
 
 
-@command("delete", example="idunno delete photos/1.jpg")
+@command("delete", section=Section.FILES, brief="move to the trash", example="idunno delete photos/1.jpg")
 @click.argument("name", type=FILE)
 @click.option("--yes", is_flag=True, help=f"Do not ask before deleting more than {ASK_FILES:,} files.")
 def delete(name: str, yes: bool) -> None:
@@ -403,4 +408,4 @@ def _delete_folder(name: str, *, asks: bool) -> None:
         raise Conflict(why)
 
 
-COMMANDS = [put, get, get_versions, versions, ls, where, store, delete]
+COMMANDS = [put, get, ls, delete, versions, get_versions, where, store]

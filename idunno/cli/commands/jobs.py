@@ -15,7 +15,7 @@ import click
 from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import naming
 from idunno.cli.common import render
-from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, command, settings
+from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, Section, command, settings
 from idunno.cli.common.running import STDOUT, note, protect_inputs, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.features.training.cli import cancel_training, refuse_training, trainings_as_jobs
@@ -29,7 +29,12 @@ if TYPE_CHECKING:
 STREAM = "-"
 
 
-@command("infer", example="idunno infer digits images.zip --output answers.jsonl")
+@command(
+    "infer",
+    section=Section.MODELS,
+    brief="run a batch job",
+    example="idunno infer digits images.zip --output answers.jsonl",
+)
 @click.argument("model", type=MODEL)
 @click.argument("data", type=LOCAL, nargs=-1, required=True, metavar="INPUT...")
 @click.option("--batch-size", type=BATCH, metavar="B", help="Queries per task. [default: the model's]")
@@ -227,7 +232,7 @@ def _check(job: FinishedJob, *, whole: bool) -> None:
     note(text)
 
 
-@command("jobs", example="idunno jobs --all")
+@command("jobs", section=Section.MODELS, brief="list your jobs", example="idunno jobs --all")
 @click.option("--all", "everybody", is_flag=True, help="Show everybody's jobs.")
 def jobs(everybody: bool) -> None:
     """List your jobs and trainings, how far each one is, and what it waits for."""
@@ -263,7 +268,7 @@ def jobs(everybody: bool) -> None:
     )
 
 
-@command("cancel", example="idunno cancel 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")
+@command("cancel", section=Section.MODELS, brief="stop a job", example="idunno cancel 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")
 @click.argument("job", type=JOB)
 def cancel(job: str) -> None:
     """Stop JOB, or a training. The results that a job already has are kept."""
@@ -274,7 +279,12 @@ def cancel(job: str) -> None:
     result(info, lambda: click.echo(f"job {info.job}: {info.state}, {info.done} of {info.queries} queries answered"))
 
 
-@command("forget", example="idunno forget 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")
+@command(
+    "forget",
+    section=Section.MODELS,
+    brief="remove a finished job",
+    example="idunno forget 3f0c2a9e41d84a05b6c1de9f0a7b2c3d",
+)
 @click.argument("job", type=JOB)
 def forget(job: str) -> None:
     """Remove the finished JOB and its outputs."""
@@ -283,7 +293,12 @@ def forget(job: str) -> None:
     result({"job": whole}, lambda: click.echo(f"job {whole} forgotten"))
 
 
-@command("results", example="idunno results 3f0c2a9e41d84a05b6c1de9f0a7b2c3d --output answers.jsonl")
+@command(
+    "results",
+    section=Section.MODELS,
+    brief="get a job's results",
+    example="idunno results 3f0c2a9e41d84a05b6c1de9f0a7b2c3d --output answers.jsonl",
+)
 @click.argument("job", type=JOB)
 @click.option("--output", type=LOCAL, metavar="FILE", help="Write them to FILE instead of standard output.")
 @click.option("--list", "listed", is_flag=True, help="List the job's output files in SDFS instead.")
@@ -333,4 +348,4 @@ async def _print_results(cluster: Cluster, job: str, *, as_array: bool) -> Finis
     return await cluster.wait(job)
 
 
-COMMANDS = [infer, jobs, cancel, forget, results]
+COMMANDS = [infer, jobs, results, cancel, forget]

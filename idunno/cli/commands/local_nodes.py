@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from idunno.cli.common import render, running
-from idunno.cli.common.options import LOCAL, TEXT, Count, command, group, settings
+from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings
 from idunno.cli.common.running import agree, can_ask, note, result, usage
 from idunno.features.dashboard import cli as dashboard
 
@@ -53,7 +53,7 @@ def _how_to_reach(path: Path) -> str:
     return export_line(path)
 
 
-@command("up", example="idunno up --nodes 5")
+@command("up", section=Section.CLUSTER, brief="start a local cluster", example="idunno up --nodes 5")
 @click.option("--nodes", type=Count(min=1), metavar="N", help="How many node processes. [default: 5]")
 @click.option("--dir", "directory", type=LOCAL, metavar="DIR", help="The cluster's directory. [default: WHERE]")
 @click.option("--port", type=click.IntRange(1, 65535), metavar="PORT", help="The first node's port. [default: 7400]")
@@ -113,7 +113,7 @@ def up(
     result(answer, show)
 
 
-@command("down", example="idunno down")
+@command("down", section=Section.CLUSTER, brief="stop a local cluster", example="idunno down")
 @click.option("--dir", "directory", type=LOCAL, metavar="DIR", help="The cluster's directory. [default: WHERE]")
 @click.option("--purge", is_flag=True, help="Delete DIR afterwards, with all data of the cluster.")
 @click.option("--yes", is_flag=True, help="Do not ask before deleting.")
@@ -165,7 +165,12 @@ def _stopped(answer: dict[str, Any], where: Path, what: str) -> str:
     return text
 
 
-@command("init", example="idunno init --dir /var/lib/idunno --listen 192.168.1.10:7400")
+@command(
+    "init",
+    section=Section.CLUSTER,
+    brief="create a cluster",
+    example="idunno init --dir /var/lib/idunno --listen 192.168.1.10:7400",
+)
 @click.option(
     "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
 )
@@ -188,7 +193,12 @@ def init(directory: str, listen: str, name: str | None, advertise: str | None) -
     result(answer, show)
 
 
-@command("join", example="idunno join 192.168.1.10:7400 --token TOKEN --dir /var/lib/idunno --listen 192.168.1.11:7400")
+@command(
+    "join",
+    section=Section.CLUSTER,
+    brief="add this machine",
+    example="idunno join 192.168.1.10:7400 --token TOKEN --dir /var/lib/idunno --listen 192.168.1.11:7400",
+)
 @click.argument("address", type=TEXT, required=False)
 @click.option(
     "--token", type=TEXT, metavar="TOKEN", help="A token from `idunno init` or `idunno token new --role node`."
@@ -266,7 +276,7 @@ def _adopt(
     result(answer, show)
 
 
-@group("node", example="idunno node run --dir /var/lib/idunno")
+@group("node", section=Section.CLUSTER, brief="run a node", example="idunno node run --dir /var/lib/idunno")
 def node() -> None:
     """Run one node of a cluster."""
 

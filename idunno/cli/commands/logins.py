@@ -8,14 +8,19 @@ from typing import Final
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, command, settings
+from idunno.cli.common.options import TEXT, Section, command, settings
 from idunno.cli.common.running import note, result
 
 LOGIN_S: Final = 30.0
 """The limit for `idunno login`. An election fits into it."""
 
 
-@command("login", example="idunno login 192.168.1.10:7400 --token TOKEN")
+@command(
+    "login",
+    section=Section.CLUSTER,
+    brief="use a remote cluster",
+    example="idunno login 192.168.1.10:7400 --token TOKEN",
+)
 @click.argument("address", type=TEXT, metavar="HOST:PORT")
 @click.option("--token", required=True, type=TEXT, metavar="TOKEN", help="A token from `idunno token new --role user`.")
 @click.option("--name", type=TEXT, metavar="NAME", help="Your user name there. [default: your login name]")
@@ -40,7 +45,7 @@ def login(address: str, token: str, name: str | None) -> None:
     result(document, show)
 
 
-@command("logins", example="idunno logins")
+@command("logins", section=Section.CLUSTER, brief="list remote clusters", example="idunno logins")
 def logins() -> None:
     """List the clusters that you have logged in to."""
     from idunno.client.connection import locate
@@ -55,7 +60,7 @@ def logins() -> None:
     result(rows, lambda: render.table(columns, [[row[column] for column in columns] for row in rows]))
 
 
-@command("logout", example="idunno logout 192.168.1.10:7400")
+@command("logout", section=Section.CLUSTER, brief="log out of a cluster", example="idunno logout 192.168.1.10:7400")
 @click.argument("address", type=TEXT, metavar="HOST:PORT")
 def logout(address: str) -> None:
     """Delete your certificate and key for the cluster at HOST:PORT from this machine."""

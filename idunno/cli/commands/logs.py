@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import NODE, Moment, Text, command, settings
+from idunno.cli.common.options import NODE, Moment, Section, Text, command, settings
 from idunno.cli.common.running import json_line, note, work
 
 if TYPE_CHECKING:
@@ -19,7 +19,12 @@ CONTEXT_MAX = 100
 LIMIT_MAX = 100_000
 
 
-@command("grep", example="idunno grep -i 'task failed' --since 10m --node n2")
+@command(
+    "grep",
+    section=Section.TOOLS,
+    brief="search the nodes' logs",
+    example="idunno grep -i 'task failed' --since 10m --node n2",
+)
 @click.argument("pattern", type=Text(empty=True))
 @click.option("-c", "--count", "count_only", is_flag=True, help="Print only how many lines match on each node.")
 @click.option("-i", "--ignore-case", is_flag=True, help="Ignore the difference between upper and lower case.")
@@ -139,3 +144,6 @@ def _summary(answer: QueryResponse) -> None:
         note(f"no answer from {node}: {render.printable(why)}")
     for node, copy in answer.gone.items():
         note(f"{node} is gone: only its last lines, until {copy.until}, were searched, in the copy on {copy.holder}")
+
+
+COMMANDS = [grep]

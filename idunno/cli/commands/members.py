@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.cli.common import attention, render
-from idunno.cli.common.options import NODE, Until, command, settings
+from idunno.cli.common.options import NODE, Section, Until, command, settings
 from idunno.cli.common.running import agree, can_ask, note, result, usage, work
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ TOLD_S = 30.0
 hangs."""
 
 
-@command("members", example="idunno members")
+@command("members", section=Section.CLUSTER, brief="nodes and their states", example="idunno members")
 @click.option("--self", "only_self", is_flag=True, help="Show only the node that answers.")
 @click.option(
     "--events", is_flag=True, help="Show the last changes of their states, with the reason and who reported it."
@@ -56,7 +56,7 @@ def members(only_self: bool, events: bool) -> None:
     result(rows, lambda: render.table(columns, cells, spare=spare, reason="paused"))
 
 
-@command("status", example="idunno status")
+@command("status", section=Section.CLUSTER, brief="show cluster health", example="idunno status")
 def status() -> None:
     """Show whether the cluster is healthy, and if not, why."""
     answer = work(lambda cluster: cluster.status())
@@ -114,7 +114,7 @@ def _names_one_node() -> bool:
     return bool(where) and (expanded(where) / "node.toml").exists()
 
 
-@command("leave", example="idunno leave n3")
+@command("leave", section=Section.CLUSTER, brief="decommission a node", example="idunno leave n3")
 @click.argument("name", type=NODE, metavar="[NODE]", required=False)
 def leave(name: str | None) -> None:
     """Make NODE leave the cluster for good. Its copies are moved to other nodes first. [default:
@@ -160,7 +160,7 @@ async def _check_files(cluster: Cluster, name: str) -> None:
         )
 
 
-@command("remove", example="idunno remove n3")
+@command("remove", section=Section.CLUSTER, brief="remove a dead node", example="idunno remove n3")
 @click.argument("name", type=NODE, metavar="NODE")
 @click.option("--give-up-files", is_flag=True, help="Remove it even if some files lose their last copy.")
 def remove(name: str, *, give_up_files: bool) -> None:
@@ -176,7 +176,7 @@ def remove(name: str, *, give_up_files: bool) -> None:
     result(answer, lambda: click.echo(f"{answer.name} was removed: {answer.text}"))
 
 
-@command("pause", example="idunno pause n3 --until 18:00")
+@command("pause", section=Section.CLUSTER, brief="give a node no work", example="idunno pause n3 --until 18:00")
 @click.argument("name", type=NODE, metavar="NODE")
 @click.option(
     "--until",
@@ -212,7 +212,7 @@ def _local_time(iso: str) -> str:
     return datetime.fromisoformat(iso).astimezone().isoformat(" ", "seconds")
 
 
-@command("resume", example="idunno resume n3")
+@command("resume", section=Section.CLUSTER, brief="resume a paused node", example="idunno resume n3")
 @click.argument("name", type=NODE, metavar="NODE")
 def resume(name: str) -> None:
     """Give NODE work again after `idunno pause`."""
@@ -220,7 +220,7 @@ def resume(name: str) -> None:
     result(answer, lambda: click.echo(f"{answer.name} gets work"))
 
 
-@command("upgrade", example="idunno upgrade --check")
+@command("upgrade", section=Section.CLUSTER, brief="finish an upgrade", example="idunno upgrade --check")
 @click.option(
     "--check", is_flag=True, help="Only say whether all nodes know the next machine version, and which ones do not."
 )
@@ -242,7 +242,7 @@ def upgrade(*, check: bool) -> None:
         raise Conflict(answer.why)
 
 
-@command("clock", example="idunno clock")
+@command("clock", section=Section.CLUSTER, brief="check the clocks", example="idunno clock")
 @click.option("--mend", is_flag=True, help="Set the cluster's time back to what the nodes' clocks show.")
 @click.option("--yes", is_flag=True, help="Do not ask first.")
 def clock(*, mend: bool, yes: bool) -> None:
@@ -268,4 +268,4 @@ def clock(*, mend: bool, yes: bool) -> None:
     result(answer, show)
 
 
-COMMANDS = [leave, remove, pause, resume, upgrade, clock, members, status]
+COMMANDS = [status, members, pause, resume, leave, remove, upgrade, clock]

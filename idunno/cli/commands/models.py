@@ -10,7 +10,7 @@ import click
 
 from idunno.base.errors import IdunnoError, Incompatible, NotFound
 from idunno.cli.common import render
-from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, Count, command
+from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, Count, Section, command
 from idunno.cli.common.running import note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 
@@ -23,7 +23,9 @@ SLOW_S: Final = 10.0
 """A deploy that has taken so long tells at once why a worker has given up."""
 
 
-@command("deploy", example="idunno deploy digits digits.onnx --workers 3")
+@command(
+    "deploy", section=Section.MODELS, brief="serve a model", example="idunno deploy digits digits.onnx --workers 3"
+)
 @click.argument("name", type=MODEL)
 @click.argument("path", type=LOCAL)
 @click.option("--workers", type=Count(min=1), metavar="N", help="Workers that serve it. [default: all]")
@@ -163,7 +165,7 @@ def say_deployed(info: ModelInfo, began: float) -> None:
     result(document, lambda: click.echo(f"{info.model} version {info.version} is {info.state} on {', '.join(ready)}"))
 
 
-@command("rollback", example="idunno rollback digits")
+@command("rollback", section=Section.MODELS, brief="go back one version", example="idunno rollback digits")
 @click.argument("name", type=MODEL)
 @click.option("--to", type=Count(min=1), metavar="V", help="The version to serve. [default: the one before]")
 def rollback(name: str, to: int | None) -> None:
@@ -176,7 +178,7 @@ def rollback(name: str, to: int | None) -> None:
     say_deployed(info, began)
 
 
-@command("undeploy", example="idunno undeploy digits")
+@command("undeploy", section=Section.MODELS, brief="stop serving a model", example="idunno undeploy digits")
 @click.argument("name", type=MODEL)
 def undeploy(name: str) -> None:
     """Stop serving the model NAME."""
@@ -184,7 +186,7 @@ def undeploy(name: str) -> None:
     result({"model": name}, lambda: click.echo(f"{name} undeployed"))
 
 
-@command("models", example="idunno models digits")
+@command("models", section=Section.MODELS, brief="list or show models", example="idunno models digits")
 @click.argument("name", type=MODEL, required=False)
 @click.option("--toml", "as_toml", is_flag=True, help="Print what NAME takes and gives as a model.toml.")
 def models(name: str | None, as_toml: bool) -> None:
@@ -251,7 +253,7 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
     }
 
 
-@command("rates", example="idunno rates")
+@command("rates", section=Section.MODELS, brief="queries per second", example="idunno rates")
 def rates() -> None:
     """Show each model's query rate over the last 10 s, its queries done, and how far apart the
     rates are."""
@@ -267,7 +269,7 @@ def rates() -> None:
     result(answer, show)
 
 
-@command("times", example="idunno times digits")
+@command("times", section=Section.MODELS, brief="seconds per row", example="idunno times digits")
 @click.argument("model", type=MODEL)
 def times(model: str) -> None:
     """Show how many seconds a query of MODEL takes."""
@@ -282,7 +284,7 @@ def times(model: str) -> None:
     )
 
 
-@command("batch-size", example="idunno batch-size digits 64")
+@command("batch-size", section=Section.MODELS, brief="set the rows per task", example="idunno batch-size digits 64")
 @click.argument("model", type=MODEL)
 @click.argument("size", type=BATCH, metavar="B")
 def batch_size(model: str, size: int) -> None:
@@ -294,7 +296,7 @@ def batch_size(model: str, size: int) -> None:
     )
 
 
-@command("assignments", example="idunno assignments")
+@command("assignments", section=Section.MODELS, brief="what each worker does", example="idunno assignments")
 def assignments() -> None:
     """Show which models each worker holds, and which task it runs since when."""
     rows = work(lambda cluster: cluster.assignments())
@@ -313,7 +315,7 @@ def _cell(row: WorkerRow, column: str) -> object:
     return getattr(row, column)
 
 
-@command("explain", example="idunno explain digits")
+@command("explain", section=Section.MODELS, brief="why something waits", example="idunno explain digits")
 @click.argument("what", type=ANY, metavar="MODEL|JOB|NODE")
 def explain(what: str) -> None:
     """Explain a model, job or node: the last decisions about it with their numbers, and what it
@@ -341,14 +343,4 @@ def explain(what: str) -> None:
     result(answer, show)
 
 
-COMMANDS = [
-    deploy,
-    rollback,
-    undeploy,
-    models,
-    rates,
-    times,
-    batch_size,
-    assignments,
-    explain,
-]
+COMMANDS = [deploy, models, undeploy, rollback, explain, assignments, rates, times, batch_size]

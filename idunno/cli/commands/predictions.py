@@ -9,11 +9,11 @@ from typing import Any
 
 import click
 
-from idunno.cli.common.options import MODEL, command
+from idunno.cli.common.options import MODEL, Section, command
 from idunno.cli.common.running import note, result, seconds_since, usage, work
 
 
-@command("predict", example="idunno predict digits seven.png")
+@command("predict", section=Section.MODELS, brief="get a prediction", example="idunno predict digits seven.png")
 @click.argument("model", type=MODEL)
 @click.argument("data", nargs=-1, required=True, metavar="VALUE|FILE...")
 def predict(model: str, data: tuple[str, ...]) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import LOCAL, TEXT, command, settings
+from idunno.cli.common.options import LOCAL, TEXT, Section, command, settings
 from idunno.cli.common.running import can_ask, decline, note, protect_inputs, result, usage, work
 
 if TYPE_CHECKING:
@@ -23,7 +23,12 @@ SHOWN_MAX = 20
 """How many lost versions are shown to the user. --json has all of them."""
 
 
-@command("recover", example="idunno recover --dir /mnt/n4 --dir /mnt/n5")
+@command(
+    "recover",
+    section=Section.CLUSTER,
+    brief="recover a lost quorum",
+    example="idunno recover --dir /mnt/n4 --dir /mnt/n5",
+)
 @click.option(
     "--dir",
     "directories",
@@ -131,7 +136,7 @@ def _done(answer: dict[str, Any], paths: list[Path]) -> None:
     )
 
 
-@command("snapshot", example="idunno snapshot monday.backup")
+@command("snapshot", section=Section.CLUSTER, brief="back up the metadata", example="idunno snapshot monday.backup")
 @click.argument("file", type=LOCAL)
 @click.option("--with-keys", is_flag=True, help="Include the cluster's keys, sealed with a passphrase.")
 @click.option(
@@ -163,7 +168,12 @@ def _check_output(file: str, passphrase_file: str | None = None) -> None:
     protect_inputs(Path(file), [] if passphrase_file is None else [Path(passphrase_file)])
 
 
-@command("restore", example="idunno restore monday.backup --dir /var/lib/idunno --listen 192.168.1.10:7400")
+@command(
+    "restore",
+    section=Section.CLUSTER,
+    brief="restore a backup",
+    example="idunno restore monday.backup --dir /var/lib/idunno --listen 192.168.1.10:7400",
+)
 @click.argument("file", type=LOCAL)
 @click.option(
     "--dir",
@@ -262,7 +272,7 @@ def _restored(answer: dict[str, Any]) -> None:
     _lost(answer["versions_lost"], answer["lost"])
 
 
-@command("dump", example="idunno dump report.zip")
+@command("dump", section=Section.CLUSTER, brief="state for a bug report", example="idunno dump report.zip")
 @click.argument("file", type=LOCAL)
 def dump(file: str) -> None:
     """Write the state of all nodes that answer into FILE, a zip for a bug report. It contains
@@ -281,4 +291,4 @@ def dump(file: str) -> None:
     result(answer, show)
 
 
-COMMANDS = [recover, snapshot, restore, dump]
+COMMANDS = [snapshot, restore, recover, dump]

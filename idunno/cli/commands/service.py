@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from idunno.cli.commands.local_nodes import local_directory
-from idunno.cli.common.options import LOCAL, command, group
+from idunno.cli.common.options import LOCAL, Section, command, group
 from idunno.cli.common.running import note, result
 
 
@@ -42,7 +42,12 @@ def _place(system: bool | None, units: str | None) -> tuple[bool, Path, str]:
     return system, folder, "systemctl" if system else "systemctl --user"
 
 
-@group("service", example="idunno service install --dir /var/lib/idunno")
+@group(
+    "service",
+    section=Section.CLUSTER,
+    brief="start a node at boot",
+    example="idunno service install --dir /var/lib/idunno",
+)
 def service() -> None:
     """Let systemd start a node at boot, and again when it has died."""
 
@@ -91,3 +96,6 @@ def uninstall(directory: str | None, system: bool | None, units: str | None) -> 
 
 service.add_command(install)
 service.add_command(uninstall)
+
+
+COMMANDS = [service]

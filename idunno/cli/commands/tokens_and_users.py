@@ -4,13 +4,13 @@ from __future__ import annotations
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Duration, command, group
+from idunno.cli.common.options import TEXT, Duration, Section, command, group
 from idunno.cli.common.running import note, result, work
 
 TOKEN_TTL_S = 86_400.0
 
 
-@group("token", example="idunno token new --role user --ttl 1d")
+@group("token", section=Section.CLUSTER, brief="tokens and API keys", example="idunno token new --role user --ttl 1d")
 def token() -> None:
     """Manage the tokens with which nodes join and users log in, and the keys of programs."""
 
@@ -68,7 +68,13 @@ def token_revoke(token_id: str) -> None:
     result({"id": whole}, lambda: click.echo(f"token {whole} revoked"))
 
 
-@group("users", example="idunno users revoke alice", invoke_without_command=True)
+@group(
+    "users",
+    section=Section.CLUSTER,
+    brief="list or revoke users",
+    example="idunno users revoke alice",
+    invoke_without_command=True,
+)
 @click.pass_context
 def users(ctx: click.Context) -> None:
     """List the users that have a certificate."""

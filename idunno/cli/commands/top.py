@@ -5,11 +5,11 @@ import sys
 
 import click
 
-from idunno.cli.common.options import command, settings
+from idunno.cli.common.options import Section, command, settings
 from idunno.cli.common.running import result, work
 
 
-@command("top", example="idunno top")
+@command("top", section=Section.CLUSTER, brief="watch the cluster live", example="idunno top")
 @click.option(
     "--every", type=click.IntRange(1, 3600), default=1, show_default=True, metavar="SECONDS", help="Between two looks."
 )
@@ -26,3 +26,6 @@ def top(every: int) -> None:
         return
     image = work(look)
     result(image, lambda: Console(width=None if sys.stdout.isatty() else 200).print(screen(image, None)))
+
+
+COMMANDS = [top]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import ANY, NODE, PREFIX, Count, Duration, command, group
+from idunno.cli.common.options import ANY, NODE, PREFIX, Count, Duration, Section, command, group
 from idunno.cli.common.running import can_ask, note, result, usage, work
 
 if TYPE_CHECKING:
@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     from idunno.sdfs.core.api import RestoreResponse
 
 
-@command("retain", example="idunno retain logs/ --versions 10 --age 7d")
+@command(
+    "retain", section=Section.FILES, brief="set version retention", example="idunno retain logs/ --versions 10 --age 7d"
+)
 @click.argument("prefix", type=PREFIX)
 @click.option("--versions", type=Count(min=1), metavar="N", help="Keep the last N versions of each file.")
 @click.option(
@@ -52,7 +54,7 @@ def retain(prefix: str, versions: int | None, age: float | None, none: bool) -> 
         note(f"this is for all names that begin with {prefix}, not for those below {prefix}/ alone")
 
 
-@group("trash", example="idunno trash restore notes.txt")
+@group("trash", section=Section.FILES, brief="undelete files", example="idunno trash restore notes.txt")
 def trash() -> None:
     """See and restore what was deleted or has expired. It is kept for a day."""
 
@@ -146,7 +148,7 @@ for _command in (trash_ls, trash_restore, trash_empty):
     trash.add_command(_command)
 
 
-@command("repair", example="idunno repair")
+@command("repair", section=Section.FILES, brief="show missing copies", example="idunno repair")
 def repair() -> None:
     """Show which blocks lack copies, how much is still to be copied, about how long that takes, and
     each node's disk."""
@@ -191,7 +193,7 @@ def repair() -> None:
     result(msgspec.to_builtins(answer), show)
 
 
-@command("scrub", example="idunno scrub n2")
+@command("scrub", section=Section.FILES, brief="verify stored blocks", example="idunno scrub n2")
 @click.argument("node", type=NODE, required=False)
 def scrub(node: str | None) -> None:
     """Make NODE (by default all) read again all that it stores, at its set rate. Damaged blocks are
@@ -202,4 +204,4 @@ def scrub(node: str | None) -> None:
     result(answer, lambda: click.echo(f"started on {', '.join(answer.nodes) or 'no node'}; see `idunno repair`"))
 
 
-COMMANDS = [retain, trash, repair, scrub]
+COMMANDS = [trash, retain, repair, scrub]

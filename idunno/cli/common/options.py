@@ -11,6 +11,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from enum import Enum
 from typing import Any, Final, TypeVar
 
 import click
@@ -268,25 +269,31 @@ def _common() -> list[click.Parameter]:
     ]
 
 
-def _epilog(example: str) -> str:
-    return f"\b\nExample:\n  {example}"
+class Section(Enum):
+    """The sections of `idunno --help`, in order."""
+
+    MODELS = "Models and jobs"
+    CLUSTER = "Clusters and nodes"
+    FILES = "Files"
+    TOOLS = "Logs and tools"
 
 
 class Command(click.Command):
-    def __init__(self, name: str | None, *, example: str, **attributes: Any) -> None:
-        super().__init__(name, epilog=_epilog(example), **attributes)
-        self.example = example
-        self.params.extend(_common())
+    """A command or group with an example and the common options. A top-level one also has a
+    `section` and a `brief` for `idunno --help`."""
 
-
-class Group(click.Group):
     def __init__(
-        self, name: str | None = None, *, example: str, no_args_is_help: bool = False, **attributes: Any
+        self, name: str | None, *, example: str, section: Section | None = None, brief: str = "", **attributes: Any
     ) -> None:
-        # If the command is missing, a group reports that in one line, like every other error.
-        super().__init__(name, epilog=_epilog(example), no_args_is_help=no_args_is_help, **attributes)
-        self.example = example
+        super().__init__(name, epilog=f"\b\nExample:\n  {example}", short_help=brief or None, **attributes)
+        self.example, self.section = example, section
         self.params.extend(_common())
+
+
+class Group(Command, click.Group):
+    def __init__(self, name: str | None = None, **attributes: Any) -> None:
+        # A missing subcommand is reported in one line, like every other error.
+        super().__init__(name, no_args_is_help=False, **attributes)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Show whole sentences. Click would cut each of them to one line."""
@@ -300,7 +307,7 @@ def brief_help(command: click.Command) -> str:
 
 
 def command(name: str, *, example: str, **attributes: Any) -> Callable[[F], Command]:
-    """Make a command of this name. `example` is a whole line that a user could type."""
+    """Define a command. `example` is a complete command line; see `Command` for the rest."""
 
     def decorate(function: F) -> Command:
         return click.command(name, cls=Command, example=example, **attributes)(function)

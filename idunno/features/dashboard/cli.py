@@ -7,13 +7,13 @@ from typing import Final
 import click
 
 from idunno.cli.common import running
-from idunno.cli.common.options import command
+from idunno.cli.common.options import Section, command
 from idunno.cli.common.running import note, result, work
 
 LINK_S: Final = 5.0
 
 
-@command("dashboard", example="idunno dashboard")
+@command("dashboard", section=Section.CLUSTER, brief="get a dashboard link", example="idunno dashboard")
 @click.option("--sign-out", is_flag=True, help="End all links, and sign everybody out. For admins.")
 def dashboard(sign_out: bool) -> None:
     """Print a link to the dashboard. It holds for an hour, and signs a browser in as you for a
@@ -46,3 +46,6 @@ def link_of(directory: Path) -> str:
     except IdunnoError as error:
         note(f"there is no link to the dashboard: {error}")
         return ""
+
+
+COMMANDS = [dashboard]

@@ -12,7 +12,7 @@ import click
 
 from idunno.base.errors import IdunnoError, Incompatible, PermissionDenied
 from idunno.cli.common import attention, render
-from idunno.cli.common.options import command, settings
+from idunno.cli.common.options import Section, command, settings
 from idunno.cli.common.running import result, work
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ LEVELS: Final = ("ok", "warning", "problem")
 """In the order of printing, so that the worst stays on the screen."""
 
 
-@command("doctor", example="idunno doctor")
+@command("doctor", section=Section.CLUSTER, brief="check the machines", example="idunno doctor")
 def doctor() -> None:
     """Check ports, links, clocks, disks, file limits, versions and certificates, and say what to
     do. Nodes of this machine are checked also when they do not run."""
@@ -86,3 +86,6 @@ def _show(findings: Sequence[Finding], decisions: Sequence[Attention]) -> None:
             click.echo(f"{'':<11} next: {render.printable(one.next)}")
     for line in attention.lines(decisions):
         click.echo(line)
+
+
+COMMANDS = [doctor]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, command
+from idunno.cli.common.options import TEXT, Section, command
 from idunno.cli.common.running import note, result, work
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ MARKS: Final = {
 NAME_WIDTH_MAX: Final = 28
 
 
-@command("trace", example="idunno trace 5f3a9c")
+@command("trace", section=Section.TOOLS, brief="where the time went", example="idunno trace 5f3a9c")
 @click.argument("what", type=TEXT, metavar="JOB|REQUEST")
 @click.option("--all", "every", is_flag=True, help=f"Draw all spans, not only the {ROWS_MAX} failed or longest.")
 def trace(what: str, every: bool) -> None:
@@ -94,3 +94,6 @@ def _bar(parts: Sequence[Span], start: float, cell_s: float, width: int) -> str:
 
 def duration(seconds: float) -> str:
     return f"{seconds:,.2f} s" if seconds >= 1 else f"{seconds * 1000:.2f} ms"
+
+
+COMMANDS = [trace]

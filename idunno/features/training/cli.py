@@ -8,7 +8,7 @@ import click
 
 from idunno.base.errors import Incompatible
 from idunno.cli.common import render
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, command, settings
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, settings
 from idunno.cli.common.running import note, result, usage, work
 
 if TYPE_CHECKING:
@@ -17,7 +17,12 @@ if TYPE_CHECKING:
     from idunno.scheduler.api.calls import JobInfo
 
 
-@command("train", example="idunno train iris --script train.py --requirements requirements.txt --data iris.csv")
+@command(
+    "train",
+    section=Section.MODELS,
+    brief="train on a worker",
+    example="idunno train iris --script train.py --requirements requirements.txt --data iris.csv",
+)
 @click.argument("name", type=MODEL)
 @click.argument("more", type=LOCAL, nargs=-1, metavar="")
 @click.option("--script", type=LOCAL, required=True, metavar="F", help="The Python file to run.")
@@ -61,7 +66,7 @@ def train(
     _say(work(body))
 
 
-@command("trainings", example="idunno trainings")
+@command("trainings", section=Section.MODELS, brief="list your trainings", example="idunno trainings")
 @click.argument("training", type=TEXT, required=False)
 def trainings(training: str | None) -> None:
     """List your trainings. With TRAINING: show what that one prints, until it ends."""

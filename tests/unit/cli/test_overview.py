@@ -3,16 +3,25 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.cli.overview import BRIEFS, CELL_WIDTH, NAME_WIDTH
+from idunno.cli.overview import CELL_WIDTH, NAME_WIDTH
 from idunno.cli.root import cli
 from tests.unit.cli.support import Terminal
 
+BRIEFS = {name: command.short_help or "" for name, command in cli.commands.items() if not command.hidden}
 
-def test_every_command_has_its_place_and_a_few_words() -> None:
-    assert sorted(BRIEFS) == sorted(cli.commands), "see SECTIONS in idunno/cli/overview.py"
+
+def test_every_command_declares_a_section_and_a_brief_that_fits() -> None:
     for name, brief in BRIEFS.items():
+        assert cli.commands[name].section is not None, name  # type: ignore[attr-defined]
         assert len(name) <= NAME_WIDTH - 2
-        assert len(brief) <= CELL_WIDTH - NAME_WIDTH - 2, brief
+        assert 0 < len(brief) <= CELL_WIDTH - NAME_WIDTH - 2, name
+
+
+def test_models_come_first(idunno: Terminal) -> None:
+    lines = idunno.ok("--help").out.splitlines()
+    first = next(at for at, line in enumerate(lines) if line.endswith(":"))
+    assert lines[first] == "Models and jobs:"
+    assert lines[first + 1].split()[0] == "deploy"
 
 
 @pytest.mark.parametrize(("columns", "lines"), [(80, 50), (200, 50), (50, 90)])

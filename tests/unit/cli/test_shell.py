@@ -80,7 +80,7 @@ def test_commands_and_short_names_are_offered_with_what_they_do() -> None:
     assert texts("c") == ["c1", "c2", "c3", "c4", "c5", "cancel", "clock"]
     assert texts("token ") == ["ls", "new", "revoke"]
     assert texts("help tok") == ["token"]
-    assert Offer("delete", "move it to the trash") in offers(cli, [], "de", lambda kind, prefix: [])
+    assert Offer("delete", "move to the trash") in offers(cli, [], "de", lambda kind, prefix: [])
 
 
 def test_options_and_their_values_are_offered() -> None:
