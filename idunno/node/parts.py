@@ -24,7 +24,7 @@ from idunno.coordinator.machine_snapshots import Keeper
 from idunno.coordinator.service import CoordinatorService
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.service.service import DashboardService
-from idunno.features.doctor.service import Checkups
+from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.tracing.service.traces import Traces
 from idunno.gateway.control.node_api import STOP_NODE
@@ -368,7 +368,7 @@ class Parts:
             now_ms=platform.now_ms,
         )
         if (examine := platform.examine) is not None:
-            self.membership.overhear = Checkups(
+            self.membership.overhear = DoctorService(
                 self.server,
                 self.peers,
                 members,
@@ -378,7 +378,7 @@ class Parts:
                 now_ms=platform.now_ms,
                 random_bytes=platform.random_bytes,
                 probe_http=None if self.serving is None else self.serving.probe,
-            ).overheard
+            ).on_datagram
 
     def _make_files(self) -> None:
         sdfs = SdfsConfig(

@@ -50,7 +50,7 @@ def snapshot(scene: Scene, now: float) -> s.Snapshot:
             scheduler=alive[-1],
             files=12 * len(models),
             copies_missing=40 * len(dead),
-            shortfall=s.Shortfall(blocks=60, lost=0, is_mending=False, seconds=None, away=away, full=[])
+            shortfall=s.Shortfall(blocks=60, lost=0, is_repairing=False, seconds=None, away=away, full=[])
             if dead
             else None,
             rate=sum(model.rate for model in models),

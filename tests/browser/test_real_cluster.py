@@ -79,11 +79,11 @@ def a_dropped_model_classifies_a_dropped_image(page, cluster, client, tmp_path):
     page.shows("A new model, 1 file,", "dialog[open]")
     page.click("dialog[open] button.main:enabled")
     page.click("dialog a.main")
-    page.wait("document.querySelector('.picture')")
+    page.wait("document.querySelector('.image')")
     with zipfile.ZipFile(DIGITS / "digits.zip") as archive:
         (image := tmp_path / "seven.png").write_bytes(archive.read("images/0007.png"))
     page.drop(image)
-    assert page.text(".said b") == "7"
+    assert page.text(".result b") == "7"
 
     page.go("requests")
     page.shows("digits", ".requests")
@@ -96,10 +96,10 @@ def a_dropped_model_classifies_a_dropped_image(page, cluster, client, tmp_path):
 
     page.go("work")
     client.infer("digits", DIGITS / "digits.zip").wait()
-    page.shows("1,797 queries", ".job.success")
+    page.shows("1,797 rows", ".job.success")
     page.shows("digits", ".legend")
     page.go("now")
-    page.shows("of 2 in 24 h", ".figures")
+    page.shows("of 2 in 24 h", ".stats")
 
 
 def a_day_that_differs_is_told(page, cluster, client):
@@ -113,7 +113,7 @@ def a_day_that_differs_is_told(page, cluster, client):
     client.infer("digits", noise).wait()
     until(lambda: "input mean of image: mostly" in cluster.look("models", "digits"), "the difference")
     page.open(f"http://{cluster.address}/#/models/digits")
-    page.shows("mean of image (input): mostly", ".quality")  # the sample decides which column is first
+    page.shows("mean of image (input): mostly", ".drift")  # the sample decides which column is first
 
 
 def a_page_at_another_port_reads_and_changes_nothing(page, cluster, client):
@@ -215,4 +215,4 @@ def the_last_node_still_shows_the_cluster_and_answers(page, cluster, client):
     until(lambda: page.run(listed) == [entry.title for entry in client.status().attention], "the list of `status`")
     assert [model.model for model in client.models(own=True)] == ["digits"]
     page.go("work")
-    page.shows("20,000 queries")
+    page.shows("20,000 rows")

@@ -1,4 +1,4 @@
-# The pages of the dashboard, with made-up clusters behind them.
+# The pages of the dashboard, with synthetic clusters behind them.
 from __future__ import annotations
 
 import json
@@ -41,13 +41,13 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
                 page.wait(f"document.documentElement.scrollWidth <= innerWidth /* {scene}, {view}, {width} */")
         if scene == "two-dead":
             page.go("machines")
-            page.shows("60 blocks lack a copy. To get them back, start n2, n4 again. idunno repair", ".copies")
-            page.shows("40 copies out of reach", "tbody")
-            assert "idunno remove" not in page.text("main")  # people copy commands without reading
+            page.shows("60 blocks lack a copy. To restore them, restart n2, n4. idunno repair", ".copies")
+            page.shows("40 copies unreachable", "tbody")
+            assert "idunno remove" not in page.text("main")  # users copy commands without reading
     assert [headings["calm", view] for view in VIEWS] == [
-        *("Nothing needs you.", "5 machines", "3 models", "2 jobs running", "Last requests")
+        *("Nothing needs attention.", "5 machines", "3 models", "2 jobs running", "Recent requests")
     ]
-    assert [headings["two-dead", view] for view in VIEWS[:2]] == ["Two things need you.", "3 of 5 machines"]
+    assert [headings["two-dead", view] for view in VIEWS[:2]] == ["Two issues need attention.", "3 of 5 machines"]
     assert [headings["nothing-deployed", view] for view in VIEWS[2:]] == [
         "No model yet",
         "No job yet",
@@ -71,9 +71,9 @@ def test_what_users_have_written_stays_text(page, node, tmp_path):
     assert (page.text(".lines mark"), page.text(".lines code")) == ("fail", f"worker: attempt failed{MARKUP}")
     page.go("models")
     page.click("a.name[href*=iris]")
-    page.shows(f"petal length{MARKUP}", ".quality .how")
+    page.shows(f"petal length{MARKUP}", ".drift .how")
     page.click(".cells button")
-    assert page.text(".said b") == f"cat{MARKUP}"
+    assert page.text(".result b") == f"cat{MARKUP}"
     (file := tmp_path / f"{MARKUP}.onnx").write_bytes(b"model")
     page.drop(file)
     assert page.text("dialog[open] h2") == f"Deploy {MARKUP}.onnx"
@@ -82,7 +82,7 @@ def test_what_users_have_written_stays_text(page, node, tmp_path):
     page.shows("A new model, 2 files", "dialog[open]")
 
 
-def test_a_row_is_checked_and_sent_as_it_was_typed_while_figures_move(page, node):
+def test_a_row_is_checked_and_sent_as_it_was_typed_while_stats_move(page, node):
     show(page, node, "calm", "models/iris")
     page.fill(".cells input", "six")
     page.click(".cells button")
@@ -91,11 +91,11 @@ def test_a_row_is_checked_and_sent_as_it_was_typed_while_figures_move(page, node
     page.run("window.row = document.querySelector('tbody tr'), window.before = row.textContent")
     page.wait("row.isConnected && row.textContent !== before")
     page.click(".cells button")
-    assert page.text(".said b") == str(2**53 + 1)
+    assert page.text(".result b") == str(2**53 + 1)
     page.go("models/topic")
     page.fill(".words textarea", 'say "hi"')
     page.click(".words button")
-    page.text(".said")
+    page.text(".result")
     row, text = map(json.loads, node.posted)
     assert (row["sepal length"], text) == (12345678901234567891, ['say "hi"'])
 
@@ -114,12 +114,12 @@ def test_the_keyboard_changes_views_and_reads_a_chart(page, node):
     first = page.run("document.querySelector('.day input').ariaValueText")
     page.key("ArrowRight", 39)
     page.wait(f"document.querySelector('.day input').ariaValueText !== {json.dumps(first)}")
-    assert page.text(".figures .note").startswith("at ")
+    assert page.text(".stats .note").startswith("at ")
 
 
 def test_the_page_says_so_while_its_node_is_gone(page, node):
     show(page, node, "calm")
     node.is_gone.set()
-    assert "No answer from n1" in page.text(".lost")
+    assert "No response from n1" in page.text(".lost")
     node.is_gone.clear()
     page.wait("!document.querySelector('.lost')")

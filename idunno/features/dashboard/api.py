@@ -1,5 +1,5 @@
-# The calls by which a person gets a link to the dashboard, and those by
-# which a gateway asks its node for what pages and Prometheus see.
+# The RPCs by which a user gets a dashboard link, and by which a gateway fetches dashboard data and
+# metrics from its node.
 from __future__ import annotations
 
 from typing import Final
@@ -19,7 +19,7 @@ class DashboardLink(msgspec.Struct, AsDataclass, frozen=True):
 
 LINK: Final = Method("dashboard.link", Empty, DashboardLink, Role.READER)
 SIGN_OUT: Final = Method("dashboard.sign-out", Empty, Empty, Role.ADMIN)
-"""Ends all links and sign-ins, of everybody."""
+"""Revokes all links and sign-ins of all users."""
 
 # -- of gateways -----------------------------------------------------------------------------------
 
@@ -43,13 +43,13 @@ class Shown(msgspec.Struct, frozen=True):
 
 
 class Viewer(msgspec.Struct, frozen=True):
-    name: str  # "": nobody is signed in
+    name: str  # "": not signed in
     role: str
 
 
 class Watch(msgspec.Struct, frozen=True):
-    """The answer's stream has JSON, cut anywhere: a snapshot, or with `events` server-sent events
-    until the call's time is over."""
+    """The response streams JSON in arbitrary chunks: a snapshot or, with `events`, server-sent
+    events until the call times out."""
 
     events: bool = False
 
@@ -71,4 +71,4 @@ WATCH: Final = Method("dashboard.watch", Watch, Empty, Role.READER)
 METRICS: Final = Method("node.metrics", Empty, Metrics, Role.READER)
 
 METRICS_MODELS_MAX: Final = 100
-"""/metrics has series for so many models, the busiest."""
+"""/metrics has series for this many of the busiest models."""

@@ -1,5 +1,4 @@
-# The calls of clients for `doctor` and `trace`. They are promised:
-# fields may be added, and none goes or changes.
+# The client RPC of `doctor`. It is stable: fields may be added, but not removed or changed.
 from __future__ import annotations
 
 from typing import Final

@@ -1,10 +1,9 @@
-# `cluster.check`: all living nodes test their machines, and their
-# links to each other.
+# `cluster.check`: all live nodes test their machines and their links to each other.
 #
-# Rule 1: it needs no scheduler and no quorum, because it is asked when those are missing.
+# Rule 1: it needs no scheduler and no quorum, because it is used when those are missing.
 # Rule 2: each direction is tested alone. The source opens a new TCP connection, without a
-#         handshake, and sends datagrams that the target says it has heard.
-# Rule 3: a node tests only addresses that it knows as members' itself.
+#         handshake, and sends datagrams that the target reports as received.
+# Rule 3: a node tests only addresses in its own member list.
 from __future__ import annotations
 
 import asyncio
@@ -24,7 +23,7 @@ from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
 
 NONCE_BYTES: Final = 16
 CHECKS_MAX: Final = 4
-"""For so many checks at once a node notes the datagrams."""
+"""The number of concurrent checks for which a node records datagrams."""
 LINKS_AT_ONCE: Final = 50
 CONNECT_S: Final = 2.5
 """A lost SYN is sent again after 1 s."""
@@ -65,7 +64,7 @@ async def why_no_tcp(address: str) -> str:
         async with asyncio.timeout(CONNECT_S):
             transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *split_address(address))
     except TimeoutError:
-        return f"no answer within {CONNECT_S:g} s"
+        return f"no response within {CONNECT_S:g} s"
     except OSError as error:
         return reason(error)
     transport.close()
@@ -78,7 +77,7 @@ async def _send_datagrams(address: str, datagram: bytes) -> None:
             transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
                 asyncio.DatagramProtocol, remote_addr=split_address(address)
             )
-    except OSError:  # also the time-out: the target hears nothing, and that is the finding
+    except OSError:  # also the timeout: the target receives nothing, and that is the finding
         return
     try:
         for _ in range(DATAGRAMS):
@@ -88,9 +87,9 @@ async def _send_datagrams(address: str, datagram: bytes) -> None:
         transport.close()
 
 
-class Checkups:
-    """Give `overheard` the datagrams at the node's port that are not the failure detector's.
-    `probe_http` says of each HTTP address of this node why it gives no response, or ""."""
+class DoctorService:
+    """Pass `on_datagram` the datagrams at the node's port that are not the failure detector's.
+    `probe_http` returns the error of each HTTP address of this node, or ""."""
 
     def __init__(
         self,
@@ -108,22 +107,22 @@ class Checkups:
         self._probe_http = probe_http
         self._peers, self._members, self._me, self._examine = peers, members, me, examine
         self._machine_version, self._now_ms, self._random_bytes = machine_version, now_ms, random_bytes
-        self._heard: dict[bytes, dict[NodeId, bool]] = {}  # by nonce
+        self._received: dict[bytes, dict[NodeId, bool]] = {}  # by nonce
         self._examining = asyncio.Lock()
         registrar.register(CHECK, self._check)
         registrar.register(LISTEN, self._listen)
         registrar.register(TRY_LINKS, self._try_links)
         registrar.register(EXAMINE, self._examined)
 
-    def overheard(self, datagram: bytes) -> None:
-        heard = self._heard.get(datagram[:NONCE_BYTES], {})
+    def on_datagram(self, datagram: bytes) -> None:
+        heard = self._received.get(datagram[:NONCE_BYTES], {})
         if (source := NodeId(datagram[NONCE_BYTES:].decode(errors="replace"))) in heard:
             heard[source] = True
 
     async def _listen(self, call: Call[Step]) -> Listening:
-        if len(self._heard) >= CHECKS_MAX:
-            del self._heard[next(iter(self._heard))]
-        self._heard[call.request.nonce] = dict.fromkeys(call.request.targets, False)
+        if len(self._received) >= CHECKS_MAX:
+            del self._received[next(iter(self._received))]
+        self._received[call.request.nonce] = dict.fromkeys(call.request.targets, False)
         return Listening(self._now_ms())
 
     async def _try_links(self, call: Call[Step]) -> Tried:
@@ -146,7 +145,7 @@ class Checkups:
             return {} if self._probe_http is None else await self._probe_http()
 
         facts, probed = await asyncio.gather(machine(), http())
-        heard = self._heard.pop(call.request.nonce, None)
+        heard = self._received.pop(call.request.nonce, None)
         if heard is None:
             raise Conflict("it has restarted, or several checks run at once")
         return Examined(
@@ -156,36 +155,36 @@ class Checkups:
     async def _check(self, call: Call[Empty]) -> Findings:
         members = sorted((one for one in self._members() if one.state != "left"), key=lambda one: one.name)
         names = {member.node: member.name for member in members}
-        # Members that count as failed are asked too: a blocked link may be the reason.
+        # Members that count as failed are called too: a blocked link may be the reason.
         step = Step(self._random_bytes(NONCE_BYTES), list(names))
         silent: dict[NodeId, IdunnoError] = {}
 
-        async def each(nodes: Sequence[NodeId], ask: Callable[[NodeId], Awaitable[T]]) -> dict[NodeId, T]:
-            answers: dict[NodeId, T] = {}
+        async def each(nodes: Sequence[NodeId], send: Callable[[NodeId], Awaitable[T]]) -> dict[NodeId, T]:
+            responses: dict[NodeId, T] = {}
 
             async def one(node: NodeId) -> None:
                 try:
-                    answers[node] = await ask(node)
+                    responses[node] = await send(node)
                 except IdunnoError as error:
                     silent[node] = error
 
             await asyncio.gather(*map(one, nodes))
-            return {node: answers[node] for node in nodes if node in answers}
+            return {node: responses[node] for node in nodes if node in responses}
 
         clocks = await each(list(names), lambda node: self._clock(node, step))
         tried = await each(list(clocks), lambda node: self._peers.to(node).call(TRY_LINKS, step, timeout_s=STEP_S))
         examined = await each(list(tried), lambda node: self._peers.to(node).call(EXAMINE, step, timeout_s=STEP_S))
         links = [
             Link(names[source], names[target], address, why, source in examined[target].heard)
-            for source, answer in tried.items()
-            for target, (address, why) in answer.tcp.items()
+            for source, response in tried.items()
+            for target, (address, why) in response.tcp.items()
             if target in examined
         ]
         absent = [_silent(one, silent[one.node], tried, names) for one in members if one.node in silent]
         version = 0 if silent else self._machine_version()  # an upgrade needs all nodes
         return Findings(
             [
-                *(absent or [Finding("nodes", "ok", f"{len(members)} of {len(members)} answer")]),
+                *(absent or [Finding("nodes", "ok", f"{len(members)} of {len(members)} respond")]),
                 *of_links(links),
                 *of_clocks({names[node]: clock for node, clock in clocks.items()}),
                 *of_machines([one.facts for one in examined.values()], machine_version=version),
@@ -194,9 +193,9 @@ class Checkups:
 
     async def _clock(self, node: NodeId, step: Step) -> Clock:
         before_ms = self._now_ms()
-        answer = await self._peers.to(node).call(LISTEN, step, timeout_s=LISTEN_S)
+        response = await self._peers.to(node).call(LISTEN, step, timeout_s=LISTEN_S)
         half_ms = (self._now_ms() - before_ms) / 2
-        return Clock(answer.now_ms - before_ms - half_ms, half_ms)
+        return Clock(response.now_ms - before_ms - half_ms, half_ms)
 
 
 def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], names: dict[NodeId, str]) -> Finding:
@@ -215,8 +214,8 @@ def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], 
     elif len(reaching) < len(results):
         blocked = next(source for source, why in results.items() if why)
         text = f"{reaching[0]} reaches it at {member.address} over TCP, but {blocked} does not: {results[blocked]}"
-        step = "allow TCP and UDP to that port from all nodes, in the firewalls on the way"
+        step = "allow TCP and UDP to that port from all nodes in every firewall"
     else:
-        text = f"its port {member.address} is open, but it gave no answer: {error}"
-        step = "it may hang: end its process and start it again; or another program may have its port"
+        text = f"its port {member.address} is open, but it did not respond: {error}"
+        step = "it may be hung: kill and restart it; or another program may be using its port"
     return Finding("nodes", "problem", text, step, member.name)

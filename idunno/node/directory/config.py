@@ -1,8 +1,8 @@
-# The settings of one node, in `node.toml` of its data directory.
+# The settings of a node, stored in `node.toml` in its data directory.
 #
-# Rule 1: there are few settings, each with a safe default, a unit in its name and a reason.
-# Rule 2: if the file contradicts itself or has an unknown field, the start fails, with one line
-#         that names the field.
+# Rule 1: settings are few. Each has a safe default, a unit in its name and a reason.
+# Rule 2: an inconsistent file or an unknown field fails the start, with one line that names the
+#         field.
 from __future__ import annotations
 
 import re
@@ -26,73 +26,82 @@ SIZES: Final = {"MB": 10**6, "GB": 10**9, "TB": 10**12, "MiB": 2**20, "GiB": 2**
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
     name: str
+    """The node's name, unique in the cluster."""
     listen: str
-    """HOST:PORT, for both TCP and UDP."""
+    """The address (HOST:PORT) on which the node listens for other nodes and for clients, over both
+    TCP and UDP."""
     advertise: str = ""
-    """HOST:PORT at which others reach the node; "" means `listen`. Set it behind NAT or port
-    mapping."""
+    """The address (HOST:PORT) at which other nodes reach this one. Empty means `listen`. Set it
+    behind NAT or port mapping."""
     cores: int = 0
-    """How many models may use. 0: all that the node may use."""
+    """The number of CPU cores that models may use. 0 means all cores available to the node."""
     slots: int = 0
-    """The number of tasks that run at once. 0: as many as fill the cores."""
+    """The number of tasks that run concurrently. 0 means enough to fill the cores."""
     threads: int = 0
-    """Of each process of a model. 0: cores / slots; or, if slots is 0 too, as many as are measured
-    to pay."""
+    """The number of threads per model process. 0 means `cores` / `slots`; if `slots` is also 0, the
+    node chooses the number by measurement."""
     zone: str = ""
-    """The room or rack of the node, whose machines may fail together. Copies go to different zones
-    first."""
+    """The node's failure domain, such as a room or rack. Copies of a block are placed in different
+    zones where possible."""
     scheduler_works: str = "auto"
-    """auto: the scheduler works too in clusters of fewer than five nodes | always | never"""
+    """Whether this node also runs tasks while it is the scheduler: "always", "never", or "auto"
+    (only in clusters of fewer than five nodes)."""
     disk_reserve_bytes: int = 2 * 1024**3
-    """The node refuses blocks below this much free space (and below 5 %), because the machine's own
-    programs need some."""
+    """The disk space to leave free for other programs. The node refuses new blocks when less than
+    this, or less than 5 % of the disk, is free."""
     cache_bytes: int = 4 * 1024**3
-    """The space for local copies of models and inputs for running tasks, in addition to SDFS."""
+    """The size of the disk cache of models and task inputs, in addition to the file store."""
     model_memory: str = ""
-    """The memory for loaded models, as in "4 GB". Models that do not fit beside others take turns.
-    "": 60 % of what the node may use; then a model that needs more is still tried alone."""
+    """The memory limit for all loaded models, such as "4 GB". Models that do not fit together are
+    loaded in turn. Empty means 60 % of the node's memory; in that case a larger model is still
+    tried on its own."""
     sandbox: bool = True
-    """false: models may read what this node's user can, start programs, and use the network. Then
-    only the code of admins runs here."""
+    """Whether models run in a sandbox. If false, models can read whatever the node's user can,
+    start programs and use the network, so the node runs only code deployed by admins."""
     sandbox_disk: str = "4 GB"
-    """What one process of a model, or one training, may write to the disk."""
+    """The disk quota of each model process and each training run."""
     environments_disk: str = "20 GB"
-    """The space for the installed packages of models. Those that no model here needs go first."""
+    """The disk limit for the installed Python packages of models. Environments that no model on
+    this node uses are evicted first."""
     task_limit_s: int = 300
-    """A model that takes longer than this for one task is killed."""
+    """The timeout of one task, in seconds. A model process that exceeds it is killed."""
     warm_runner: bool = True
-    """Keep one process with the runtime imported, so that a model starts in tens of milliseconds.
-    Costs 60 to 90 MB."""
+    """Whether to keep a spare process with the runtime already imported, so that a model starts in
+    tens of milliseconds. It uses 60 to 90 MB of memory."""
     snapshot_entries: int = 50_000
-    """After this many log entries, the next snapshot is taken and the log is cut."""
+    """The number of Raft log entries after which the node takes a snapshot and compacts the log."""
     voter_silent_s: int = 60
-    """A voter that has been silent for this long is replaced by another node."""
+    """The number of seconds after which an unresponsive Raft voter is replaced by another node."""
     repair_link_percent: int = 30
-    """How much of its time this node spends on taking copies that repair orders. 100: as fast as it
-    can."""
+    """The percentage of time (1 to 100) that this node may spend fetching blocks for repair. 100
+    means no throttling."""
     scrub_bytes_per_s: int = 10_000_000
-    """How fast the node reads its own blocks to find damaged ones. It reads each at most once a
-    day. 0: never."""
+    """The rate at which the node reads its own blocks to detect corruption. Each block is read at
+    most once a day. 0 disables scrubbing."""
     stopped_wait_s: int = 600
-    """How long the cluster waits for a node that announced its stop, before it makes that node's
-    copies elsewhere. The value on the scheduler counts."""
+    """The number of seconds that the cluster waits for a cleanly stopped node before it
+    re-replicates that node's blocks. The scheduler's value applies."""
     http: str = "127.0.0.1:8000+"
-    """Where this node answers over HTTP: HOST:PORT, up to 64 of them, or "off". With a + after it,
-    the port may be the next free one. NAME@HOST:PORT answers as the system NAME does."""
+    """The addresses (HOST:PORT) on which the node serves HTTP: up to 64, comma-separated or as a
+    list, or "off". A trailing `+` allows the next free port. NAME@HOST:PORT serves another protocol
+    there: grpc, boat, clipper, hydro, mlbuffet or torchserve."""
     http_names: str = ""
-    """Names by which programs on this machine may ask for it, besides localhost: "a.example, b"."""
+    """Host names other than localhost that local HTTP clients and proxies may use in the `Host`
+    header, comma-separated."""
     http_certificate: str = ""
-    """The path of a PEM file for addresses that other machines reach; "": the node's own. A
-    relative path begins at the node's directory."""
+    """The path of the PEM certificate for non-loopback HTTP addresses. Empty means the node's own
+    certificate. A relative path is relative to the node's directory."""
     http_key: str = ""
-    """The path of the certificate's private key."""
+    """The path of the private key of `http_certificate`. Set both or neither."""
     gateway_port: int = 0
-    """The TCP port at which the gateways of other nodes ask this one, at the host of `listen`. 0:
-    any free one. Where it is blocked, requests take the slower way through the nodes."""
+    """The TCP port, on the host of `listen`, at which other nodes' gateways connect to this one. 0
+    means any free port. If it is blocked, requests are relayed through the nodes, which is
+    slower."""
     models: str = ""
-    """A folder whose models this node deploys, also those that are copied there later. A relative
-    path begins at the node's directory."""
+    """A directory that the node watches: it deploys the models in it, including those added later.
+    A relative path is relative to the node's directory."""
     log_level: str = "info"
+    """The lowest level that is logged: "debug", "info", "warning" or "error"."""
 
     def __post_init__(self) -> None:
         check_label("node", self.name)
@@ -101,12 +110,12 @@ class NodeConfig:
             host, _ = parse_address(self.advertise)
             if host in ("0.0.0.0", "::"):
                 raise InvalidArgument(
-                    f"other nodes cannot reach {self.advertise}: give this machine's own address "
+                    f"other nodes cannot reach {self.advertise}: specify this machine's own address "
                     f"(`--advertise HOST:PORT`, or `advertise` in {CONFIG_FILE})"
                 )
         elif parse_address(self.listen)[0] in ("0.0.0.0", "::"):
             raise InvalidArgument(
-                f"{self.listen} means every address of this machine: say at which one others "
+                f"{self.listen} means every address of this machine: specify the one at which other nodes "
                 f"reach it (`--advertise HOST:PORT`, or `advertise` in {CONFIG_FILE})"
             )
         for field in ("task_limit_s", "snapshot_entries", "voter_silent_s"):
@@ -137,7 +146,7 @@ class NodeConfig:
             raise InvalidArgument(f"gateway_port={self.gateway_port} in {CONFIG_FILE} must be 0 to 65535")
         http_addresses(self.http)
         if bool(self.http_certificate) != bool(self.http_key):
-            raise InvalidArgument(f"http_certificate and http_key belong together: {CONFIG_FILE} has only one")
+            raise InvalidArgument(f"http_certificate and http_key must be set together: {CONFIG_FILE} has only one")
 
     @property
     def address(self) -> str:
@@ -148,9 +157,9 @@ class HttpAddress(NamedTuple):
     host: str
     port: int
     or_next: bool
-    """Whether the next free port will do."""
+    """Whether to fall back to the next free port."""
     dialect: str = ""
-    """The system as which it answers; "": idunno itself."""
+    """The protocol that it serves; "" for idunno's own."""
 
 
 def parse_address(text: str) -> tuple[str, int]:
@@ -162,14 +171,14 @@ def parse_address(text: str) -> tuple[str, int]:
 
 
 def http_addresses(text: str) -> list[HttpAddress]:
-    """Where to listen. Raises InvalidArgument."""
+    """Parse the `http` setting. Raises InvalidArgument."""
     if text == "off":
         return []
     found, listed = [], text.split(",")
     if len(listed) > HTTP_ADDRESSES_MAX:
         raise InvalidArgument(
-            f"http in {CONFIG_FILE} has {len(listed)} addresses, and may have {HTTP_ADDRESSES_MAX}: remove some; "
-            "0.0.0.0:PORT stands for all of a machine's"
+            f"http in {CONFIG_FILE} has {len(listed)} addresses, but the limit is {HTTP_ADDRESSES_MAX}: remove some; "
+            "0.0.0.0:PORT covers all addresses of a machine"
         )
     for one in listed:
         name, at, address = one.strip().rpartition("@")
@@ -181,25 +190,24 @@ def http_addresses(text: str) -> list[HttpAddress]:
 
 
 def parse_size(field: str, text: str) -> int:
-    """The bytes of a size as in "4 GB" or "512 MiB". Raises InvalidArgument, which names the
-    field."""
+    """Parse a size such as "4 GB" or "512 MiB". Raises InvalidArgument, which names the field."""
     match = re.fullmatch(r"([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([MGT]i?B)", text)
     size = int(float(match[1]) * SIZES[match[2]]) if match is not None else 0
     if not size:
-        raise InvalidArgument(f'{field}={text[:40]!r} in {CONFIG_FILE} is no size: write it as in "4 GB" or "512 MB"')
+        raise InvalidArgument(f'{field}={text[:40]!r} in {CONFIG_FILE} is not a size, such as "4 GB" or "512 MB"')
     return size
 
 
 def no_node(directory: Path) -> InvalidArgument:
-    """The error for a `directory` without a node's files. It says what to give instead."""
+    """The error for a `directory` without a node's files. It suggests what to use instead."""
     nodes = sorted(path.parent.name for path in directory.glob(f"n*/{CONFIG_FILE}"))
     if nodes:
         first = directory / nodes[0]
         return InvalidArgument(
-            f"{directory} is not a node's directory, but one of `idunno up`: give a node's "
+            f"{directory} is not a node's directory, but a cluster of `idunno up`: specify a node's "
             f"directory in it, such as {first}"
         )
-    return InvalidArgument(f"{directory} is not a node's directory: make one with `idunno init` or `idunno join`")
+    return InvalidArgument(f"{directory} is not a node's directory: create one with `idunno init` or `idunno join`")
 
 
 def load_config(directory: Path) -> NodeConfig:

@@ -1,8 +1,8 @@
-# Measures a node's machine for `idunno doctor`. It blocks, so
-# a node runs it in a thread. The node need not run.
+# Measures a node's machine for `idunno doctor`. It blocks, so a node runs it in a thread. It also
+# works for a stopped node.
 #
-# Rule: the test of the disk writes about TEST_BYTES to a file without a name, so nothing stays
-#       behind, and ends early on a slow disk.
+# Rule: the disk test writes about TEST_BYTES to an unnamed file, so it leaves nothing behind. It
+# ends early on a slow disk.
 from __future__ import annotations
 
 import os
@@ -30,7 +30,7 @@ TEST_BYTES: Final = 8 * 1024 * 1024
 PIECE_BYTES: Final = 2 * 1024 * 1024
 SYNCS: Final = 9
 PART_S: Final = 1.0
-"""After this time each half of the test takes no further step."""
+"""The time limit of each half of the disk test."""
 
 
 def examine(directory: Path, config: NodeConfig) -> Facts:
@@ -62,7 +62,7 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
 def _test_disk(directory: Path, *, is_full: bool) -> tuple[float, float]:
     """The milliseconds of a small synced write, and the MB/s of large ones. Raises OSError."""
     if is_full:
-        raise OSError("the disk is too full for it")
+        raise OSError("the disk is too full for the test")
     with tempfile.TemporaryFile(dir=directory) as file:
 
         def seconds(piece: bytes, times: int) -> float:

@@ -1,12 +1,10 @@
-# Finds the process that runs the node of a directory, by asking
-# the kernel.
+# Finds the process that runs the node of a directory, using the kernel's locks.
 #
-# Rule 1: the lock on `node.pid` says that the node runs. The number in that file only says where to
-#         look first. It may be a number in a container or on another machine, or belong to another
-#         process by now.
+# Rule 1: the lock on `node.pid` shows that the node is running. The PID in the file is only a hint:
+#         it may belong to a container or another machine, or have been reused.
 # Rule 2: a process counts as the node only if it has this very file open and locked.
-# Rule 3: the same open `/proc/PID` is used for the proof and for the signal. So no other process is
-#         hit if the number is reused in between.
+# Rule 3: the same open `/proc/PID` is used for the check and for the signal, so a reused PID never
+#         gets the signal.
 from __future__ import annotations
 
 import contextlib
@@ -30,7 +28,7 @@ class Holder(msgspec.Struct, frozen=True):
     """The process that runs the node of a directory. There is a Holder only if the node runs."""
 
     pid: int | None
-    """None if no process that is visible here is proved to be the node: it runs ELSEWHERE."""
+    """None if no process that is visible here is verified as the node: it runs ELSEWHERE."""
 
 
 def find_holder(directory: Path, lock: str = PID_FILE) -> Holder | None:
@@ -40,18 +38,18 @@ def find_holder(directory: Path, lock: str = PID_FILE) -> Holder | None:
     try:
         with open(path, encoding="ascii", errors="replace") as file:
             try:
-                # The lock is shared, so that two processes that look at the same time do not take
-                # each other for the node.
+                # A shared lock, so that two concurrent checks do not mistake each other for the
+                # node.
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:
-                return Holder(_proved(path, file.read(32).strip()))
+                return Holder(_verified(path, file.read(32).strip()))
             return None  # no node holds the lock, and our own ends when the file is closed
     except FileNotFoundError:
         return None
 
 
 def has_died(directory: Path) -> bool:
-    """Whether the node's last process ended without a stop, which empties `node.pid`."""
+    """Whether the node's last process ended without a clean stop, which empties `node.pid`."""
     try:
         with open(directory / PID_FILE, "rb") as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -61,8 +59,7 @@ def has_died(directory: Path) -> bool:
 
 
 def running_nodes() -> list[Path]:
-    """The directories of all nodes that run on this machine, as far as this user may look into
-    their processes."""
+    """The directories of all running nodes on this machine that this user may inspect."""
     found = set()
     for pid in _lock_holders():
         try:
@@ -91,7 +88,7 @@ def signal_holder(directory: Path, pid: int, what: signal.Signals, lock: str = P
         return True
 
 
-def _proved(path: Path, recorded: str) -> int | None:
+def _verified(path: Path, recorded: str) -> int | None:
     """The process that holds the lock on `path`, if it can be seen from here."""
     try:
         if os.readlink("/proc/self") != str(os.getpid()):  # /proc shows the processes of another namespace
@@ -108,7 +105,7 @@ def _proved(path: Path, recorded: str) -> int | None:
 def _lock_holders() -> list[int]:
     """The processes that hold any lock of this kind.
 
-    They are searched because a node in a container has another number here than in the container.
+    They are searched because a node in a container has a different PID here than in the container.
     """
     try:
         with open(LOCKS, encoding="ascii") as file:
@@ -120,7 +117,7 @@ def _lock_holders() -> list[int]:
 
 @contextlib.contextmanager
 def _opened(pid: int) -> Iterator[int | None]:
-    """Open `/proc/PID`. It stays that of this process, even if another one gets the number."""
+    """Open `/proc/PID`. The descriptor refers to this process even if its PID is reused."""
     try:
         process = os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except (FileNotFoundError, ProcessLookupError):

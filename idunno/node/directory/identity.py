@@ -3,7 +3,7 @@
 # Rule 1: a node id is minted once per directory and never reused; an empty directory is a new node.
 # Rule 2: `identity.json` is written last: a directory without it is unfinished and may be filled
 #         again.
-# Rule 3: every start raises the boot number, durably, before the first packet leaves.
+# Rule 3: every start increments the boot number, durably, before the first packet leaves.
 from __future__ import annotations
 
 import contextlib
@@ -40,10 +40,9 @@ MADE: Final = frozenset({"log", *FOLDERS, *KEYS, CONFIG_FILE, PEERS_FILE, IDENTI
 """Everything that a directory holds before the first start of its node."""
 DECIDED: Final = "recovering"
 """This folder exists while a directory becomes another node's (identity_switch.py)."""
-LOOKED_AT_S: Final = 1.0
-"""A lock that is held for longer belongs to a node. A process that only looks whether a node runs
-holds it for less."""
-LOOK_AGAIN_S: Final = 0.01
+LOCK_WAIT_S: Final = 1.0
+"""A lock held for longer belongs to a node; a check by `find_holder` is shorter."""
+LOCK_RETRY_S: Final = 0.01
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -89,7 +88,7 @@ def check_empty(directory: Path) -> None:
 
 
 def check_settled(directory: Path) -> None:
-    """Raises Conflict while the directory is half-way from one node to another."""
+    """Raises Conflict while the directory is changing its identity."""
     if (directory / DECIDED).exists():
         raise Conflict(
             f"a change of the identity of {directory} was interrupted; `idunno recover --dir {directory}` finishes it"
@@ -171,7 +170,7 @@ def load_peers(directory: Path) -> KnownPeers:
 
 
 def next_boot(directory: Path) -> int:
-    """Raise the directory's boot number by one, durably, and return it."""
+    """Increment the directory's boot number, durably, and return it."""
     path = directory / BOOT_FILE
     try:
         last = int(path.read_text())
@@ -187,15 +186,15 @@ def next_boot(directory: Path) -> int:
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise
-        _give_free(directory / RESERVE_PATH)
+        _free_reserve(directory / RESERVE_PATH)
         replace_file(str(path), str(last + 1).encode())
     return last + 1
 
 
-def _give_free(reserve: Path) -> None:
+def _free_reserve(reserve: Path) -> None:
     """Free some of the space that the log reserves for a full disk.
 
-    The cluster may need the node that starts here before anybody can delete files.
+    The cluster may need the node that starts here before any file can be deleted.
     """
     with contextlib.suppress(OSError):  # without a reserve, the write that needs the space reports the error
         os.truncate(reserve, max(0, reserve.stat().st_size - LEAST_BYTES))
@@ -225,7 +224,7 @@ class DirectoryLock:
         self._file = file
 
     def _lock(self, file: IO[str]) -> None:
-        end_s = time.monotonic() + LOOKED_AT_S
+        end_s = time.monotonic() + LOCK_WAIT_S
         while True:
             try:
                 with naming(self._directory / PID_FILE):
@@ -239,7 +238,7 @@ class DirectoryLock:
                 )
             if time.monotonic() >= end_s:
                 raise Conflict(f"the node of {self._directory} is already running, {ELSEWHERE}: stop it there first")
-            time.sleep(LOOK_AGAIN_S)  # a process that only looks (`find_holder`) holds it for microseconds
+            time.sleep(LOCK_RETRY_S)  # `find_holder` holds it for microseconds
 
     def release(self) -> None:
         if self._file is not None:

@@ -132,7 +132,7 @@ def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     node = tmp_path / "cluster" / "n1"
     node.mkdir(parents=True)
     write_identity(node, Identity(1, "ab" * 16, new_node_id()))
-    monkeypatch.setattr("idunno.node.directory.holder._proved", lambda path, recorded: None)
+    monkeypatch.setattr("idunno.node.directory.holder._verified", lambda path, recorded: None)
     return node
 
 
@@ -149,7 +149,7 @@ def test_a_node_that_runs_elsewhere_is_not_started_here(
     elsewhere: Path, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It hung for ever without a word."""
-    monkeypatch.setattr(identity, "LOOKED_AT_S", 0.0)
+    monkeypatch.setattr(identity, "LOCK_WAIT_S", 0.0)
     start(sys.executable, "-c", HOLD, str(elsewhere))
     with pytest.raises(Conflict, match=r"is already running, in a container, .*: stop it there first"):
         DirectoryLock(elsewhere).take()

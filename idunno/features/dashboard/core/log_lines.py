@@ -16,10 +16,10 @@ _TIME: Final = slice(len('{"time": "'), len('{"time": "2026-01-01T00:00:00.000Z'
 
 class ShownLine(msgspec.Struct, frozen=True):
     node: str
-    time: str  # "": the line is not one of a node's log
+    time: str  # "": the line is not from a node's log
     level: str
     text: str
-    gone: bool  # it is from the copy of a node that gave no answer
+    gone: bool  # it is from the log copy of an unreachable node
 
 
 def newest(lines: Iterable[Line]) -> list[ShownLine]:
@@ -30,7 +30,7 @@ def newest(lines: Iterable[Line]) -> list[ShownLine]:
 def _shown(line: Line) -> ShownLine:
     try:
         fields = msgspec.json.decode(line.text, type=dict[str, Any])
-    except (msgspec.DecodeError, UnicodeError):  # it was cut, or something else wrote it
+    except (msgspec.DecodeError, UnicodeError):  # it was truncated, or something else wrote it
         return ShownLine(line.node, "", "", line.text[:CHARACTERS_MAX], line.gone)
     time, level, _, part, text = (str(fields.pop(name, "")) for name in ("time", "level", "node", "part", "text"))
     words = " ".join([f"{part}: {text}", *(f"{name}={value}" for name, value in fields.items())])

@@ -1,7 +1,6 @@
-# All that a page shows, who may see which part of it, and what
-# has changed from one second to the next.
+# The data that the dashboard shows, who may see which part, and the changes between snapshots.
 #
-# Rule 1: times are seconds since 1970, lengths are seconds, sizes are bytes.
+# Rule 1: times are seconds since 1970, durations are seconds, sizes are bytes.
 # Rule 2: the first field of a row is its key.
 from __future__ import annotations
 
@@ -21,14 +20,14 @@ TABLES: Final = ("members", "models", "applications", "jobs", "tasks", "requests
 
 
 class Shortfall(msgspec.Struct, frozen=True, kw_only=True):
-    """The copies of blocks that are missing, as `idunno repair` tells them."""
+    """The copies of blocks that are missing, as `idunno repair` reports them."""
 
     blocks: int  # that lack a copy
-    lost: int  # of those, without any copy on a node that answers
-    is_mending: bool  # copies are being made, or will be
-    seconds: int | None  # until they are all made
-    away: dict[str, int]  # how many copies each node has that does not answer; 0: not known
-    full: list[str]  # nodes that take no blocks
+    lost: int  # of those, without any copy on a reachable node
+    is_repairing: bool = msgspec.field(name="is_mending")  # in progress or scheduled
+    seconds: int | None  # until repair is complete
+    away: dict[str, int]  # copies on each unreachable node; 0: unknown
+    full: list[str]  # nodes that accept no blocks
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,8 +39,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     copies_missing: int | None  # None: no scheduler has counted them
     shortfall: Shortfall | None = None
     rate: float  # of requests
-    batch_rate: float  # of the queries of jobs
-    queue: int  # queries of jobs that wait
+    batch_rate: float  # of job rows
+    queue: int  # queued job rows
 
 
 class Used(msgspec.Struct, frozen=True):
@@ -61,7 +60,7 @@ class MemberRow(msgspec.Struct, frozen=True, kw_only=True):
     paused: str
     watches: list[str]
     models: list[str]
-    # The rest is None when the node has not said it.
+    # The rest is None when the node has not reported it.
     load: float | None = None  # the share of its cores that is busy
     cores: int | None = None
     memory: Used | None = None
@@ -92,7 +91,7 @@ class ModelRow(msgspec.Struct, frozen=True, kw_only=True):
     waiting: int = 0
     queries_done: int = 0
     takes_images: bool = msgspec.field(default=False, name="takes_pictures")
-    differs: str = ""  # the columns in which its newest day differs
+    differs: str = ""  # the columns that drifted on its newest day
 
 
 class ApplicationRow(msgspec.Struct, frozen=True):
@@ -193,8 +192,8 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
 
 
 def changes(old: Snapshot | None, new: Snapshot) -> dict[str, Any]:
-    """An event. `set` has parts of the snapshot that are replaced. For the other tables `merge` has
-    new rows and changed fields, and `gone` the keys of rows."""
+    """An event. `set` has the replaced parts of the snapshot. For tables, `merge` has new rows and
+    changed fields, and `gone` has the keys of removed rows."""
     if old is None:
         return {"set": new, "merge": {}, "gone": {}}
     whole, merge, gone = {}, {}, {}
@@ -211,6 +210,7 @@ def changes(old: Snapshot | None, new: Snapshot) -> dict[str, Any]:
 
 def _changed_rows(before: Sequence[Any], now: Sequence[Any]) -> tuple[list[Any], list[str]]:
     fields: tuple[str, ...] = (now or before)[0].__struct_fields__
+    keys = dict(zip(fields, (now or before)[0].__struct_encode_fields__, strict=True))
     known = {getattr(row, fields[0]): row for row in before}
     changed = []
     for row in now:
@@ -219,5 +219,5 @@ def _changed_rows(before: Sequence[Any], now: Sequence[Any]) -> tuple[list[Any],
             changed.append(row)
         elif was is not row and was != row:
             named = (name for name in fields if name == fields[0] or getattr(row, name) != getattr(was, name))
-            changed.append({name: getattr(row, name) for name in named})
+            changed.append({keys[name]: getattr(row, name) for name in named})
     return changed, list(known)

@@ -1,7 +1,7 @@
-# A bar for each task that a worker has computed lately.
+# A bar for each task that a worker has computed recently.
 #
-# Rule 1: short tasks of a job that end in the same SLOT_S share a bar. So a thousand tasks a second
-#         make four bars, and these are the same whenever they are made.
+# Rule 1: short tasks of a job that end in the same SLOT_S share a bar. So 1,000 tasks a second make
+#         four bars, whenever they are computed.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -55,10 +55,10 @@ def bars(node: str, attempts: Iterable[Computed], since: float, now: float) -> l
     return list(found.values())
 
 
-def followed(known: list[TaskRow], told: Iterable[TaskRow], now: float) -> list[TaskRow]:
-    """A bar that ran and is not told again is gone, like its worker."""
+def followed(known: list[TaskRow], reported: Iterable[TaskRow], now: float) -> list[TaskRow]:
+    """A running bar that is not reported again is dropped: its worker is gone."""
     found = {bar.task: bar for bar in known if bar.end is not None and bar.end > now - SHOWN_S}
-    found.update((bar.task, bar) for bar in told)
+    found.update((bar.task, bar) for bar in reported)
     if len(found) <= BARS_MAX:
         return list(found.values())
     return sorted(found.values(), key=lambda bar: bar.end or now)[-BARS_MAX:]

@@ -1,4 +1,4 @@
-# What was answered in some time, and a day of that in steps.
+# Traffic counts over an interval, and one day of them in steps.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -10,14 +10,14 @@ import msgspec
 STEP_S: Final = 600
 STEPS: Final = 144
 STEPS_OWED: Final = 6
-"""A node that returns within so many steps is asked for those that it could not tell."""
+"""A node that returns within this many steps is asked for the steps that it missed."""
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    seconds: float = 0.0  # that were looked at
+    seconds: float = 0.0  # observed
     failed: int = 0  # requests
     queries: int = 0  # of jobs
-    classes: tuple[int, ...] = ()  # answered requests, by their time
+    classes: tuple[int, ...] = ()  # latency histogram of successful requests
     rows: int = 0  # of these requests
 
     @property
@@ -28,14 +28,14 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return round(count / self.seconds, 2) if self.seconds else 0.0
 
     def since(self, earlier: Traffic, seconds: float) -> Traffic:
-        """Both count from the start of a gateway. If it was another one, all of this is new."""
+        """Both count from the start of a gateway. If it has restarted, all of this is new."""
         classes = tuple(now - then for now, then in zip_longest(self.classes, earlier.classes, fillvalue=0))
         if min((self.failed - earlier.failed, self.rows - earlier.rows, *classes)) < 0:
             return msgspec.structs.replace(self, seconds=seconds)
         return Traffic(seconds, self.failed - earlier.failed, 0, classes, self.rows - earlier.rows)
 
     def percentile_s(self, share: float, bounds_s: Sequence[float]) -> float | None:
-        """The time within which this share was answered. Within its class it is interpolated."""
+        """The latency at this quantile, interpolated within its bucket."""
         wanted = share * sum(self.classes)
         for count, low, high in zip(self.classes, (0.0, *bounds_s), (*bounds_s, bounds_s[-1]), strict=False):
             if 0 < wanted <= count:
@@ -45,7 +45,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def together(parts: Iterable[Traffic], *, in_turn: bool = False) -> Traffic:
-    """Of parts that were counted side by side, or one after another."""
+    """Sum concurrent parts or, with `in_turn`, consecutive ones."""
     parts = list(parts)
     seconds = [part.seconds for part in parts]
     return Traffic(
@@ -73,8 +73,8 @@ class Day(msgspec.Struct):
     """By the number of the step since 1970."""
 
     own: dict[int, Traffic] = {}
-    others: dict[int, Traffic] = {}  # the sum of all other nodes, as they told it after the step
-    owed: dict[int, list[str]] = {}  # the ids of the nodes that have not told their part yet
+    others: dict[int, Traffic] = {}  # the sum of all other nodes, as reported after the step
+    owed: dict[int, list[str]] = {}  # the ids of the nodes that have not reported yet
 
     def add(self, traffic: Traffic, now_s: float) -> None:
         """`traffic` has ended now."""
@@ -86,7 +86,7 @@ class Day(msgspec.Struct):
         self.own[step] = together([self.own.get(step, Traffic()), traffic], in_turn=True)
 
     def due(self, others: Sequence[str], now_s: float) -> dict[int, list[str]]:
-        """For the last steps that are over, which of the other nodes are still to be asked."""
+        """For each recent finished step, the nodes that have not reported yet."""
         now = int(now_s // STEP_S)
         self.owed = {
             at: self.owed.get(at, []) if at in self.others else list(others)
@@ -95,14 +95,14 @@ class Day(msgspec.Struct):
         }
         return self.owed
 
-    def told(self, step: int, parts: Mapping[str, Traffic]) -> None:
-        """`parts`: by the ids of the nodes that have answered for a step of `due`."""
+    def reported(self, step: int, parts: Mapping[str, Traffic]) -> None:
+        """`parts`: by the ids of the nodes that have reported a step of `due`."""
         self.others[step] = together([self.others.get(step, Traffic()), *parts.values()])
         self.owed[step] = [node for node in self.owed[step] if node not in parts]
 
-    def charts(self, lately: Mapping[int, Traffic], now_s: float, bounds_s: Sequence[float]) -> Charts:
-        """`lately`: the others' sums for the steps that they have not told yet."""
-        first, others = int(now_s // STEP_S) - STEPS + 1, {**lately, **self.others}
+    def charts(self, recent: Mapping[int, Traffic], now_s: float, bounds_s: Sequence[float]) -> Charts:
+        """`lately`: the others' sums for the steps that they have not reported yet."""
+        first, others = int(now_s // STEP_S) - STEPS + 1, {**recent, **self.others}
         steps = [
             together([self.own[at], others.get(at, Traffic())]) if at in self.own else None
             for at in range(first, first + STEPS)

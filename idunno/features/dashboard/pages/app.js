@@ -1,4 +1,4 @@
-// The frame: wordmark, five views, what happens when the cluster falls silent, and files dropped anywhere.
+// The frame: logo, five views, the disconnected state, and files dropped anywhere.
 import { html, draw } from './dom.js'
 import { store, listen, connect, proof, signOut } from './store.js'
 import { Logo } from './ring.js'
@@ -11,7 +11,8 @@ import { Work } from './views/work.js'
 import { Requests } from './views/requests.js'
 
 const VIEWS = [['now', 'Now', Now], ['machines', 'Machines', Machines], ['models', 'Models', Models], ['work', 'Work', Work], ['requests', 'Requests', Requests]]
-// While tasks run, news come each second, but for figures every other second is calm enough, and half the cost; every third one for long tables.
+// Updates arrive each second while tasks run. Redraw every two seconds to halve the cost, or every
+// three for long tables.
 const pace = ({ members, models }) => Math.max(members.length, models.length) > 40 ? 2500 : 1500
 
 // An address typed by hand may have a lone %.
@@ -23,33 +24,33 @@ function route() {
   return { id, title, View, item }
 }
 
-// An address on loopback is of use only on that machine.
+// A loopback address works only on its own machine.
 const isLocal = address => /^(127\.|localhost\b|\[::1\])/.test(address), isReached = address => isLocal(location.host) || !isLocal(address)
 const pageAt = address => `${isLocal(address) ? 'http' : 'https'}://${address}/#${proof && `proof=${proof}`}${location.hash.slice(1)}`
 
 function Frame({ id, View, item }) {
-  const { data, live, error, signedOut, expired } = store, wanting = data?.attention.length || 0
+  const { data, live, error, signedOut, expired } = store, issues = data?.attention.length || 0
   const others = data && !live ? data.members.filter(m => m.state === 'active' && m.http && m.name !== data.status.node && isReached(m.http)).slice(0, 3) : []
   return html`
     <a class="skip" href="#main" .onclick=${toContent}>Skip to content</a>
     <header>
       <a class="home" href="#/now">${Logo({ members: data?.members || [] })}</a>
       <nav aria-label="Views">${VIEWS.map(([to, text]) => html`<a href="#/${to}" aria-current=${to === id ? 'page' : null}>${text}
-        ${to === 'now' && wanting > 0 && html`<b class="count" aria-label="${wanting} to decide">${wanting}</b>`}</a>`)}</nav>
+        ${to === 'now' && issues > 0 && html`<b class="count" aria-label="${issues} to resolve">${issues}</b>`}</a>`)}</nav>
       <p class="from" role="status">${data && (live ? html`<span class="wide">${data.you.name || 'not signed in'} at </span>${data.status.node}` : 'reconnecting')}
         ${proof && data?.you.name && html`<button type="button" class="more" .onclick=${signOut}>Sign out</button>`}</p>
     </header>
-    ${data && !live && html`<p class="lost" role="alert">No answer from ${data.status.node}. What you see is from ${clock(data.now)}; trying again. ${others.length > 0 && 'Other machines show this page too:'}
+    ${data && !live && html`<p class="lost" role="alert">No response from ${data.status.node}. Showing data from ${clock(data.now)}; retrying. ${others.length > 0 && 'Other machines serve this page too:'}
       ${others.map(m => html` <a href=${pageAt(m.http)}>${m.name}</a>`)}</p>`}
-    ${expired && !data?.you.name && html`<p class="lost" role="alert">That link does not hold any more. <code>idunno dashboard</code> prints a new one.</p>`}
+    ${expired && !data?.you.name && html`<p class="lost" role="alert">That link is no longer valid. <code>idunno dashboard</code> prints a new one.</p>`}
     <main id="main" tabindex="-1">${data ? View({ data, item }) : signedOut ? SignIn('this cluster')
-      : html`<p class="waiting">${error && `The cluster does not answer (${error}). Trying again.`}</p>`}</main>
+      : html`<p class="waiting">${error && `The cluster is not responding (${error}). Retrying.`}</p>`}</main>
     ${data && Drop({ data })}`
 }
 
 let drawn = 0, shown = '', wasLive = false
 function redraw() {
-  const at = route(), wanting = store.data?.attention.length, title = `${wanting ? `(${wanting}) ` : ''}${at.title} · idunno`
+  const at = route(), issues = store.data?.attention.length, title = `${issues ? `(${issues}) ` : ''}${at.title} · idunno`
   drawn = Date.now()
   wasLive = store.live
   draw(Frame(at), document.getElementById('app'))

@@ -3,7 +3,7 @@ import { html, svg, part } from './dom.js'
 
 export const time = at => new Date(at * 1000).toLocaleTimeString('en-GB', { hour: '2-digit', minute: '2-digit' })
 
-// Runs of values without a gap, as [first index, values].
+// Runs of values with none missing, as [first index, values].
 function runs(values) {
   const out = []
   values.forEach((value, i) => {
@@ -28,8 +28,8 @@ function hours({ start, step }, length) {
   return Array.from({ length }, (_, i) => i).filter(i => i && quarter(i) !== quarter(i - 1)).map(i => [time(start + i * step), 100 * i / (length - 1)]).filter(([, x]) => x < 94)
 }
 
-// `at` is the index that is read out, or null; `onPoint` is told when pointer or keys choose another. The keys are those of the
-// invisible slider over the chart: arrows, Page Up, Home, End.
+// `at` is the selected index, or null; `onPoint` is called when the pointer or a key selects
+// another. An invisible slider over the chart handles the keys: arrows, Page Up, Home, End.
 export const Day = part(() => {
   let known, drawn, marks
   return ({ history, field, title, format, kind = 'line', at, onPoint }) => {
@@ -44,7 +44,7 @@ export const Day = part(() => {
         ${drawn.area && svg`<path class="area" d=${drawn.area} />`}<path class="line" d=${drawn.line} /></svg>
       ${marks.map(([text, x]) => html`<span .style=${`left: ${x}%`} aria-hidden="true">${text}</span>`)}
       ${at !== null && html`<i class="cursor" .style=${`left: ${100 * at / last}%`}>${value !== null && html`<i .style=${`top: ${100 - 100 * value / drawn.top}%`}></i>`}</i>`}
-      <input type="range" min="0" max=${last} .value=${at ?? last} aria-label="${title}, last 24 hours" aria-valuetext="${values[at ?? last] === null ? 'nothing' : format(values[at ?? last])} at ${time(history.start + (at ?? last) * history.step)}"
+      <input type="range" min="0" max=${last} .value=${at ?? last} aria-label="${title}, last 24 hours" aria-valuetext="${values[at ?? last] === null ? 'no data' : format(values[at ?? last])} at ${time(history.start + (at ?? last) * history.step)}"
         .oninput=${event => onPoint(+event.target.value)} .onfocus=${event => event.target.matches(':focus-visible') && onPoint(at ?? last)} .onblur=${() => onPoint(null)}
         .onpointermove=${read} .onpointerleave=${() => onPoint(null)}></div>`
   }

@@ -1,32 +1,32 @@
-// Deploy by dropping a file or a folder anywhere; a picture goes to the model that is open.
+// Deploy by dropping a file or a folder anywhere; an image goes to the model that is open.
 import { html, part } from './dom.js'
 import { upload } from './store.js'
 import { State, Bar, bytes, many, percent } from './ui.js'
-import { ofDrop, ofFiles } from './parcel.js'
+import { ofDrop, ofFiles } from './upload.js'
 import { Ring } from './ring.js'
-import { taker } from './views/try.js'
+import { imageTarget } from './views/try.js'
 
 const nameOf = ({ name, files }) => (files ? name : name.replace(/\.[a-z0-9]+$/i, '')).toLowerCase().replace(/[^a-z0-9._-]+/g, '-').slice(0, 63).replace(/^[-._]+|[-._]+$/g, '') || 'model'
 const hasFiles = event => [...event.dataTransfer?.types || []].includes('Files')
 const deployer = { start: null }
 
-// A button for those who do not drag.
+// A file chooser, as an alternative to dragging.
 export function Choose(text) {
   const take = event => { if (event.target.files[0]) deployer.start(ofFiles([...event.target.files])); event.target.value = '' }
   return html`<label class="choose"><input type="file" multiple .onchange=${take}><span>${text}</span></label>`
 }
 
 function Target({ members, may, you }) {
-  const [title, more] = taker.current ? ['Drop to try', 'or a model, to deploy it'] : may ? ['Drop to deploy', `on ${members.filter(m => m.state === 'active').length} machines`] : you.name ? ['Readers cannot deploy', 'ask an admin'] : ['Sign in to deploy', 'idunno dashboard']
+  const [title, more] = imageTarget.current ? ['Drop to try', 'or a model, to deploy it'] : may ? ['Drop to deploy', `on ${members.filter(m => m.state === 'active').length} machines`] : you.name ? ['Readers cannot deploy', 'ask an admin'] : ['Sign in to deploy', 'idunno dashboard']
   return html`<div class="over">${Ring({ members: members.map(m => ({ ...m, load: 1 })), size: 380, hub: html`<b>${title}</b><span>${more}</span>` })}</div>`
 }
 
 export const Drop = part((redraw, signal) => {
-  let over = 0, parcel = null, name = '', sent = null, error = '', done = null, sending = null
+  let over = 0, pending = null, name = '', sent = null, error = '', done = null, sending = null
   const dialog = () => document.getElementById('deploy'), close = () => dialog().close()
 
   deployer.start = chosen => {
-    [parcel, name, sent, done, error] = [chosen, nameOf(chosen), null, null, '']
+    [pending, name, sent, done, error] = [chosen, nameOf(chosen), null, null, '']
     redraw()
     if (!dialog().open) dialog().showModal()
   }
@@ -39,7 +39,7 @@ export const Drop = part((redraw, signal) => {
     redraw()
     if (!event.dataTransfer.files.length) return
     const dropped = await ofDrop(event.dataTransfer)
-    dropped.picture && taker.current ? taker.current(dropped.body) : deployer.start(dropped)
+    dropped.isImage && imageTarget.current ? imageTarget.current(dropped.body) : deployer.start(dropped)
   }
   addEventListener('dragenter', enter(1), { signal })
   addEventListener('dragleave', enter(-1), { signal })
@@ -49,42 +49,42 @@ export const Drop = part((redraw, signal) => {
   const rename = event => { name = event.target.value; redraw() }
   const deploy = async event => {
     event.preventDefault()
-    const good = /^[a-z0-9][a-z0-9._-]{0,62}$/.test(name), mine = parcel
-    error = !good ? 'A name has small letters, digits, dots and dashes, up to 63.'
-      : parcel.problem && `${parcel.problem}: use idunno deploy ${name} PATH.`
+    const good = /^[a-z0-9][a-z0-9._-]{0,62}$/.test(name), mine = pending
+    error = !good ? 'Use up to 63 lowercase letters, digits, dots and dashes.'
+      : pending.problem && `${pending.problem}: use idunno deploy ${name} PATH.`
     sent = error ? null : 0
     redraw()
     if (error) return
-    const progress = share => { if (mine === parcel) { sent = share; redraw() } }
+    const progress = share => { if (mine === pending) { sent = share; redraw() } }
     sending = new AbortController()
-    const answer = await upload(`/api/deploy/${encodeURIComponent(name)}`, parcel.args, parcel.body, progress, sending.signal).catch(problem => ({ error: problem.message }))
-    if (mine !== parcel) return
+    const response = await upload(`/api/deploy/${encodeURIComponent(name)}`, pending.args, pending.body, progress, sending.signal).catch(problem => ({ error: problem.message }))
+    if (mine !== pending) return
     sent = null
-    error = answer.error || ''
-    done = answer.error ? null : answer
+    error = response.error || ''
+    done = response.error ? null : response
     redraw()
   }
 
-  const cancel = () => { if (sent < 1) sending?.abort() } // what is sent as a whole is deployed
+  const cancel = () => { if (sent < 1) sending?.abort() } // a completed upload is deployed
 
-  const APicture = models => html`<h2 id="deploy-title">${parcel.name} is a picture</h2><p>Open a model that takes pictures, then drop it there.</p>
+  const ImageHint = models => html`<h2 id="deploy-title">${pending.name} is an image</h2><p>Open a model that accepts images, then drop it there.</p>
     <ul class="takers">${models.filter(m => m.takes_pictures).slice(0, 8).map(m => html`<li><a href="#/models/${encodeURIComponent(m.model)}" .onclick=${close}>${m.model}</a></li>`)}</ul>
     <p class="actions"><button type="button" .onclick=${close}>Close</button></p>`
 
-  const Done = () => html`<h2 id="deploy-title">${done.model} serves</h2><p>${State('deployed', `version ${done.version}`)} on ${done.workers.join(', ')} after ${done.seconds.toFixed(1)} s.</p>
+  const Done = () => html`<h2 id="deploy-title">${done.model} is deployed</h2><p>${State('deployed', `version ${done.version}`)} on ${done.workers.join(', ')} after ${done.seconds.toFixed(1)} s.</p>
     <p class="actions"><button type="button" .onclick=${close}>Close</button><a class="main" href="#/models/${encodeURIComponent(done.model)}" .onclick=${close}>Try it</a></p>`
 
-  const Form = (may, you, scheduler, old) => html`<form .onsubmit=${deploy}><h2 id="deploy-title">Deploy ${parcel.name}</h2>
+  const Form = (may, you, scheduler, old) => html`<form .onsubmit=${deploy}><h2 id="deploy-title">Deploy ${pending.name}</h2>
     <label class="field"><span>Name</span><input .value=${name} .oninput=${rename} required autocomplete="off" spellcheck="false"></label>
-    <p class="note">${!you.name ? 'Sign in to deploy: idunno dashboard prints a link.' : !may ? 'You are signed in as a reader: ask an admin to deploy.' : !scheduler ? 'The cluster has no scheduler, so nothing can be deployed now.' : old ? `Replaces version ${old.version}${old.state === 'deployed' ? ', which serves until the new one is ready' : ''}.` : `A new model, ${parcel.files ? `${many(parcel.files, 'file')}, ` : ''}${bytes(parcel.size)}.`}</p>
+    <p class="note">${!you.name ? 'Sign in to deploy: idunno dashboard prints a link.' : !may ? 'You are signed in as a reader: ask an admin to deploy.' : !scheduler ? 'The cluster has no scheduler, so nothing can be deployed now.' : old ? `Replaces version ${old.version}${old.state === 'deployed' ? ', which serves until the new one is ready' : ''}.` : `A new model, ${pending.files ? `${many(pending.files, 'file')}, ` : ''}${bytes(pending.size)}.`}</p>
     ${error && html`<p class="bad" role="alert">✕ ${error}</p>`}
     ${sent !== null && html`<p class="sent">${Bar({ value: sent, label: 'sent' })}</p>`}
     <p class="actions"><button type="button" .onclick=${close}>Cancel</button>
-      <button type="submit" class="main" disabled=${sent !== null || !may || !scheduler}>${sent === null ? 'Deploy' : sent < 1 ? `Sending, ${percent(sent)}` : 'Loading on workers…'}</button></p></form>`
+      <button type="submit" class="main" disabled=${sent !== null || !may || !scheduler}>${sent === null ? 'Deploy' : sent < 1 ? `Uploading, ${percent(sent)}` : 'Loading on workers…'}</button></p></form>`
 
   return ({ data: { members, models, status, you } }) => {
     const may = you.role !== 'reader'
     return html`${over > 0 && Target({ members, may, you })}<dialog id="deploy" aria-labelledby="deploy-title" .onclose=${cancel}>
-      ${parcel && (parcel.picture ? APicture(models) : done ? Done() : Form(may, you, status.scheduler, models.find(m => m.model === name)))}</dialog>`
+      ${pending && (pending.isImage ? ImageHint(models) : done ? Done() : Form(may, you, status.scheduler, models.find(m => m.model === name)))}</dialog>`
   }
 })

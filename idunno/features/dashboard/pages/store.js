@@ -6,13 +6,14 @@ const SILENCE = 8000
 
 export const store = { data: null, live: false, heard: 0, error: '', signedOut: false, expired: false }
 const listeners = new Set()
-const tell = () => listeners.forEach(f => f())
+const notify = () => listeners.forEach(f => f())
 export const listen = f => { listeners.add(f); return () => listeners.delete(f) }
 
-// The cookie counts only with this proof, because servers at other ports of this host get the cookie too.
+// The cookie is valid only with this proof, because servers at other ports of this host get the
+// cookie too.
 export let proof = ''
 
-// A link with a key leads to #proof=... or #expired.
+// A link with a key redirects to #proof=... or #expired.
 function takeProof() {
   const given = location.hash.match(/^#proof=([0-9a-f]+)(.*)/)
   store.expired = location.hash === '#expired'
@@ -25,7 +26,7 @@ function takeProof() {
 }
 takeProof()
 
-// Without the proof, this browser's cookie is worth nothing at this address.
+// Without the proof, this browser's cookie is useless at this address.
 export function signOut() {
   try { delete localStorage.proof } catch { /* it was not stored */ }
   location.reload()
@@ -34,7 +35,8 @@ export function signOut() {
 const url = (path, args = {}) => Object.keys(args).length ? `${path}?${new URLSearchParams(args)}` : path
 const send = (path, options = {}) => fetch(path, { ...options, headers: { ...options.headers, ...proof && { 'X-Idunno-Proof': proof } } })
 
-// JavaScript would round whole numbers above 2^53, such as ids. They stay as written, where the browser can do that.
+// JavaScript would round integers above 2^53, such as ids. They stay as written, where the browser
+// can do that.
 const exact = (key, value, { source } = {}) => JSON.rawJSON && !Number.isSafeInteger(value) && /^-?\d+$/.test(source) ? JSON.rawJSON(source) : value
 
 async function content(response, reviver) {
@@ -46,7 +48,7 @@ async function content(response, reviver) {
 export const call = async (path, args, options) => content(await send(url(path, args), options))
 export const callExactly = async (path, options) => content(await send(path, options), exact)
 
-// As call, for a file or a form: only the older XMLHttpRequest tells how much of it is sent.
+// Like call, for a file or a form: only XMLHttpRequest reports upload progress.
 export function upload(path, args, body, onProgress, signal) {
   const request = new XMLHttpRequest()
   request.open('POST', url(path, args))
@@ -56,8 +58,8 @@ export function upload(path, args, body, onProgress, signal) {
   signal.onabort = () => request.abort()
   return new Promise((resolve, reject) => {
     request.onload = () => request.status < 400 && request.response ? resolve(request.response) : reject(new Error(request.response?.error || `status ${request.status}`))
-    request.onerror = () => reject(new Error('it was not sent: the connection broke, or a file has changed since it was dropped'))
-    request.onabort = () => reject(new Error('not sent'))
+    request.onerror = () => reject(new Error('upload failed: the connection broke, or a file has changed since it was dropped'))
+    request.onabort = () => reject(new Error('upload cancelled'))
     request.send(body)
   })
 }
@@ -74,10 +76,10 @@ function apply({ set, merge, gone }) {
   const next = { ...store.data, ...set }
   for (const name in merge) next[name] = merged(next[name], merge[name], gone[name], name)
   Object.assign(store, { data: next, live: true, heard: Date.now(), error: '', signedOut: false })
-  tell()
+  notify()
 }
 
-// Server-sent events, read by hand: EventSource cannot send the proof.
+// Server-sent events, parsed here: EventSource cannot send the proof.
 async function follow(signal) {
   const response = await send('/api/events', { signal })
   if (!response.ok) await content(response)
@@ -115,10 +117,10 @@ function lost(error) {
   Object.assign(store, { live: false, error: error.message, signedOut: error.status === 401 })
   if (store.signedOut) store.data = null
   else if (!document.hidden) retry = setTimeout(connect, 2000)
-  tell()
+  notify()
 }
 
-// A machine that lost its power closes no connection: silence counts as gone.
-setInterval(() => { if (!document.hidden && !attempt?.signal.aborted && Date.now() - store.heard > SILENCE) lost(new Error('it is silent')) }, 2500)
+// A machine that loses power does not close its connections, so silence counts as a failure.
+setInterval(() => { if (!document.hidden && !attempt?.signal.aborted && Date.now() - store.heard > SILENCE) lost(new Error('timed out')) }, 2500)
 
 document.addEventListener('visibilitychange', () => document.hidden ? stop() : connect())

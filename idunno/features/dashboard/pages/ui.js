@@ -1,4 +1,4 @@
-// Words, numbers and small pieces that all views share.
+// Formatting and small components that all views share.
 import { html, part } from './dom.js'
 
 const whole = new Intl.NumberFormat('en', { maximumFractionDigits: 0 })
@@ -12,7 +12,7 @@ export const percent = x => `${Math.round(x * 100)} %`
 // In powers of ten, as the commands print them.
 export const bytes = n => n >= 1e12 ? `${(n / 1e12).toFixed(1)} TB` : n >= 1e9 ? `${(n / 1e9).toFixed(n < 1e10 ? 1 : 0)} GB` : n >= 1e6 ? `${Math.round(n / 1e6)} MB` : `${Math.ceil(n / 1e3)} kB`
 export const quoted = text => `'${text.replaceAll("'", "'\\''")}'` // for a shell
-// An address with TLS is one that other machines reach, and there `curl` needs a key.
+// A TLS address is reachable from other machines, so `curl` needs a key.
 export const WITH_KEY = location.protocol === 'https:' ? "-H 'Authorization: Bearer KEY' " : ''
 export const clock = at => new Date(at * 1000).toLocaleTimeString('en-GB')
 
@@ -35,7 +35,7 @@ const SHAPES = {
   active: ['●', 'good'], deployed: ['●', 'good'], running: ['▶', 'good'], success: ['✓', 'quiet'], kept: ['○', 'quiet'],
   suspicious: ['◐', 'warn'], differs: ['◐', 'warn'], paused: ['○', 'quiet'], stopped: ['○', 'quiet'], left: ['○', 'quiet'], undeployed: ['○', 'quiet'], cancelled: ['○', 'quiet'], failed: ['✕', 'bad'],
 }
-export function State(is, text = is) {
+export function State(is, text = is === 'differs' ? 'drift' : is) {
   const [shape, tone] = SHAPES[is] || ['○', 'quiet']
   return html`<span class="state ${tone}"><i aria-hidden="true">${shape}</i> ${text}</span>`
 }
@@ -63,7 +63,8 @@ export const Command = part(redraw => {
     <button type="button" .onclick=${copy} aria-label="Copy: ${text}"><span aria-live="polite">${done || 'Copy'}</span></button></span>`
 })
 
-// In a long table, only rows in or near the window follow each change; the others do when they are scrolled to.
+// In a long table, only rows in or near the window are updated; the others are when they scroll
+// into view.
 export function following(redraw, signal) {
   const shown = new Map()
   addEventListener('scroll', redraw, { passive: true, signal })
@@ -78,7 +79,7 @@ export function following(redraw, signal) {
 }
 
 export function SignIn(what) {
-  return Empty('Sign in', html`<p>You see ${what} when you are signed in. This command prints a link that does it:</p>${Command({ text: 'idunno dashboard' })}`)
+  return Empty('Sign in', html`<p>Sign in to see ${what}. This command prints a sign-in link:</p>${Command({ text: 'idunno dashboard' })}`)
 }
 
 export function Empty(title, content) {

@@ -1,8 +1,8 @@
 # The routes of the dashboard (docs/dashboard.md).
 #
-# Rule 1: these routes check themselves who asks (viewers.py), and do all with that person's rights.
-# Rule 2: the node writes snapshots and events. They only pass here, so that a page costs the
-#         requests for models next to nothing.
+# Rule 1: these routes authenticate the caller (viewers.py) and act with that user's rights.
+# Rule 2: the node encodes snapshots and events. The gateway only forwards them, so an open page
+#         barely slows inference requests.
 from __future__ import annotations
 
 import asyncio
@@ -17,8 +17,8 @@ import msgspec
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
 from idunno.features.dashboard.api import WATCH, Watch
 from idunno.features.dashboard.core.log_lines import newest
-from idunno.features.dashboard.routes.pages import PRIVATE, answer_file
-from idunno.features.dashboard.routes.viewers import NOBODY, Viewers
+from idunno.features.dashboard.routes.pages import PRIVATE, serve_file
+from idunno.features.dashboard.routes.viewers import ANONYMOUS, Viewers
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import JSON, Request
@@ -29,29 +29,29 @@ from idunno.wire.calls import Role
 
 SNAPSHOT_S: Final = 10.0
 EVENTS_S: Final = 3_600.0
-"""Then the page asks again."""
+"""Then the page reconnects."""
 STORE_S: Final = 2.0
-"""For what a page can do without."""
+"""The timeout for optional data."""
 TRAININGS_SHOWN: Final = 20
 PAGES_MAX: Final = 32
 LOG_LINES_MAX: Final = 1_000
-"""Of each node, from which the newest are shown."""
+"""Per node; the newest of them are shown."""
 _OWN_PATHS: Final = (b"/dashboard/", b"/api/")
 
 
 class Dashboard:
-    def __init__(self, models: Models, people: UserClients, *, is_open: bool) -> None:
-        self._models, self._people = models, people
-        self._viewers = Viewers(people, models.clock, is_open=is_open)
+    def __init__(self, models: Models, clients: UserClients, *, is_open: bool) -> None:
+        self._models, self._clients = models, clients
+        self._viewers = Viewers(clients, models.clock, is_open=is_open)
         self._pages = 0
 
     def routes(self, index: Action) -> Iterator[HttpRoute]:
-        """`index` answers `/` for others than browsers."""
-        waits = self._people.action
+        """`index` serves `/` to clients other than browsers."""
+        waits = self._clients.action
         yield HttpRoute("GET", "/", partial(self._top, index=index), early=True)
-        yield HttpRoute("GET", "/dashboard/{name}", answer_file, early=True)
+        yield HttpRoute("GET", "/dashboard/{name}", serve_file, early=True)
         yield HttpRoute(
-            "GET", "/dashboard/views/{name}", lambda request, name: answer_file(request, f"views/{name}"), early=True
+            "GET", "/dashboard/views/{name}", lambda request, name: serve_file(request, f"views/{name}"), early=True
         )
         yield HttpRoute("GET", "/api/snapshot", waits(self._snapshot), early=True)
         yield HttpRoute("GET", "/api/events", waits(self._events), early=True)
@@ -70,9 +70,9 @@ class Dashboard:
 
     def _top(self, request: Request, index: Action) -> None:
         if (key := _query(request).get("key")) is not None:
-            self._people.action(self._sign_in)(request, key=key)
+            self._clients.action(self._sign_in)(request, key=key)
         elif b"text/html" in request.headers.get(b"accept", b""):
-            answer_file(request, "index.html")
+            serve_file(request, "index.html")
         else:
             self._models.check_knows()
             index(request)
@@ -95,7 +95,7 @@ class Dashboard:
     async def _snapshot(self, request: Request) -> None:
         viewer, parts = await self._viewers.viewer(request), []
         async with (
-            self._people.cluster_of(viewer.name) as cluster,
+            self._clients.cluster_of(viewer.name) as cluster,
             cluster.session.open(WATCH, Watch(), timeout_s=SNAPSHOT_S) as stream,
         ):
             while (item := await stream.receive()) is not None:
@@ -106,20 +106,20 @@ class Dashboard:
     async def _events(self, request: Request) -> None:
         viewer = await self._viewers.viewer(request)
         if self._pages >= PAGES_MAX:
-            raise Exhausted(f"{PAGES_MAX} pages are open at this node: close one, or open that of another node")
+            raise Exhausted(f"{PAGES_MAX} dashboard pages are open at this node: close one, or use another node")
         task = asyncio.current_task()
         assert task is not None
         request.begin_stream(b"text/event-stream", PRIVATE + b"x-accel-buffering: no\r\n")
         request.left = partial(_cancel, task)
         self._pages += 1
         try:
-            with suppress(IdunnoError):  # the page asks again, and hears the reason then
+            with suppress(IdunnoError):  # the page reconnects, and gets the reason then
                 async with (
-                    self._people.cluster_of(viewer.name) as cluster,
+                    self._clients.cluster_of(viewer.name) as cluster,
                     cluster.session.open(WATCH, Watch(events=True), timeout_s=EVENTS_S) as stream,
                 ):
                     while (item := await stream.receive()) is not None:
-                        has_ended = viewer is not NOBODY and await self._viewers.viewer(request) != viewer
+                        has_ended = viewer is not ANONYMOUS and await self._viewers.viewer(request) != viewer
                         if has_ended or request.server_ends or not request.stream(bytes(item.body)):
                             break
         finally:
@@ -127,48 +127,49 @@ class Dashboard:
             request.end_stream()
 
     async def _model(self, request: Request, model: str) -> None:
-        """What it takes, and its last days for those who may see them."""
-        viewer, said = await self._viewers.viewer(request), dict[str, Any](inputs=None, labels=())
+        """The model's inputs, and its drift if the viewer may see it."""
+        viewer, body = await self._viewers.viewer(request), dict[str, Any](inputs=None, labels=())
         if (signature := self._models.route(model).signature) is not None:
-            said |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
-        async with self._people.cluster_of(viewer.name) as cluster:
+            body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
+        async with self._clients.cluster_of(viewer.name) as cluster:
             with suppress(PermissionDenied):
-                said["quality"] = await cluster.quality(model)
-            if signature is not None and not signature.top_k:  # otherwise each answer has its labels
+                body["quality"] = await cluster.quality(model)
+            if signature is not None and not signature.top_k:  # otherwise each prediction has its labels
                 with suppress(IdunnoError, TimeoutError):  # without a quorum, the page shows numbers
                     async with asyncio.timeout(STORE_S):
-                        said["labels"] = (await cluster.signature(model)).labels
-        _answer(request, said)
+                        body["labels"] = (await cluster.signature(model)).labels
+        _respond(request, body)
 
     async def _trainings(self, request: Request) -> None:
-        """They lie in the store, so they are not part of the snapshot, which needs no quorum."""
-        person, found = await self._viewers.person(request), None
+        """Trainings are in the file store, so they are not part of the snapshot, which needs no
+        quorum."""
+        user, found = await self._viewers.user(request), None
         with suppress(IdunnoError, TimeoutError):
-            async with asyncio.timeout(STORE_S), self._people.cluster_of(person.name) as cluster:
+            async with asyncio.timeout(STORE_S), self._clients.cluster_of(user.name) as cluster:
                 found = (await cluster.trainings())[-TRAININGS_SHOWN:]
-        _answer(request, {"trainings": found})
+        _respond(request, {"trainings": found})
 
     async def _logs(self, request: Request) -> None:
-        person, asked = await self._viewers.person(request), _query(request)
-        since = asked.get("since", "")
+        user, args = await self._viewers.user(request), _query(request)
+        since = args.get("since", "")
         try:
-            async with self._people.cluster_of(person.name) as cluster:
+            async with self._clients.cluster_of(user.name) as cluster:
                 found = await cluster.grep(
-                    asked.get("pattern") or ".",
+                    args.get("pattern") or ".",
                     ignore_case=True,
                     since_ms=int(since) * 1000 if since.isascii() and since.isdigit() and len(since) < 12 else None,
-                    nodes=asked.get("node", "").split(),
+                    nodes=args.get("node", "").split(),
                     limit=LOG_LINES_MAX,
                 )
         except InvalidArgument as error:
             # With the status 200, because browsers list each refused request in their console.
-            return _answer(request, {"error": str(error), "code": error.code})
-        said = {name: getattr(found, name) for name in ("counts", "seconds", "truncated", "unreachable", "gone")}
-        return _answer(request, {"matches": await asyncio.to_thread(newest, found.matches), **said})
+            return _respond(request, {"error": str(error), "code": error.code})
+        body = {name: getattr(found, name) for name in ("counts", "seconds", "truncated", "unreachable", "gone")}
+        return _respond(request, {"matches": await asyncio.to_thread(newest, found.matches), **body})
 
     async def _try(self, request: Request, model: str) -> None:
         if self._viewers.is_open:
-            request.user = (await self._viewers.person(request, Role.USER)).name
+            request.user = (await self._viewers.user(request, Role.USER)).name
         else:
             request.user = (await self._viewers.viewer(request)).name
         if not request.is_over:
@@ -176,28 +177,28 @@ class Dashboard:
 
     async def _deploy(self, request: Request, model: str) -> None:
         """The body is a file, or a form with the files of a folder."""
-        person, asked = await self._viewers.person(request, Role.USER), _query(request)
+        user, args = await self._viewers.user(request, Role.USER), _query(request)
         began_s = self._models.clock()
-        if name := asked.get("folder"):
+        if name := args.get("folder"):
             form = fields(request.body, request.headers.get(b"content-type", b""))
             files = {f"{name}/{field.file_name}": field.content for field in form}
             if not files:
                 raise InvalidArgument(f"the folder {name[:80]} has no files")
         else:
-            name = asked.get("file", "model.onnx")
+            name = args.get("file", "model.onnx")
             files = {name: request.body}
-        async with self._people.cluster_of(person.name) as cluster, folder_of(files) as folder:
+        async with self._clients.cluster_of(user.name) as cluster, folder_of(files) as folder:
             info = await cluster.deploy(model, folder / name)
         workers = [worker.node for worker in info.workers if worker.state == "ready"]
-        said = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}
-        _answer(request, said | {"seconds": round(self._models.clock() - began_s, 3)})
+        body = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}
+        _respond(request, body | {"seconds": round(self._models.clock() - began_s, 3)})
 
 
 def _query(request: Request) -> dict[str, str]:
     return dict(parse_qsl(request.target.partition(b"?")[2].decode(errors="replace")))
 
 
-def _answer(request: Request, value: Any) -> None:
+def _respond(request: Request, value: Any) -> None:
     request.answer(msgspec.json.encode(value), kind=JSON, headers=PRIVATE)
 
 

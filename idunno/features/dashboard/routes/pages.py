@@ -1,7 +1,7 @@
 # The files of the dashboard.
 #
-# Rule 1: they are the same for everybody and hold no data, so they need no key.
-# Rule 2: a page may load only these files, may ask only this server, and may not be framed.
+# Rule 1: they are the same for all users and hold no data, so they need no key.
+# Rule 2: a page may load only these files, may call only this server, and may not be framed.
 from __future__ import annotations
 
 from functools import cache
@@ -15,7 +15,7 @@ POLICY: Final = b"default-src 'self'; base-uri 'none'; object-src 'none'; frame-
 PRIVATE: Final = (
     b"cache-control: no-store\r\nreferrer-policy: no-referrer\r\ncross-origin-resource-policy: same-origin\r\n"
 )
-"""The headers of all answers to the dashboard."""
+"""The headers of all dashboard responses."""
 _HEADERS: Final = b"%bcontent-security-policy: %b\r\ncross-origin-opener-policy: same-origin\r\n" % (PRIVATE, POLICY)
 KINDS: Final = {
     "html": b"text/html; charset=utf-8",
@@ -25,7 +25,7 @@ KINDS: Final = {
 }
 
 
-def answer_file(request: Request, name: str) -> None:
+def serve_file(request: Request, name: str) -> None:
     """Raises NotFound."""
     content = _contents().get(name)
     if content is None:

@@ -1,8 +1,7 @@
-# Who is looking at the dashboard.
+# Authenticates dashboard requests.
 #
-# Rule 1: the node says whom a cookie and its proof sign in (features/dashboard/core/keys.py). Its
-#         word is
-#         kept for a moment.
+# Rule 1: the node maps a cookie and its proof to a user (core/keys.py). The result is cached
+#         briefly.
 # Rule 2: pages of other origins get nothing, not by GET either. Another port is another origin.
 from __future__ import annotations
 
@@ -18,42 +17,42 @@ from idunno.gateway.http.request import Request
 from idunno.wire.calls import A, Actor, Method, Q, Role
 
 PROOF: Final = b"x-idunno-proof"
-BELIEVED_S: Final = 2.0
+CACHED_S: Final = 2.0
 KNOWN_S: Final = 60.0
 KNOWN_MAX: Final = 256
-ANSWER_S: Final = 5.0
+TIMEOUT_S: Final = 5.0
 UNKNOWN_MAX: Final = 16
-"""Questions to the node at once, for browsers that anybody may have sent."""
-NOBODY: Final = Actor("", Role.READER)
+"""The limit on concurrent calls to the node for unauthenticated browsers."""
+ANONYMOUS: Final = Actor("", Role.READER)
 HOW: Final = "`idunno dashboard` prints a link that signs you in"
 
 
 class Viewers:
-    """`is_open`: other machines reach this address, so nobody may look without a name."""
+    """`is_open`: other machines reach this address, so anonymous access is refused."""
 
-    def __init__(self, people: UserClients, clock: Callable[[], float], *, is_open: bool) -> None:
-        self._people, self._clock, self.is_open = people, clock, is_open
-        self._known: dict[tuple[bytes, bytes], tuple[Actor, float]] = {}  # with when the node said so
+    def __init__(self, clients: UserClients, clock: Callable[[], float], *, is_open: bool) -> None:
+        self._clients, self._clock, self.is_open = clients, clock, is_open
+        self._known: dict[tuple[bytes, bytes], tuple[Actor, float]] = {}  # with the time of the lookup
         self._unknown = asyncio.Semaphore(UNKNOWN_MAX)
 
     async def sign_in(self, key: str) -> Session:
         """Raises Unauthenticated."""
-        return await self._ask(SIGN_IN, SignIn(key))
+        return await self._call(SIGN_IN, SignIn(key))
 
     async def viewer(self, request: Request) -> Actor:
         """NOBODY, if the address allows that. Raises PermissionDenied, Unauthenticated."""
         check_page(request.headers)
         if b"authorization" in request.headers:
-            return await self._people.access.person(request)
+            return await self._clients.access.person(request)
         found = await self._signed_in(request) if PROOF in request.headers else await self._own_user(request)
-        if found is NOBODY and self.is_open:
+        if found is ANONYMOUS and self.is_open:
             raise Unauthenticated(f"you are not signed in: {HOW}")
         return found
 
-    async def person(self, request: Request, role: Role = Role.READER) -> Actor:
+    async def user(self, request: Request, role: Role = Role.READER) -> Actor:
         """Raises PermissionDenied, Unauthenticated."""
         found = await self.viewer(request)
-        if found is NOBODY:
+        if found is ANONYMOUS:
             raise Unauthenticated(f"you are not signed in: {HOW}")
         if not found.may(role):
             raise PermissionDenied(
@@ -62,38 +61,38 @@ class Viewers:
         return found
 
     def is_known(self, request: Request) -> bool:
-        """Whether this browser was signed in lately. Only then is its body worth reading."""
+        """Whether this browser was signed in recently. Only then is its body worth reading."""
         known = self._known.get(_shown(request))
         return known is not None and self._clock() - known[1] < KNOWN_S
 
     async def _own_user(self, request: Request) -> Actor:
         try:
-            return NOBODY if self.is_open else await self._people.access.person(request)
+            return ANONYMOUS if self.is_open else await self._clients.access.person(request)
         except Unauthenticated:
-            return NOBODY
+            return ANONYMOUS
 
     async def _signed_in(self, request: Request) -> Actor:
         cookies, proof = shown = _shown(request)
         known = self._known.get(shown)
-        if known is not None and self._clock() - known[1] < BELIEVED_S:
+        if known is not None and self._clock() - known[1] < CACHED_S:
             return known[0]
         pairs = (part.strip().partition("=") for part in cookies.decode("latin-1").split(";"))
         ours = {name: value for name, _, value in pairs if name.startswith("idunno-")}
-        said = await self._ask(WHO, Shown(ours, proof.decode("latin-1")), is_known=known is not None)
+        viewer = await self._call(WHO, Shown(ours, proof.decode("latin-1")), is_known=known is not None)
         self._known.pop(shown, None)
-        if not said.name:
-            return NOBODY
+        if not viewer.name:
+            return ANONYMOUS
         if len(self._known) >= KNOWN_MAX:
             del self._known[next(iter(self._known))]
-        self._known[shown] = Actor(said.name, Role(said.role)), self._clock()
+        self._known[shown] = Actor(viewer.name, Role(viewer.role)), self._clock()
         return self._known[shown][0]
 
-    async def _ask(self, method: Method[Q, A], request: Q, *, is_known: bool = False) -> A:
-        self._people.access.check_knows()
+    async def _call(self, method: Method[Q, A], request: Q, *, is_known: bool = False) -> A:
+        self._clients.access.check_knows()
         if self._unknown.locked() and not is_known:
             raise Exhausted("too many browsers are signing in at once: try again")
-        async with self._unknown, self._people.onlooker() as cluster:
-            return await cluster.session.call(method, request, timeout_s=ANSWER_S)
+        async with self._unknown, self._clients.onlooker() as cluster:
+            return await cluster.session.call(method, request, timeout_s=TIMEOUT_S)
 
 
 def _shown(request: Request) -> tuple[bytes, bytes]:

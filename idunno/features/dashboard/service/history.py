@@ -1,11 +1,9 @@
-# Counts what this node answers, and keeps a day of the whole
-# cluster's traffic.
+# Counts what this node serves, and keeps one day of the cluster's traffic.
 #
-# Rule 1: this is all that the dashboard costs while no page is open: a look at the gateway's counts
-#         each minute, one small file if they have changed, and for each step one question to each
-#         node.
-# Rule 2: the others' part of a step is kept, so it outlives them. A node that was away at the end
-#         of a step is asked when it is back.
+# Rule 1: this is the dashboard's only cost while no page is open: one poll of the gateway's counts
+#         per minute, one small file if they changed, and one call to each node per step.
+# Rule 2: other nodes' counts are stored, so they outlive those nodes. A node that was down at the
+#         end of a step is asked when it returns.
 from __future__ import annotations
 
 import asyncio
@@ -29,10 +27,10 @@ log = logging.getLogger("idunno.node")
 
 FILE: Final = "history.json"
 FILE_BYTES_MAX: Final = 1024 * 1024
-LOOK_S: Final = 60
+POLL_S: Final = 60
 WINDOW_S: Final = 10.0
-"""Of the present rates, as those of `idunno rates`."""
-ANSWER_S: Final = 2.0
+"""The window of current rates, as in `idunno rates`."""
+TIMEOUT_S: Final = 2.0
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -60,12 +58,12 @@ class History:
         self._counts, self._members, self._now_s = counts, members, now_s
         self.day = Day()
         self.queries = 0
-        """Of jobs, that this node has answered since its start."""
+        """The job rows that this node has processed since it started."""
         self.waiting: dict[str, int] = {}
-        """Requests by model, at the last look."""
+        """Requests by model, at the last poll."""
         self._began_s, self._counted_queries = now_s(), 0
-        self._looks: deque[tuple[float, dict[str, Traffic]]] = deque([(self._began_s, {})], maxlen=64)
-        self._is_read = self._has_news = False
+        self._polls: deque[tuple[float, dict[str, Traffic]]] = deque([(self._began_s, {})], maxlen=64)
+        self._is_read = self._is_dirty = False
         server.register(STEP, self._step)
 
     def follow(self, index: Index, effect: Effect) -> None:
@@ -73,38 +71,39 @@ class History:
         if isinstance(effect, TaskCompleted) and effect.node == self._me and effect.at_ms >= self._began_s * 1000:
             self.queries += effect.queries
 
-    async def look(self) -> dict[str, Traffic]:
+    async def poll(self) -> dict[str, Traffic]:
         """Count what is new. Returns the requests of each model that had some in about the last
         WINDOW_S."""
         counts = await self._counts()
-        now_s, (last_s, last) = self._now_s(), self._looks[-1]
-        # Without counts the gateway may only be late, and what it has told must not count again.
+        now_s, (last_s, last) = self._now_s(), self._polls[-1]
+        # Without counts the gateway may only be late, and what it has reported must not count
+        # again.
         totals = (
             {one.model: _total(one) for one in counts if one.figures.answered or one.figures.failures}
             if counts
             else last
         )
         self.waiting = {one.model: one.waiting for one in counts if one.waiting}
-        seconds = min(max(0.0, now_s - last_s), 2.0 * LOOK_S)  # the clock may have been set
+        seconds = min(max(0.0, now_s - last_s), 2.0 * POLL_S)  # the clock may have been set
         new = Traffic(seconds, queries=self.queries - self._counted_queries)
         new = together([new, *_since(last, totals, seconds).values()])
         self.day.add(new, now_s)
-        self._has_news = self._has_news or bool(new.requests or new.queries)
+        self._is_dirty = self._is_dirty or bool(new.requests or new.queries)
         self._counted_queries = self.queries
-        self._looks.append((now_s, totals))
-        while len(self._looks) > 2 and not now_s - WINDOW_S <= self._looks[0][0] <= now_s:
-            self._looks.popleft()
-        first_s, first = self._looks[0]
+        self._polls.append((now_s, totals))
+        while len(self._polls) > 2 and not now_s - WINDOW_S <= self._polls[0][0] <= now_s:
+            self._polls.popleft()
+        first_s, first = self._polls[0]
         return _since(first, totals, max(1.0, now_s - first_s))
 
     async def run(self) -> None:
         """Until it is cancelled."""
         await self._read()
         while True:
-            await asyncio.sleep(LOOK_S - self._now_s() % LOOK_S)
-            await self.look()
+            await asyncio.sleep(POLL_S - self._now_s() % POLL_S)
+            await self.poll()
             await self._collect()
-            if self._has_news:
+            if self._is_dirty:
                 await self.save()
 
     async def _collect(self) -> None:
@@ -112,12 +111,12 @@ class History:
         for step, owing in self.day.due([one.id for one in others], self._now_s()).items():
             asked = [one.id for one in others if one.state == "active" and one.id in owing]
             if asked or step not in self.day.others:
-                parts = zip(asked, await asyncio.gather(*(self._ask(node, step) for node in asked)), strict=True)
-                self.day.told(step, {node: part for node, part in parts if part is not None})
-                self._has_news = True
+                parts = zip(asked, await asyncio.gather(*(self._call(node, step) for node in asked)), strict=True)
+                self.day.reported(step, {node: part for node, part in parts if part is not None})
+                self._is_dirty = True
 
     async def save(self) -> None:
-        self._has_news = False
+        self._is_dirty = False
         try:
             if self._is_read:
                 await self._disk.replace(FILE, msgspec.json.encode(self.day))
@@ -130,13 +129,13 @@ class History:
         except NotFound:
             pass
         except (IdunnoError, msgspec.DecodeError) as error:
-            log.warning("history cannot be read, and begins anew", extra={"error": str(error)})
+            log.warning("history cannot be read, and is reset", extra={"error": str(error)})
         self._is_read = True
 
-    async def _ask(self, node: NodeId, step: int) -> Traffic | None:
-        """None: it is to be asked again."""
+    async def _call(self, node: NodeId, step: int) -> Traffic | None:
+        """None: retry later."""
         try:
-            return await self._peers.to(node).call(STEP, Step(step), timeout_s=ANSWER_S)
+            return await self._peers.to(node).call(STEP, Step(step), timeout_s=TIMEOUT_S)
         except Incompatible:  # an earlier release keeps no history
             return Traffic()
         except IdunnoError:
@@ -145,8 +144,8 @@ class History:
     async def _step(self, call: Call[Step]) -> Traffic:
         if not self._is_read:
             raise NotReady("this node has just started, and has not read its history yet")
-        if self._now_s() - self._looks[-1][0] > LOOK_S / 2:  # its own look is about to come
-            await self.look()
+        if self._now_s() - self._polls[-1][0] > POLL_S / 2:  # its own poll is almost due
+            await self.poll()
         return self.day.own.get(call.request.step, Traffic())
 
 

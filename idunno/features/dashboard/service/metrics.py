@@ -1,7 +1,7 @@
 # The node's part of /metrics (docs/metrics.md).
 #
-# Rule 1: the node asks nobody. What only the scheduler knows is told only by the scheduler, so that
-#         no node shows a 0 that it does not know.
+# Rule 1: the node calls no other node. Only the scheduler exports what only it knows, so that no
+#         node reports 0 for an unknown value.
 # Rule 2: a label is a state from a fixed list, or a model. Prometheus adds the node's own.
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 MEMBER_STATES: Final = ("active", "suspicious", "failed", "stopped")
 MODEL_STATES: Final = ("deployed", "undeployed", "failed")
 STALL_MS: Final = 100
-"""An event loop that is this late has stalled."""
+"""An event loop delay above this counts as a stall."""
 
 
 class NodeMetrics:
-    """`blocks`: how many this node holds. `queries`: how many of jobs it has answered. `gossip`:
+    """`blocks`: the blocks on this node. `queries`: the job rows that it has processed. `gossip`:
     the counters of the failure detector."""
 
     def __init__(
@@ -49,17 +49,17 @@ class NodeMetrics:
         status, gossip = self._status(), self._gossip()
         stalls = sum(count for bound, count in status.loop_late.items() if float(bound) > STALL_MS)
         own = [
-            _gauge("cores", "Cores that the node may use.", platform.cores),
-            _gauge("memory_bytes", "Memory that the node may use.", platform.memory_bytes),
-            _gauge("memory_available_bytes", "The part of it that is free.", platform.available_memory()),
-            _gauge("disk_bytes", "The size of the node's disk.", space.total_bytes),
-            _gauge("disk_free_bytes", "The part of it that is free.", space.free_bytes),
+            _gauge("cores", "CPU cores available to the node.", platform.cores),
+            _gauge("memory_bytes", "Memory limit of the node.", platform.memory_bytes),
+            _gauge("memory_available_bytes", "Free memory of the node.", platform.available_memory()),
+            _gauge("disk_bytes", "Size of the node's disk.", space.total_bytes),
+            _gauge("disk_free_bytes", "Free space on the node's disk.", space.free_bytes),
             _gauge("store_blocks", "Blocks on this node.", self._blocks()),
-            _gauge("model_processes", "Processes of this node that hold a model.", len(list(platform.channels))),
-            _counter("worker_queries_total", "Queries of jobs that this node has answered.", self._queries()),
+            _gauge("model_processes", "Model processes on this node.", len(list(platform.channels))),
+            _counter("worker_queries_total", "Job rows processed by this node.", self._queries()),
             _counter("loop_stalls_total", f"Timers that were over {STALL_MS} ms late.", stalls),
             _counter(
-                "suspicions_refuted_total", "How often this node was suspected wrongly.", gossip.get("refuted", 0)
+                "suspicions_refuted_total", "False suspicions that this node has refuted.", gossip.get("refuted", 0)
             ),
         ]
         return Metrics([*own, *of_cluster(status), *of_models(self._machine, self._job_rates())])
@@ -68,28 +68,28 @@ class NodeMetrics:
 def of_cluster(status: StatusResponse) -> Iterator[Metric]:
     leads = status.scheduler == status.node
     levels = Counter(entry.level for entry in status.attention)
-    yield _gauge("healthy", "1 if this node sees nothing wrong with the cluster.", status.healthy)
-    yield _by("level", ("now", "soon"), "attention", "Things that need a decision.", levels)
+    yield _gauge("healthy", "1 if this node sees the cluster as healthy.", status.healthy)
+    yield _by("level", ("now", "soon"), "attention", "Issues that need attention.", levels)
     yield _by("state", MEMBER_STATES, "members", "Members as this node sees them.", status.members)
-    yield _gauge("raft_term", "The term of the consensus.", status.term)
+    yield _gauge("raft_term", "Current Raft term.", status.term)
     yield _gauge("raft_is_leader", "1 on the scheduler.", leads)
     yield _gauge("raft_has_leader", "1 if this node knows a scheduler.", status.scheduler is not None)
-    yield _gauge("raft_voters", "Members that vote.", len(status.voters))
-    yield _gauge("raft_commit_index", "The last entry of the log that is committed.", status.commit)
-    yield _gauge("raft_applied_index", "The last entry that this node has applied.", status.applied)
+    yield _gauge("raft_voters", "Raft voters.", len(status.voters))
+    yield _gauge("raft_commit_index", "Index of the last committed log entry.", status.commit)
+    yield _gauge("raft_applied_index", "Index of the last log entry applied here.", status.applied)
     yield _gauge("store_files", "Files in the store.", status.files)
-    yield _by("state", MODEL_STATES, "models", "Models of the cluster.", status.models)
+    yield _by("state", MODEL_STATES, "models", "Models by state.", status.models)
     if leads and not status.recovering:
-        yield _gauge("raft_lag_entries", "How far the slowest node is behind.", max(status.lag.values(), default=0))
-        yield _gauge("store_copies_missing", "Copies of blocks that are missing.", status.copies_missing)
         yield _gauge(
-            "store_blocks_lost", "Blocks without a copy on a present node, up to 100.", len(status.blocks_lost)
+            "raft_lag_entries", "Log entries that the slowest node lags by.", max(status.lag.values(), default=0)
         )
+        yield _gauge("store_copies_missing", "Missing copies of blocks.", status.copies_missing)
+        yield _gauge("store_blocks_lost", "Blocks without a copy on a live node, up to 100.", len(status.blocks_lost))
         yield _gauge(
-            "store_blocks_rotten", "Damaged blocks that running nodes found.", sum(status.blocks_rotten.values())
+            "store_blocks_rotten", "Corrupt blocks found by running nodes.", sum(status.blocks_rotten.values())
         )
-        yield _gauge("store_nodes_refusing", "Nodes that take no blocks.", len(status.disk_problems))
-        yield _gauge("workers_set_aside", "Workers that get no tasks, because those fail there.", len(status.set_aside))
+        yield _gauge("store_nodes_refusing", "Nodes that refuse new blocks.", len(status.disk_problems))
+        yield _gauge("workers_set_aside", "Workers excluded because their tasks fail.", len(status.set_aside))
         states = ("ready", "waiting", "success", "failed")
         yield _by("state", states, "tasks", "Tasks of unfinished jobs; waiting ones are at workers.", status.queue)
 
@@ -104,10 +104,10 @@ def of_models(machine: ClusterStateMachine, rates: Mapping[str, float]) -> Itera
     }
     waiting = {model: machine.ledger.unanswered(model) for model in names}
     done = {model: registry.queries_done(model) for model in names}
-    yield _by("model", names, "model_workers", "Workers that are ready to answer.", workers)
-    yield _by("model", names, "job_rate", "Queries/s of jobs, over the last 10 s.", rates)
-    yield _by("model", names, "job_queries_waiting", "Queries of jobs that are not answered yet.", waiting)
-    yield _by("model", names, "model_queries_total", "Queries of jobs and requests, since the first deploy.", done)
+    yield _by("model", names, "model_workers", "Workers that are ready to serve the model.", workers)
+    yield _by("model", names, "job_rate", "Job rows per second over the last 10 s.", rates)
+    yield _by("model", names, "job_queries_waiting", "Job rows that are not processed yet.", waiting)
+    yield _by("model", names, "model_queries_total", "Rows of jobs and requests since the first deploy.", done)
 
 
 def _gauge(name: str, help_: str, value: float) -> Metric:

@@ -1,9 +1,9 @@
-# The dashboard's rows of members, models, applications and jobs,
-# from this node's machine and from what the nodes have told.
+# The dashboard's rows of members, models, applications and jobs, from the local state machine and
+# the nodes' reports.
 #
 # Rule 1: nothing here needs a scheduler or a quorum.
-# Rule 2: this runs each second while a page is open. So what follows from a record alone is kept
-#         for as long as the record is the same.
+# Rule 2: this runs each second while a page is open, so values derived from a record alone are
+#         cached until the record changes.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
@@ -37,20 +37,20 @@ from idunno.scheduler.state.views import job_waits_for, model_info
 from idunno.sdfs.core.api import RepairResponse
 
 JOBS_MAX: Final = 50
-"""Of the newest, and of the oldest that are unfinished."""
+"""The limit on the newest jobs, and on the oldest unfinished ones."""
 TASKS_READ_MAX: Final = 2_000
-"""Of a job, for the reasons of its failures."""
+"""The tasks read per job to find failure reasons."""
 FAILURES_S: Final = 10.0
-"""How old those of a running job may be."""
+"""How long the failures of a running job are cached."""
 REASONS_MAX: Final = 5
 
 
 class Rows:
-    """`vitals` is by the nodes' names."""
+    """`vitals` is keyed by node name."""
 
     def __init__(self, machine: ClusterStateMachine) -> None:
         self._machine = machine
-        self._models: dict[str, tuple[object, ModelRow]] = {}  # with what each was made of
+        self._models: dict[str, tuple[object, ModelRow]] = {}  # each with its cache key
         self._failures: dict[str, tuple[object, list[FailureRow]]] = {}
 
     def members(
@@ -80,8 +80,10 @@ class Rows:
                 watches=watches.get(member.name, []),
                 models=held[member.name],
             )
-            if (told := vitals.get(member.name)) is not None:
-                row = msgspec.structs.replace(row, load=told.load, cores=told.cores, memory=told.memory, disk=told.disk)
+            if (reported := vitals.get(member.name)) is not None:
+                row = msgspec.structs.replace(
+                    row, load=reported.load, cores=reported.cores, memory=reported.memory, disk=reported.disk
+                )
             rows.append(row)
         return rows
 
@@ -99,19 +101,21 @@ class Rows:
             defaultdict[str, list[Traffic]](list),
             Counter[str](),
         )
-        for name, told in vitals.items():
-            waiting.update(told.waiting)
-            for model in told.loaded:
+        for name, reported in vitals.items():
+            waiting.update(reported.waiting)
+            for model in reported.loaded:
                 loaded[model].append(name)
-            for model, part in told.traffic.items():
+            for model, part in reported.traffic.items():
                 traffic[model].append(part)
         active = {member.name for member in members if member.state == "active"}
         known, self._models = self._models, {}
         for record in machine.registry.models():
             model = record.model
-            made_of = machine.registry.versions(model), active
+            cache_key = machine.registry.versions(model), active
             kept = known.get(model)
-            kept = self._models[model] = kept if kept and kept[0] == made_of else (made_of, self._model(record, active))
+            kept = self._models[model] = (
+                kept if kept and kept[0] == cache_key else (cache_key, self._model(record, active))
+            )
             parts = traffic.get(model)
             online = together(parts) if parts else None
             rows.append(
@@ -155,7 +159,7 @@ class Rows:
     def applications(self, vitals: Mapping[str, Vitals]) -> list[ApplicationRow]:
         rows = []
         for record in sorted(self._machine.applications.each(), key=lambda record: record.name):
-            parts = [told.traffic.get(APPLICATION + record.name) for told in vitals.values()]
+            parts = [reported.traffic.get(APPLICATION + record.name) for reported in vitals.values()]
             rate = sum(part.per_s(part.rows) for part in parts if part is not None)
             rows.append(ApplicationRow(record.name, [_stage(stage) for stage in record.stages], round(rate, 1)))
         return rows
@@ -172,7 +176,7 @@ class Rows:
     def _job(self, record: JobRecord, rate: float, now_s: float) -> JobRow:
         counts = self._machine.ledger.counts(record.job)
         done = counts.done + counts.errors
-        # A rate is that of ten seconds, also when the job has run for less.
+        # A rate is averaged over ten seconds, even if the job has run for less.
         rate = max(rate, done / max(1.0, now_s - record.submitted_ms / 1000)) if rate and done else 0.0
         return JobRow(
             job=record.job,
@@ -190,9 +194,9 @@ class Rows:
         )
 
     def _failures_of(self, record: JobRecord, now_s: float) -> list[FailureRow]:
-        made_of = record.finished_ms or now_s // FAILURES_S
+        cache_key = record.finished_ms or now_s // FAILURES_S
         kept = self._failures.get(record.job)
-        if kept is None or kept[0] != made_of:
+        if kept is None or kept[0] != cache_key:
             counts, examples = Counter[str](), dict[str, str]()
             for task in islice(self._machine.ledger.tasks(record.job), TASKS_READ_MAX):
                 for attempt in task.attempts:
@@ -200,7 +204,7 @@ class Rows:
                     where = f"task {task.task} on {self._machine.roster.name(attempt.node)}"
                     examples.setdefault(attempt.error[:300], where)
             rows = [FailureRow(reason, count, examples[reason]) for reason, count in counts.most_common(REASONS_MAX)]
-            kept = self._failures[record.job] = made_of, rows
+            kept = self._failures[record.job] = cache_key, rows
         return kept[1]
 
 
@@ -208,7 +212,7 @@ def shortfall(repair: RepairResponse) -> Shortfall:
     return Shortfall(
         blocks=repair.blocks,
         lost=repair.lost_blocks,
-        is_mending=bool(repair.bytes or repair.running),
+        is_repairing=bool(repair.bytes or repair.running),
         seconds=None if repair.seconds is None else round(repair.seconds + repair.begins_s),
         away={one.node: one.blocks for one in repair.nodes if one.presence != "present"},
         full=[one.node for one in repair.nodes if one.problem],
@@ -217,7 +221,7 @@ def shortfall(repair: RepairResponse) -> Shortfall:
 
 @lru_cache(maxsize=1)
 def _watches(active: tuple[tuple[NodeId, str], ...]) -> dict[str, list[str]]:
-    """Whom each member watches, by names."""
+    """The members that each member monitors, by name."""
     names, found = dict(active), {}
     for node, name in active:
         ring = Ring(node)
@@ -229,12 +233,12 @@ def _watches(active: tuple[tuple[NodeId, str], ...]) -> dict[str, list[str]]:
 def _stage(stage: StageRecord) -> str:
     weights = sum(variant.weight for variant in stage.variants if not variant.shadow)
 
-    def said(variant: VariantRecord) -> str:
+    def describe(variant: VariantRecord) -> str:
         name = f"{variant.model} v{variant.version}" if variant.version else variant.model
         if variant.shadow:
-            return f"{name} in the shadow"
+            return f"{name} (shadow)"
         if variant.when:
             return f"{name} for {variant.when}"
         return f"{name} {variant.weight / weights:.0%}" if stage.mode == "split" and variant.weight < weights else name
 
-    return (" and " if stage.mode == "join" else ", ").join(map(said, stage.variants))
+    return (" and " if stage.mode == "join" else ", ").join(map(describe, stage.variants))

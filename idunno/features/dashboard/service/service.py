@@ -1,5 +1,4 @@
-# All by which people watch a node and its cluster: the
-# dashboard's data, its sign-in, /metrics, and the profiles of models.
+# The node's monitoring services: dashboard data, sign-in, /metrics and drift profiles.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
@@ -10,12 +9,12 @@ from idunno.coordinator.api import Member
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import TaskCompleted
-from idunno.features.dashboard.service.drift import Differences
+from idunno.features.dashboard.service.drift import DriftTracker
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.metrics import NodeMetrics
-from idunno.features.dashboard.service.sign_in import SignIns
+from idunno.features.dashboard.service.sign_in import SignInService
 from idunno.features.dashboard.service.snapshots import Snapshots
-from idunno.features.dashboard.service.vitals import OwnVitals
+from idunno.features.dashboard.service.vitals import VitalsService
 from idunno.features.drift.service import DriftService
 from idunno.node.gateway.serving import Serving
 from idunno.node.services.status import StatusService
@@ -28,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class DashboardService:
-    """`now_ms`: machine time. The others are explained where they are handed on."""
+    """`now_ms`: state machine time. The other arguments are documented where they are used."""
 
     def __init__(
         self,
@@ -36,7 +35,7 @@ class DashboardService:
         platform: Platform,
         machine: ClusterStateMachine,
         applier: Applier,
-        seat: StatusService,
+        statuses: StatusService,
         serving: Serving,
         peers: Peers,
         server: Registrar,
@@ -50,11 +49,11 @@ class DashboardService:
             return now_ms() / 1000
 
         def members() -> list[Member]:
-            return seat.own_members().members
+            return statuses.own_members().members
 
         me, disk = platform.identity.node, platform.disk
         self._tasks = Tasks()
-        self._quality = DriftService(
+        self._drift = DriftService(
             platform.boot,
             machine,
             platform.channels,
@@ -69,14 +68,14 @@ class DashboardService:
             me, disk, peers, server, counts=serving.looks.counts, members=members, now_s=now_s
         )
         applier.subscribe(history.follow, TaskCompleted)
-        OwnVitals(name, platform, history, serving.looks, server, task_times=task_times, now_s=now_s)
-        differences = Differences(machine, self._quality.of_cluster)
-        self._quality.reported = differences.heard
+        VitalsService(name, platform, history, serving.looks, server, task_times=task_times, now_s=now_s)
+        differences = DriftTracker(machine, self._drift.of_cluster)
+        self._drift.reported = differences.record
         self._snapshots = Snapshots(
-            me, machine, seat, history, differences, peers, server, with_http=serving.http.add_to, now_s=now_s
+            me, machine, statuses, history, differences, peers, server, with_http=serving.http.add_to, now_s=now_s
         )
         files = FileClient(lambda: peers.to(me), offload=platform.offload, rng=platform.rng)
-        SignIns(
+        SignInService(
             machine,
             files,
             server,
@@ -88,19 +87,19 @@ class DashboardService:
             machine,
             platform,
             server,
-            status=seat.own_status,
-            job_rates=seat.job_rates,
+            status=statuses.own_status,
+            job_rates=statuses.job_rates,
             blocks=blocks,
             queries=lambda: history.queries,
             gossip=gossip,
         )
 
     def start(self) -> None:
-        self._quality.start()
+        self._drift.start()
         self._tasks.begin(self._history.run(), "history")
 
     async def stop(self) -> None:
         await self._tasks.end()
         await self._snapshots.stop()
-        await self._quality.stop()
+        await self._drift.stop()
         await self._history.save()

@@ -1,8 +1,7 @@
-# Makes links to the dashboard, and says whom a browser has signed
-# in (features/dashboard/core/keys.py).
+# Issues dashboard links, and identifies signed-in browsers (core/keys.py).
 #
-# Rule 1: the secret follows from the cluster's key and from the version of the file SIGN_OUTS. So a
-#         new version of that file ends all links and cookies, and so does the removal of a node.
+# Rule 1: the secret is derived from the cluster key and the version of the file SIGN_OUTS. So a new
+#         version of that file, or the removal of a node, revokes all links and cookies.
 # Rule 2: the role is the one that the roster has at that moment.
 # Rule 3: no link or cookie is made or accepted before the node has caught up, because it may not
 #         have applied a sign-out yet.
@@ -26,9 +25,9 @@ from idunno.wire.local_user import local_actor
 SIGN_OUTS: Final = f"{SYSTEM}dashboard/sign-outs"
 
 
-class SignIns:
-    """`origins`: where this node answers over HTTP, as https://HOST:PORT or http://HOST:PORT.
-    `check_caught_up` raises NotReady while the machine is one of the past."""
+class SignInService:
+    """`origins`: where this node serves HTTP, as https://HOST:PORT or http://HOST:PORT.
+    `check_caught_up` raises NotReady while the state machine is stale."""
 
     def __init__(
         self,
@@ -48,16 +47,14 @@ class SignIns:
         server.register(WHO, self._who)
 
     async def _link(self, call: Call[Empty]) -> DashboardLink:
-        person, now_s = call.actor.name, int(self._now_s())
-        if self._person(person) is None:
+        user, now_s = call.actor.name, int(self._now_s())
+        if self._user(user) is None:
             raise PermissionDenied("only a user of the cluster, or the one who runs this node, gets a link")
         # Loopback needs no certificate that a browser knows, but is of no use on another machine.
         origins = sorted(self._origins(), key=lambda origin: origin.startswith("https:") == call.peer.local)
         if not origins:
-            raise NotFound('this node does not answer over HTTP: set http = "127.0.0.1:8000" in its node.toml')
-        return DashboardLink(
-            f"{origins[0]}/?key={self._signer().key(person, now_s)}", iso_time((now_s + LINK_S) * 1000)
-        )
+            raise NotFound('this node does not serve HTTP: set http = "127.0.0.1:8000" in its node.toml')
+        return DashboardLink(f"{origins[0]}/?key={self._signer().key(user, now_s)}", iso_time((now_s + LINK_S) * 1000))
 
     async def _sign_out(self, call: Call[Empty]) -> Empty:
         content = f"{call.actor.name}\n".encode()
@@ -66,16 +63,16 @@ class SignIns:
 
     async def _sign_in(self, call: Call[SignIn]) -> Session:
         signer, now_s = self._signer(), int(self._now_s())
-        person = signer.person_of_key(call.request.key, now_s)
-        if person is None:
-            raise Unauthenticated("this link does not hold any more: `idunno dashboard` prints a new one")
-        return Session(self._cookie_name(), signer.cookie(person, now_s), signer.proof(person), COOKIE_S)
+        user = signer.user_of_key(call.request.key, now_s)
+        if user is None:
+            raise Unauthenticated("this link is no longer valid: `idunno dashboard` prints a new one")
+        return Session(self._cookie_name(), signer.cookie(user, now_s), signer.proof(user), COOKIE_S)
 
     async def _who(self, call: Call[Shown]) -> Viewer:
         cookie = call.request.cookies.get(self._cookie_name(), "")
-        name = self._signer().person_of_cookie(cookie, call.request.proof, int(self._now_s()))
-        person = self._person(name) if name is not None else None
-        return Viewer("", Role.READER.value) if name is None or person is None else Viewer(name, person[0])
+        name = self._signer().user_of_cookie(cookie, call.request.proof, int(self._now_s()))
+        user = self._user(name) if name is not None else None
+        return Viewer("", Role.READER.value) if name is None or user is None else Viewer(name, user[0])
 
     def _cookie_name(self) -> str:
         """Clusters on one host share a browser's cookies."""
@@ -86,11 +83,11 @@ class SignIns:
         self._check_caught_up()
         cluster_key, sign_outs = self._machine.roster.cluster_key, self._machine.namespace.find(SIGN_OUTS)
         secret = hmac.digest(cluster_key, b"dashboard %d" % (sign_outs.version if sign_outs else 0), "sha256")
-        return Signer(secret, lambda name: person[1] if (person := self._person(name)) else None)
+        return Signer(secret, lambda name: user[1] if (user := self._user(name)) else None)
 
-    def _person(self, name: str) -> tuple[str, int] | None:
-        """The role, and since when there is such a user."""
+    def _user(self, name: str) -> tuple[str, int] | None:
+        """The role, and when the user was added."""
         if name == (own := local_actor(os.getuid())).name:
             return own.role.value, 0
-        user = self._machine.roster.user(name)
-        return (user.role, user.since_ms) if user is not None and user.fingerprint else None
+        record = self._machine.roster.user(name)
+        return (record.role, record.since_ms) if record is not None and record.fingerprint else None

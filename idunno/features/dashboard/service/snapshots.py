@@ -1,7 +1,8 @@
 # Gathers what the dashboard shows, and streams it to pages.
 #
-# Rule 1: nothing is gathered unless a page asks, and all pages of this node share one gathering.
-# Rule 2: a node that does not answer soon is left out. The page must work when little else does.
+# Rule 1: nothing is gathered unless a page is open, and all pages of this node share one snapshot.
+# Rule 2: a node that does not respond quickly is left out. The page must work when little else
+#         does.
 # Rule 3: the pause grows with the cluster, so that a page costs about 30 calls a second at most.
 #         It is shortest while tasks run, because only their bars are drawn each second.
 from __future__ import annotations
@@ -31,7 +32,7 @@ from idunno.features.dashboard.core.snapshot import (
 )
 from idunno.features.dashboard.core.task_bars import SHOWN_S, followed
 from idunno.features.dashboard.core.traffic import STEP_S, Charts, Traffic, together
-from idunno.features.dashboard.service.drift import Differences
+from idunno.features.dashboard.service.drift import DriftTracker
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.rows import Rows, shortfall
 from idunno.features.dashboard.service.vitals import VITALS, AskVitals, Vitals
@@ -47,18 +48,18 @@ PAUSE_S: Final = 1.0
 CALM_PAUSE_S: Final = 2.0
 PAUSE_MAX_S: Final = 3.0
 CALLS_PER_S: Final = 30
-ANSWER_S: Final = 0.5
+TIMEOUT_S: Final = 0.5
 LATE_S: Final = 5.0
-"""So long the last word of a node stands for it."""
+"""How long a node's last report stays valid."""
 STATUS_S: Final = 3.0
 CHARTS_S: Final = 5.0
 SHORTFALL_S: Final = 5.0
 REQUESTS_KEPT: Final = 200
 """More than a page shows, because users see only their own."""
 LAST_EVENT_S: Final = 8.0
-"""A stream ends so long before the time of its call does."""
+"""A stream ends this long before its call times out."""
 READER: Final = Actor("dashboard", Role.READER)
-"""For the status, which then has nothing that any viewer may not see."""
+"""The status is fetched as a reader, so that every viewer may see all of it."""
 
 
 class Snapshots:
@@ -68,19 +69,19 @@ class Snapshots:
         self,
         me: NodeId,
         machine: ClusterStateMachine,
-        seat: StatusService,
+        statuses: StatusService,
         history: History,
-        differences: Differences,
+        differences: DriftTracker,
         peers: Peers,
         server: Registrar,
         *,
         with_http: Callable[[list[Member]], Awaitable[list[Member]]],
         now_s: Callable[[], float],
     ) -> None:
-        self._me, self._machine, self._seat, self._history, self._peers = me, machine, seat, history, peers
+        self._me, self._machine, self._statuses, self._history, self._peers = me, machine, statuses, history, peers
         self._differences, self._with_http, self._now_s = differences, with_http, now_s
         self._rows = Rows(machine)
-        self._told: dict[str, tuple[float, Vitals]] = {}  # with the loop's time, by the node's name
+        self._reports: dict[str, tuple[float, Vitals]] = {}  # with the loop's time, by the node's name
         self._tasks: list[TaskRow] = []
         self._requests: list[RequestRow] = []
         self._charts: tuple[float, Charts] | None = None
@@ -104,7 +105,7 @@ class Snapshots:
                 pause_s = min(PAUSE_MAX_S, max(least_s, len(self._latest.members) / CALLS_PER_S))
                 self._fresh_until_s = max(began_s + pause_s, loop.time() + pause_s / 2)
                 if self._differences.is_due():
-                    self._background.begin(self._differences.look(), "quality for the dashboard")
+                    self._background.begin(self._differences.poll(), "drift for the dashboard")
             return self._latest
 
     async def _watch(self, call: Call[Watch]) -> Empty:
@@ -123,14 +124,14 @@ class Snapshots:
             before, shown = shown, seen_by(viewer, await self.latest())
 
     async def _gathered(self) -> Snapshot:
-        members = self._seat.own_members().members
+        members = self._statuses.own_members().members
         status, members, vitals = await asyncio.gather(
             self._peers.to(self._me).call(STATUS, Status(), timeout_s=STATUS_S, actor=READER),
             self._with_http(members),
             self._vitals([member for member in members if member.state == "active"]),
         )
         missing = await self._missing(status)
-        now_s, rows, rates = self._now_s(), self._rows, self._seat.job_rates()
+        now_s, rows, rates = self._now_s(), self._rows, self._statuses.job_rates()
         models = rows.models(members, vitals, rates, self._differences.by_model)
         return Snapshot(
             now=round(now_s, 3),
@@ -144,19 +145,19 @@ class Snapshots:
                 copies_missing=None if status.scheduler is None or status.recovering else status.copies_missing,
                 shortfall=missing,
                 rate=round(
-                    sum(one.per_s(one.requests) for told in vitals.values() for one in told.traffic.values()), 1
+                    sum(one.per_s(one.requests) for reported in vitals.values() for one in reported.traffic.values()), 1
                 ),
                 batch_rate=round(sum(rates.values()), 1),
                 queue=sum(self._machine.ledger.unanswered(model.model) for model in models),
             ),
             attention=status.attention,
-            members=rows.members(members, self._seat.members_since(), vitals, models),
+            members=rows.members(members, self._statuses.members_since(), vitals, models),
             models=models,
             applications=rows.applications(vitals),
             jobs=rows.jobs(rates, now_s),
             tasks=self._tasks,
             requests=self._requests,
-            history=self._day({name: told for name, told in vitals.items() if name != status.node}, now_s),
+            history=self._day({name: reported for name, reported in vitals.items() if name != status.node}, now_s),
         )
 
     async def _missing(self, status: StatusResponse) -> Shortfall | None:
@@ -168,34 +169,40 @@ class Snapshots:
         if self._shortfall is None or loop_s >= self._shortfall[0]:
             found = None
             try:
-                found = shortfall(await self._peers.to(self._me).call(REPAIR, Repair(), timeout_s=ANSWER_S))
-            except IdunnoError as error:  # the page has their number all the same
-                log.debug("scheduler tells no repair", extra={"error": str(error)})
+                found = shortfall(await self._peers.to(self._me).call(REPAIR, Repair(), timeout_s=TIMEOUT_S))
+            except IdunnoError as error:  # the page still shows their number
+                log.debug("no repair status from the scheduler", extra={"error": str(error)})
             self._shortfall = loop_s + SHORTFALL_S, found
         return self._shortfall[1]
 
     async def _vitals(self, active: list[Member]) -> dict[str, Vitals]:
-        """Also takes in their tasks and requests."""
+        """Also collects their tasks and requests."""
         loop_s = asyncio.get_running_loop().time()
-        answers = await asyncio.gather(*(self._ask(member, len(active), loop_s) for member in active))
-        new = {member.name: told for member, told in zip(active, answers, strict=True) if told is not None}
-        self._told = {one.name: self._told[one.name] for one in active if one.name in self._told}
-        self._told.update((name, (loop_s, told)) for name, told in new.items())
-        self._tasks = followed(self._tasks, (bar for told in new.values() for bar in told.tasks), self._now_s())
-        if requests := {request.request: request for told in new.values() for request in told.requests}:
+        responses = await asyncio.gather(*(self._call(member, len(active), loop_s) for member in active))
+        new = {
+            member.name: reported for member, reported in zip(active, responses, strict=True) if reported is not None
+        }
+        self._reports = {one.name: self._reports[one.name] for one in active if one.name in self._reports}
+        self._reports.update((name, (loop_s, reported)) for name, reported in new.items())
+        self._tasks = followed(self._tasks, (bar for reported in new.values() for bar in reported.tasks), self._now_s())
+        if requests := {request.request: request for reported in new.values() for request in reported.requests}:
             requests.update((request.request, request) for request in self._requests)
             self._requests = sorted(requests.values(), key=lambda request: -request.at)[:REQUESTS_KEPT]
-        return {one.name: kept[1] for one in active if (kept := self._told.get(one.name)) and kept[0] > loop_s - LATE_S}
+        return {
+            one.name: kept[1] for one in active if (kept := self._reports.get(one.name)) and kept[0] > loop_s - LATE_S
+        }
 
-    async def _ask(self, member: Member, nodes: int, loop_s: float) -> Vitals | None:
+    async def _call(self, member: Member, nodes: int, loop_s: float) -> Vitals | None:
         requests = max(2, 2 * REQUESTS_SHOWN // nodes)
         asked = AskVitals(SHOWN_S, 0, requests)
-        if (kept := self._told.get(member.name)) is not None:
-            asked = AskVitals(loop_s - kept[0] + ANSWER_S, kept[1].newest if kept[0] > loop_s - LATE_S else 0, requests)
+        if (kept := self._reports.get(member.name)) is not None:
+            asked = AskVitals(
+                loop_s - kept[0] + TIMEOUT_S, kept[1].newest if kept[0] > loop_s - LATE_S else 0, requests
+            )
         try:
-            return await self._peers.to(member.id).call(VITALS, asked, timeout_s=ANSWER_S)
+            return await self._peers.to(member.id).call(VITALS, asked, timeout_s=TIMEOUT_S)
         except IdunnoError as error:  # it is busy, has just ended, or is of an earlier release
-            log.debug("node tells no vitals", extra={"member": member.name, "error": str(error)})
+            log.debug("no vitals from a node", extra={"member": member.name, "error": str(error)})
             return None
 
     def _day(self, others: Mapping[str, Vitals], now_s: float) -> Charts:
@@ -203,11 +210,11 @@ class Snapshots:
             step = int(now_s // STEP_S)
             self._steps = {
                 at: self._steps.get(at, {})
-                | {name: told.steps[at] for name, told in others.items() if at in told.steps}
+                | {name: reported.steps[at] for name, reported in others.items() if at in reported.steps}
                 for at in (step - 1, step)
             }
-            lately = {at: together(parts.values()) for at, parts in self._steps.items()}
-            self._charts = now_s, self._history.day.charts(lately, now_s, BOUNDS_S)
+            recent = {at: together(parts.values()) for at, parts in self._steps.items()}
+            self._charts = now_s, self._history.day.charts(recent, now_s, BOUNDS_S)
         return self._charts[1]
 
 

@@ -1,4 +1,4 @@
-# What only a node itself knows, for the dashboard of any node.
+# A node's local statistics, which any node's dashboard can fetch.
 from __future__ import annotations
 
 import asyncio
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 BARS_MAX: Final = 1_000
 REQUESTS_MAX: Final = 100
 MEMORY_STEP: Final = 16 * 1024 * 1024
-"""Smaller changes of memory and disk are no news."""
+"""Smaller changes of memory and disk are not reported."""
 
 
 class AskVitals(msgspec.Struct, frozen=True):
     seconds: float  # how far back tasks are wanted
     after: int  # the number of the newest request that the caller knows
-    requests: int  # at most so many
+    requests: int  # at most this many
 
 
 class Vitals(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,7 +36,7 @@ class Vitals(msgspec.Struct, frozen=True, kw_only=True):
     cores: int
     memory: Used
     disk: Used
-    loaded: dict[str, bool]  # the models in memory, and whether each takes pictures
+    loaded: dict[str, bool]  # the models in memory, and whether each takes images
     traffic: dict[str, Traffic]  # of the last seconds, by model
     waiting: dict[str, int]  # requests, by model
     steps: dict[int, Traffic]  # the last two of the history
@@ -48,7 +48,7 @@ class Vitals(msgspec.Struct, frozen=True, kw_only=True):
 VITALS: Final = Method("node.vitals", AskVitals, Vitals, Role.NODE)
 
 
-class OwnVitals:
+class VitalsService:
     """`task_times` gives the tasks that have run since a time of the loop. `now_s`: seconds since
     1970."""
 
@@ -57,23 +57,23 @@ class OwnVitals:
         name: str,
         platform: Platform,
         history: History,
-        looks: GatewayStats,
+        stats: GatewayStats,
         server: Registrar,
         *,
         task_times: Callable[[float], Iterable[TaskTimes]],
         now_s: Callable[[], float],
     ) -> None:
-        self._name, self._platform, self._history, self._looks = name, platform, history, looks
+        self._name, self._platform, self._history, self._stats = name, platform, history, stats
         self._task_times, self._now_s = task_times, now_s
-        self._ahead_s = 0.0  # of `now_s`, before the loop's clock
+        self._ahead_s = 0.0  # the offset of `now_s` from the loop's clock
         server.register(VITALS, self._vitals)
 
     async def _vitals(self, call: Call[AskVitals]) -> Vitals:
         asked, platform, history = call.request, self._platform, self._history
-        traffic, space = await history.look(), await platform.disk.space()
+        traffic, space = await history.poll(), await platform.disk.space()
         requests = []
         if traffic or not asked.after:
-            requests = await self._looks.requests(after=asked.after, limit=min(asked.requests, REQUESTS_MAX))
+            requests = await self._stats.requests(after=asked.after, limit=min(asked.requests, REQUESTS_MAX))
         step = int(self._now_s() // STEP_S)
         return Vitals(
             load=round(platform.load(), 2),

@@ -1,4 +1,4 @@
-# Judges what was measured on machines and between them.
+# Turns measurements of machines and links into findings.
 #
 # Rule 1: every finding that is not "ok" says what to do.
 # Rule 2: a check that finds nothing gives one line for all machines, with the worst value.
@@ -16,7 +16,7 @@ from idunno.features.doctor.api import Finding
 from idunno.membership.core.clocks import SKEW_TO_TELL_MS
 
 SYNC_SLOW_MS: Final = 50.0
-"""Every change waits for a sync on four nodes. A turning disk takes 10 to 20 ms."""
+"""Every write waits for a sync on four nodes. A hard disk takes 10 to 20 ms."""
 WRITE_SLOW_MB_PER_S: Final = 20.0
 FILES_FEW: Final = 4_096
 """Each model takes 3 files, and each connection 1."""
@@ -25,11 +25,11 @@ NAMES_SHOWN: Final = 6
 
 
 class Facts(msgspec.Struct, kw_only=True):
-    """What was measured on one node's machine. It travels between nodes."""
+    """What was measured on one node's machine. It is sent between nodes."""
 
     node: str
     software: str = ""
-    machine_version: int = 0  # the newest that it knows
+    machine_version: int = 0  # the newest that it supports
     free_bytes: int = 0
     total_bytes: int = 0
     reserve_bytes: int = 0
@@ -39,12 +39,12 @@ class Facts(msgspec.Struct, kw_only=True):
     files_max: int = 0
     shortage: str = ""
     key_faults: list[tuple[str, str]] = []  # what is wrong, and what to do
-    http_certificate_days: float | None = None  # until it ends
+    http_certificate_days: float | None = None  # until it expires
     http: dict[str, str] = {}  # why each address gives no response; "" if it gives one
 
 
 class Clock(NamedTuple):
-    ahead_ms: float  # of the clock of the node that asked
+    ahead_ms: float  # relative to the calling node
     doubt_ms: float  # half of the round trip
 
 
@@ -59,7 +59,7 @@ class Link(NamedTuple):
 
 
 def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[Finding]:
-    """`machine_version`: that of the cluster; 0: it is not judged."""
+    """`machine_version`: the cluster's state machine version; 0 skips that check."""
     if not machines:
         return []
     tested = [one for one in machines if not one.disk_error] or machines
@@ -69,24 +69,27 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
 
     speed = (
         f"a sync takes at most {max(one.sync_ms for one in tested):.1f} ms, "
-        f"and at least {min(one.write_mb_per_s for one in tested):.0f} MB/s are written"
+        f"and writes reach at least {min(one.write_mb_per_s for one in tested):.0f} MB/s"
     )
     addresses = sum(len(one.http) for one in machines)
     return [
-        *(each(_http) or (_ok("http", f"{addresses} of {addresses} addresses answer") if addresses else ())),
+        *(each(_http) or (_ok("http", f"{addresses} of {addresses} addresses respond") if addresses else ())),
         *(each(_space) or _ok("disk space", f"at least {_gb(min(one.free_bytes for one in machines))} are free")),
         *(each(_speed) or _ok("disk speed", speed)),
         *(each(_files) or _ok("file limits", f"a node may open {min(one.files_max for one in machines):,} files")),
         *(list(_versions(machines, machine_version)) or _ok("versions", f"idunno {machines[0].software}")),
-        *(each(_certificates) or _ok("certificates", "they fit their keys and the cluster's CA, and keys are private")),
+        *(
+            each(_certificates)
+            or _ok("certificates", "they match their keys and the cluster's CA, and keys are private")
+        ),
     ]
 
 
 def _http(one: Facts) -> Iterator[Finding]:
     silent = {address: why for address, why in one.http.items() if why}
     if silent:
-        text = f"its gateway does not answer at {_names(list(silent))}: {next(iter(silent.values()))}"
-        step = "see why with `idunno grep gateway --since 1h`; if that says nothing, restart the node"
+        text = f"its gateway does not respond at {_names(list(silent))}: {next(iter(silent.values()))}"
+        step = "check `idunno grep gateway --since 1h`; if that shows nothing, restart the node"
         yield Finding("http", "problem", text, step, one.node)
 
 
@@ -97,26 +100,26 @@ def _space(one: Facts) -> Iterator[Finding]:
     if one.total_bytes < 2 * floor:  # an empty disk would not be enough
         step = f"give it a larger disk, or lower `disk_reserve_bytes` ({_gb(floor)}) in its node.toml"
     if one.free_bytes < floor or Space(one.free_bytes, one.total_bytes).is_cramped:
-        yield Finding("disk space", "problem", f"only {free}, so it takes no blocks", step, one.node)
+        yield Finding("disk space", "problem", f"only {free}, so it accepts no blocks", step, one.node)
     elif one.free_bytes < 2 * floor:
-        yield Finding("disk space", "warning", f"{free}; below {_gb(floor)} it takes no blocks", step, one.node)
+        yield Finding("disk space", "warning", f"{free}; below {_gb(floor)} it accepts no blocks", step, one.node)
 
 
 def _speed(one: Facts) -> Iterator[Finding]:
-    step = "see what else uses this disk (`iostat -x 1`), or move the node's directory to a local SSD"
+    step = "check what else uses this disk (`iostat -x 1`), or move the node's directory to a local SSD"
     if one.disk_error:
         text = f"a test file cannot be written: {one.disk_error}"
-        yield Finding("disk speed", "problem", text, "check the disk's space and rights, and `dmesg`", one.node)
+        yield Finding("disk speed", "problem", text, "check the disk's space and permissions, and `dmesg`", one.node)
     elif one.sync_ms > SYNC_SLOW_MS:
         yield Finding(
-            "disk speed", "warning", f"a sync takes {one.sync_ms:.0f} ms, and changes wait for it", step, one.node
+            "disk speed", "warning", f"a sync takes {one.sync_ms:.0f} ms, and writes wait for it", step, one.node
         )
     elif one.write_mb_per_s < WRITE_SLOW_MB_PER_S:
         yield Finding("disk speed", "warning", f"it writes only {one.write_mb_per_s:.1f} MB/s", step, one.node)
 
 
 def _files(one: Facts) -> Iterator[Finding]:
-    step = "raise the hard limit (`ulimit -Hn`, or LimitNOFILE= of its unit), then start the node again"
+    step = "raise the hard limit (`ulimit -Hn`, or LimitNOFILE= of its unit), then restart the node"
     if one.shortage:
         yield Finding("file limits", "problem", one.shortage.partition(";")[0], step, one.node)
     elif one.files_max < FILES_FEW:
@@ -132,7 +135,7 @@ def _versions(machines: Sequence[Facts], machine_version: int) -> Iterator[Findi
         text = "; ".join(f"{release} runs on {_names(nodes)}" for release, nodes in sorted(releases.items()))
         yield Finding("versions", "warning", text, "install one release on all machines, and restart them one by one")
     elif 0 < machine_version < known:
-        text = f"the cluster has machine version {machine_version}, and new features need {known}"
+        text = f"the cluster has state machine version {machine_version}, and new features need {known}"
         yield Finding("versions", "warning", text, "run `idunno upgrade`")
 
 
@@ -140,13 +143,13 @@ def _certificates(one: Facts) -> Iterator[Finding]:
     for text, step in one.key_faults:
         yield Finding("certificates", "problem", text, step, one.node)
     if (days := one.http_certificate_days) is not None and days < RENEW_DAYS:
-        level, when = ("problem", "has ended") if days <= 0 else ("warning", f"ends in {days:.0f} days")
-        step = "renew the file that `http_certificate` in node.toml names; the node reads it again by itself"
-        yield Finding("certificates", level, f"its certificate for HTTP {when}", step, one.node)
+        level, when = ("problem", "has expired") if days <= 0 else ("warning", f"expires in {days:.0f} days")
+        step = "renew the file that `http_certificate` in node.toml names; the node reloads it automatically"
+        yield Finding("certificates", level, f"its HTTP certificate {when}", step, one.node)
 
 
 def of_clocks(clocks: Mapping[str, Clock]) -> list[Finding]:
-    """The clock in the middle counts as right."""
+    """The median clock is the reference."""
     if len(clocks) < 2:
         return []
     middle = median_low(clocks.values())
@@ -155,7 +158,7 @@ def of_clocks(clocks: Mapping[str, Clock]) -> list[Finding]:
             "clocks",
             "warning",
             f"its clock is {abs(off_ms) / 1000:.1f} s {'ahead of' if off_ms > 0 else 'behind'} the others",
-            "let NTP set the clocks (`timedatectl set-ntp true`), then see `idunno clock`",
+            "enable NTP (`timedatectl set-ntp true`), then check `idunno clock`",
             node,
         )
         for node, clock in clocks.items()
@@ -177,7 +180,7 @@ def of_links(links: Sequence[Link]) -> list[Finding]:
             "links",
             "problem",
             f"{_names(sources)} cannot reach it at {address} over {protocol}: {why}",
-            f"allow {protocol} to port {address.rpartition(':')[2]} in the firewalls on the way; "
+            f"allow {protocol} to port {address.rpartition(':')[2]} in all firewalls between them; "
             "if the address is wrong, set `advertise` in its node.toml",
             target,
         )
@@ -185,7 +188,7 @@ def of_links(links: Sequence[Link]) -> list[Finding]:
     ]
     if found or not links:
         return found
-    return _ok("links", f"all {len(links)} directions between the nodes that answer work, over TCP and UDP")
+    return _ok("links", f"all {len(links)} links between responding nodes work, over TCP and UDP")
 
 
 def _ok(check: str, text: str) -> list[Finding]:

@@ -22,20 +22,20 @@ def test_a_key_and_a_cookie_hold_for_their_time_their_purpose_and_their_user():
     users = {"ana": 5, "bob": 5}
     signer = Signer(b"secret", users.get)
     key, cookie, proof = signer.key("ana", 0), signer.cookie("ana", 0), signer.proof("ana")
-    assert signer.person_of_key(key, LINK_S - 1) == signer.person_of_cookie(cookie, proof, COOKIE_S - 1) == "ana"
-    assert signer.person_of_key(key, LINK_S) is signer.person_of_cookie(cookie, proof, COOKIE_S) is None
-    assert signer.person_of_key(cookie, 0) is signer.person_of_cookie(key, proof, 0) is None
-    assert signer.person_of_cookie(cookie, "", 0) is signer.person_of_cookie(cookie, signer.proof("bob"), 0) is None
-    assert Signer(b"another", users.get).person_of_key(key, 0) is None
+    assert signer.user_of_key(key, LINK_S - 1) == signer.user_of_cookie(cookie, proof, COOKIE_S - 1) == "ana"
+    assert signer.user_of_key(key, LINK_S) is signer.user_of_cookie(cookie, proof, COOKIE_S) is None
+    assert signer.user_of_key(cookie, 0) is signer.user_of_cookie(key, proof, 0) is None
+    assert signer.user_of_cookie(cookie, "", 0) is signer.user_of_cookie(cookie, signer.proof("bob"), 0) is None
+    assert Signer(b"another", users.get).user_of_key(key, 0) is None
     as_bob = f"{signer.key('bob', 0).split('.')[0]}.{key.partition('.')[2]}"
-    assert signer.person_of_key(as_bob, 0) is None
+    assert signer.user_of_key(as_bob, 0) is None
     users["ana"] = 6  # somebody else has taken the name
-    assert signer.person_of_key(key, 0) is None
+    assert signer.user_of_key(key, 0) is None
 
 
 @pytest.mark.parametrize("text", ["", "..", "a.b.c", "ä.1.ä", "YW5h.-1.", "/w.ffff.00", "YW5h.ffff.\udc80", "." * 9999])
 def test_what_is_not_a_key_signs_nobody_in(text):
-    assert Signer(b"secret", lambda name: 0).person_of_key(text, 0) is None
+    assert Signer(b"secret", lambda name: 0).user_of_key(text, 0) is None
 
 
 def test_a_day_is_bounded_has_gaps_and_adds_the_other_nodes():
@@ -82,6 +82,9 @@ def test_events_hold_only_what_changed_and_lead_to_the_new_snapshot():
         by_key.update({row[key]: by_key.get(row[key], {}) | row for row in rows})
         assert by_key == {row[key]: row for row in msgspec.to_builtins(getattr(new, table))}
     assert changes(new, new) == {"set": {}, "merge": {}, "gone": {}}
+    flipped = msgspec.structs.replace(new.models[0], takes_images=not new.models[0].takes_images)
+    (row,) = changes(new, msgspec.structs.replace(new, models=[flipped]))["merge"]["models"]
+    assert row.keys() == {"model", "takes_pictures"}  # JSON keys, not attribute names
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 
 from idunno.base.errors import NotReady
 from idunno.features.dashboard.api import LINK, WATCH
-from idunno.features.dashboard.service.sign_in import SignIns
+from idunno.features.dashboard.service.sign_in import SignInService
 from idunno.gateway.control.messages import Address
 from idunno.gateway.server import HttpServer
 from idunno.node.gateway.user_calls import UserCalls
@@ -27,7 +27,7 @@ class Site:
         self.world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
         self.calls = UserCalls(None, lambda: self.world.machine.roster, self.node.serve_socket)
         origins = ["http://127.0.0.1:8000", "https://gpu-box:8443"]
-        SignIns(
+        SignInService(
             self.world.machine,
             None,
             self.node,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import Incompatible, NotFound
 from idunno.features.dashboard.core.traffic import STEP_S, Traffic
-from idunno.features.dashboard.service.history import LOOK_S, History
+from idunno.features.dashboard.service.history import POLL_S, History
 from idunno.features.dashboard.service.metrics import of_cluster, of_models
 from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.gateway.inference.core.request import Load
@@ -87,7 +87,7 @@ async def test_a_killed_node_loses_a_minute_at_most_and_one_that_was_away_tells_
     others.members = [me, replace(away, state="failed"), others.members[-1]]
     running = asyncio.create_task(others.history().run())
     others.figures.add(1, 0.0005, 0.0)
-    await asyncio.sleep(LOOK_S + 1)
+    await asyncio.sleep(POLL_S + 1)
     running.cancel()  # without `save`
     now_s, others.figures = others.now_s(), RequestStats()
     history = others.history()
@@ -95,7 +95,7 @@ async def test_a_killed_node_loses_a_minute_at_most_and_one_that_was_away_tells_
     await asyncio.sleep(STEP_S + 1)
     assert history.day.charts({}, now_s, BOUNDS_S).requests == 1
     others.members[1] = away
-    await asyncio.sleep(3 * LOOK_S)
+    await asyncio.sleep(3 * POLL_S)
     running.cancel()
     assert history.day.charts({}, now_s, BOUNDS_S).requests == 1 + 600
 

@@ -29,7 +29,7 @@ def faults(findings):
 @pytest.mark.parametrize(
     ("change", "check", "level", "words"),
     [
-        ({"free_bytes": 4 * 10**9}, "disk space", "problem", "takes no blocks"),
+        ({"free_bytes": 4 * 10**9}, "disk space", "problem", "no blocks"),
         ({"free_bytes": 8 * 10**9}, "disk space", "warning", "below 5.0 GB"),
         ({"sync_ms": 200.0}, "disk speed", "warning", "200 ms"),
         ({"write_mb_per_s": 3.0}, "disk speed", "warning", "3.0 MB/s"),
@@ -37,7 +37,7 @@ def faults(findings):
         ({"files_max": 1024}, "file limits", "warning", "1,024"),
         ({"software": "1.1"}, "versions", "warning", "1.0 runs on n1; 1.1 runs on n2"),
         ({"http_certificate_days": 3.0}, "certificates", "warning", "in 3 days"),
-        ({"http_certificate_days": -1.0}, "certificates", "problem", "has ended"),
+        ({"http_certificate_days": -1.0}, "certificates", "problem", "expired"),
     ],
 )
 def test_one_fault_is_one_finding(change, check, level, words):

@@ -29,13 +29,13 @@ async def test_a_datagram_that_is_lost_in_one_direction_a_dead_node_and_an_older
 
     async def send_datagrams(address, datagram):
         if address == "b:7400":
-            nodes["b"].overheard(datagram)
-        nodes["a"].overheard(b"?" * checkup.NONCE_BYTES + b"b")
+            nodes["b"].on_datagram(datagram)
+        nodes["a"].on_datagram(b"?" * checkup.NONCE_BYTES + b"b")
 
     monkeypatch.setattr(checkup, "why_no_tcp", why_no_tcp)
     monkeypatch.setattr(checkup, "_send_datagrams", send_datagrams)
     for name in "ab":
-        nodes[name] = checkup.Checkups(
+        nodes[name] = checkup.DoctorService(
             SimpleNamespace(register=lambda method, it, name=name: handlers.update({(name, method.name): it})),
             SimpleNamespace(to=to),
             lambda: members,

@@ -36,14 +36,14 @@ def test_a_certificate_is_looked_for_in_the_nodes_directory(tmp_path: Path) -> N
         ("name = 'n1'\nlisten = '127.0.0.1:1'\nslots = -1", "slots=-1"),
         ("name = 'n1'\nlisten = '127.0.0.1'", "is not an address"),
         ("name = 'n/1'\nlisten = '127.0.0.1:1'", "cannot name a node"),
-        ("name = 'n1'\nlisten = '0.0.0.0:1'", "say at which one others reach it (`--advertise HOST:PORT`"),
+        ("name = 'n1'\nlisten = '0.0.0.0:1'", "`--advertise HOST:PORT`"),
         ("name = 'n1'\nlisten = '127.0.0.1:1'\nscheduler_works = 'maybe'", "auto, always or never"),
         ("name = ", "Invalid value"),
         ("name = 'n1'\nlisten = '127.0.0.1:1'\nhttp = 'triton@127.0.0.1:80'", "does not know the system 'triton'"),
-        ("name = 'n1'\nlisten = '127.0.0.1:1'\nhttp_key = 'k.pem'", "http_certificate and http_key belong together"),
+        ("name = 'n1'\nlisten = '127.0.0.1:1'\nhttp_key = 'k.pem'", "http_certificate and http_key"),
         ("name = 'n1'\nlisten = '127.0.0.1:1'\nhttp = ['127.0.0.1:8000', 'x']", "is not an address"),
         ("name = 'n1'\nlisten = '127.0.0.1:1'\nhttp = 8000", "http must be str"),
-        pytest.param(f"name = 'n1'\nlisten = '127.0.0.1:1'\nhttp = {['127.0.0.1:80+'] * 65}", "may have 64", id="many"),
+        pytest.param(f"name = 'n1'\nlisten = '127.0.0.1:1'\nhttp = {['127.0.0.1:80+'] * 65}", "64", id="many"),
     ],
 )
 def test_a_bad_file_is_one_line_that_names_the_field(tmp_path: Path, text: str, said: str) -> None:

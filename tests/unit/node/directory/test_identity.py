@@ -34,7 +34,7 @@ def test_every_start_raises_the_boot_number(tmp_path: Path) -> None:
 
 
 def test_a_cluster_directory_is_not_taken_for_an_empty_one(tmp_path: Path) -> None:
-    with pytest.raises(InvalidArgument, match="make one with `idunno init`"):
+    with pytest.raises(InvalidArgument, match="`idunno init`"):
         load_identity(tmp_path)
     for name in ("n2", "n1"):
         (tmp_path / name).mkdir()

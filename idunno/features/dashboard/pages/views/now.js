@@ -1,4 +1,5 @@
-// "Is anything wrong?": what wants a decision, each with its next command; else one calm line. Then the figures of a day.
+// The overview: issues that need attention, each with its next command, then the statistics of the
+// last day.
 import { html, list, part } from '../dom.js'
 import { Ring } from '../ring.js'
 import { Day, time } from '../chart.js'
@@ -15,21 +16,21 @@ function Issue({ level, title, why, command, since, node, model }, now) {
     <p class="since">${since > 0 && `for ${span(now - since)}`}</p></li>`
 }
 
-// The number is of now; while the pointer is in a chart, all four are of that moment.
-const Figures = part(redraw => {
+// Current values; while the pointer is in a chart, all four show that moment.
+const Stats = part(redraw => {
   let at = null
   const onPoint = index => { if (index !== at) { at = index; redraw() } }
   return ({ data: { history, status, models } }) => {
-    const asked = history.requests, slowest = models.filter(m => m.rate > 0 && m.p99).sort((a, b) => b.p99 - a.p99)[0]
-    const figures = [
-      ['Requests a second', 'rate', rate(status.rate), rate, `${count(asked)} in 24 h`],
-      ['95 % answered within', 'p95', took(history.p95.slice(-2).findLast(Boolean)), took, slowest ? `slowest model: ${slowest.model}` : ''],
-      ['Requests failed', 'failed', count(sum(history.failed)), count, `of ${count(asked)} in 24 h`],
-      ['Job queries a second', 'batch_rate', rate(status.batch_rate), rate, status.queue ? `${count(status.queue)} wait` : 'nothing waits'],
+    const total = history.requests, slowest = models.filter(m => m.rate > 0 && m.p99).sort((a, b) => b.p99 - a.p99)[0]
+    const stats = [
+      ['Requests per second', 'rate', rate(status.rate), rate, `${count(total)} in 24 h`],
+      ['p95 latency', 'p95', took(history.p95.slice(-2).findLast(Boolean)), took, slowest ? `slowest model: ${slowest.model}` : ''],
+      ['Failed requests', 'failed', count(sum(history.failed)), count, `of ${count(total)} in 24 h`],
+      ['Job queries per second', 'batch_rate', rate(status.batch_rate), rate, status.queue ? `${count(status.queue)} queued` : 'none queued'],
     ]
-    return html`<section class="figures" aria-label="Figures of the last 24 hours">${figures.map(([title, field, value, format, note]) => {
+    return html`<section class="stats" aria-label="Statistics of the last 24 hours">${stats.map(([title, field, value, format, note]) => {
       const show = x => x === null || x === undefined ? '–' : format(x)
-      return html`<div><h2>${title}</h2><p class="figure">${at === null ? value : show(history[field][at])}</p>
+      return html`<div><h2>${title}</h2><p class="stat">${at === null ? value : show(history[field][at])}</p>
         <p class="note">${at === null ? note : `at ${time(history.start + at * history.step)}`}</p>
         ${Day({ history, field, title, format, at, onPoint, kind: field === 'failed' ? 'bars' : 'line' })}</div>`
     })}</section>`
@@ -39,27 +40,27 @@ const Figures = part(redraw => {
 function First() {
   return html`<ol class="first">
     <li><h2>Deploy a model</h2><p>Drop an ONNX file anywhere on this page, or:</p>${Command({ text: 'idunno deploy digits examples/digits/digits.onnx' })}${Choose('Choose a file')}</li>
-    <li><h2>Ask it</h2><p>Every machine answers for every model.</p>${Command({ text: `curl ${location.origin}/models/digits ${WITH_KEY}--data-binary @seven.png` })}</li>
-    <li><h2>Give it a folder of work</h2><p>Cut into tasks, shared by all workers, kept when machines die.</p>${Command({ text: 'idunno infer digits images/' })}</li></ol>`
+    <li><h2>Send a request</h2><p>Every machine serves every model.</p>${Command({ text: `curl ${location.origin}/models/digits ${WITH_KEY}--data-binary @seven.png` })}</li>
+    <li><h2>Run a batch job</h2><p>A job is split into tasks for all workers, and survives machine failures.</p>${Command({ text: 'idunno infer digits images/' })}</li></ol>`
 }
 
 export function Now({ data }) {
   const { members, models, attention, status, now } = data
   const up = members.filter(m => m.state === 'active').length, urgent = attention.filter(a => a.level === 'now').length
   const serving = models.filter(m => m.state === 'deployed').length, differing = models.filter(m => m.differs)
-  const title = attention.length ? `${word(attention.length)} ${attention.length === 1 ? 'thing needs' : 'things need'} you.`
-    : models.length ? 'Nothing needs you.' : 'Ready for a first model.'
-  const facts = [members.length === 1 ? 'The one machine answers' : up === members.length ? `All ${many(up, 'machine')} answer` : `${up} of ${many(members.length, 'machine')} answer`,
-    !status.scheduler ? 'no scheduler' : status.copies_missing ? `${many(status.copies_missing, 'copy', 'copies')} missing` : status.files && status.healthy ? 'all files have every copy' : '',
-    models.length ? `${many(serving, 'model')} ${serving === 1 ? 'serves' : 'serve'}` : '']
-  const later = urgent && urgent < attention.length ? ` ${word(attention.length - urgent)} can wait a little.` : ''
+  const title = attention.length ? `${word(attention.length)} ${attention.length === 1 ? 'issue needs' : 'issues need'} attention.`
+    : models.length ? 'Nothing needs attention.' : 'Ready for a first model.'
+  const facts = [members.length === 1 ? 'The machine is up' : up === members.length ? `All ${many(up, 'machine')} are up` : `${up} of ${many(members.length, 'machine')} ${up === 1 ? 'is' : 'are'} up`,
+    !status.scheduler ? 'no scheduler' : status.copies_missing ? `${many(status.copies_missing, 'copy', 'copies')} missing` : status.files && status.healthy ? 'all files are fully replicated' : '',
+    models.length ? `${many(serving, 'model')} serving` : '']
+  const later = urgent && urgent < attention.length ? ` ${word(attention.length - urgent)} can wait.` : ''
   const issues = [...attention].sort((a, b) => (a.level !== 'now') - (b.level !== 'now'))
-  const hub = html`<strong>${up}</strong><span>${members.length === 1 ? 'machine' : up === members.length ? 'all answer' : `of ${members.length} answer`}</span>`
+  const hub = html`<strong>${up}</strong><span>${members.length === 1 ? 'machine' : up === members.length ? 'all up' : `of ${members.length} up`}</span>`
   return html`<div class="hero ${attention.length || !models.length ? '' : 'calm'}"><div><h1>${title}</h1>
       <p class="lead">${facts.filter(Boolean).join(', ')}.${later}</p>
       ${issues.length > 0 && html`<ul class="issues">${list(issues, a => a.title + a.command, a => Issue(a, now))}</ul>`}
-      ${differing.length > 0 && html`<p class="lead">${State('differs', 'Asked or answered otherwise than before:')}${differing.slice(0, 5).map(m => html` <a href=${link(m)}>${m.model}</a>`)}</p>`}
+      ${differing.length > 0 && html`<p class="lead">${State('differs', 'Drift detected:')}${differing.slice(0, 5).map(m => html` <a href=${link(m)}>${m.model}</a>`)}</p>`}
       ${!models.length && !attention.length && First()}</div>
-    <a class="overview" href="#/machines" aria-label="Machines: ${up} of ${members.length} answer">${Ring({ members, size: 300, hub })}</a></div>
-    ${models.length > 0 && Figures({ data })}`
+    <a class="overview" href="#/machines" aria-label="Machines: ${up} of ${members.length} up">${Ring({ members, size: 300, hub })}</a></div>
+    ${models.length > 0 && Stats({ data })}`
 }

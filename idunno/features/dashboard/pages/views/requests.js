@@ -1,10 +1,10 @@
-// Requests and logs: where the time of the last requests went, and one search over every machine's log.
-// The list stands still while the pointer is on it or a request is open.
+// Requests and logs: the latency breakdown of recent requests, and a search of all logs.
+// The list is paused while the pointer is on it or a request is open.
 import { html, list, part } from '../dom.js'
 import { call, store } from '../store.js'
 import { Command, Empty, SignIn, clock, took, many } from '../ui.js'
 
-const STAGES = [['read', 'read'], ['wait', 'waited'], ['way', 'on its way'], ['compute', 'computed'], ['answer', 'answered']]
+const STAGES = [['read', 'read'], ['wait', 'queue'], ['way', 'transit'], ['compute', 'compute'], ['answer', 'respond']]
 
 const Row = part(() => ({ r, open, toggle }) => {
   const bad = r.status >= 400, label = STAGES.map(([id, text]) => `${text} ${took(r.stages[id])}`).join(', ')
@@ -18,7 +18,8 @@ const Row = part(() => ({ r, open, toggle }) => {
       <p>${STAGES.filter(([id]) => r.stages[id]).map(([id, text]) => html`<span><i class="dot ${id}"></i>${text} <b>${took(r.stages[id])}</b></span>`)}</p>${Command({ text: `idunno trace ${r.request}` })}</td></tr>`}`
 })
 
-// The matching part of a line, marked. The node reads patterns a little differently: what this page cannot read is not marked.
+// Highlights the match. The node's regex syntax differs slightly: a pattern that is invalid here is
+// not highlighted.
 function marked(text, pattern) {
   let hit
   try { hit = text.match(new RegExp(pattern, 'i')) } catch { return text }
@@ -28,8 +29,8 @@ function marked(text, pattern) {
 function Found({ matches, counts, truncated, seconds, unreachable, gone, pattern }) {
   const all = Object.values(counts).reduce((a, b) => a + b, 0), silent = Object.keys(unreachable), copied = Object.keys(gone)
   return html`<div aria-live="polite"><p class="note">${truncated ? 'Too many lines match, so the newest may be missing: choose a shorter time. Searched' : all > matches.length ? `The newest ${matches.length} of ${many(all, 'line')},` : many(all, 'line')} in ${took(seconds)}.
-      ${silent.length > 0 && html` <span class="warn">◐ ${silent.join(', ')} did not answer.${copied.length > 0 && ` The lines of ${copied.join(', ')} come from copies on other machines.`}</span>`}</p></div>
-    ${matches.length > 0 && html`<ol class="lines" tabindex="0" aria-label="Lines found">${matches.map(l => html`<li class=${l.level}><span title=${l.time}>${l.time && clock(Date.parse(l.time) / 1000)}</span><b class=${l.gone ? 'warn' : ''}>${l.node}</b><code>${marked(l.text, pattern)}</code></li>`)}</ol>`}`
+      ${silent.length > 0 && html` <span class="warn">◐ ${silent.join(', ')} did not respond.${copied.length > 0 && ` The lines of ${copied.join(', ')} come from copies on other machines.`}</span>`}</p></div>
+    ${matches.length > 0 && html`<ol class="lines" tabindex="0" aria-label="Matching lines">${matches.map(l => html`<li class=${l.level}><span title=${l.time}>${l.time && clock(Date.parse(l.time) / 1000)}</span><b class=${l.gone ? 'warn' : ''}>${l.node}</b><code>${marked(l.text, pattern)}</code></li>`)}</ol>`}`
 }
 
 const Logs = part(redraw => {
@@ -47,7 +48,7 @@ const Logs = part(redraw => {
       <select aria-label="Machine" .onchange=${event => { node = event.target.value }}><option value="">all machines</option>${machines.split(' ').map(name => html`<option value=${name}>${name}</option>`)}</select>
       <select aria-label="Time" .onchange=${event => { back = +event.target.value }}><option value="300">5 minutes</option><option value="3600" selected>last hour</option><option value="86400">last day</option><option value="0">any time</option></select>
       <button type="submit" class="main">Search</button></form>
-    ${!found && html`<p class="note">Often asked: ${['warning|error', 'failed', 'leader'].map(Often)}</p>`}
+    ${!found && html`<p class="note">Common searches: ${['warning|error', 'failed', 'leader'].map(Often)}</p>`}
     ${found && (found.error ? html`<p class="bad" role="alert">✕ ${found.error}</p>` : Found(found))}</section>`
 })
 
@@ -60,11 +61,11 @@ export const Requests = part(redraw => {
     if (!you.name) return SignIn('requests and logs')
     const logs = Logs({ machines: members.map(m => m.name).join(' ') })
     rows = held || requests.slice(0, 14)
-    if (!requests.length) return html`${Empty('No request yet', html`<p>Each request shows here with where its time went.</p>
-      ${Command({ text: models.length ? `idunno predict ${models[0].model} picture.png` : 'idunno deploy digits examples/digits/digits.onnx' })}`)}${logs}`
-    return html`<div class="title"><h1>Last requests</h1><p class="key">${STAGES.map(([id, text]) => html`<span><i class="dot ${id}"></i>${text}</span>`)}</p>
-        <div class="tools"><button type="button" aria-pressed=${!!held} .onclick=${hold}>${held ? 'Go on' : 'Hold still'}</button></div></div>
-      <div class="wrap" .onmouseenter=${point(true)} .onmouseleave=${point(false)}><table class="requests"><thead><tr><th scope="col" class="extra">Time</th><th scope="col">Model</th><th scope="col" class="extra">Client</th><th scope="col" class="extra">Machine</th><th scope="col" class="extra">Status</th><th scope="col">Where the time went</th><th scope="col" class="n">Total</th></tr></thead>
+    if (!requests.length) return html`${Empty('No request yet', html`<p>Each request appears here with its latency breakdown.</p>
+      ${Command({ text: models.length ? `idunno predict ${models[0].model} image.png` : 'idunno deploy digits examples/digits/digits.onnx' })}`)}${logs}`
+    return html`<div class="title"><h1>Recent requests</h1><p class="key">${STAGES.map(([id, text]) => html`<span><i class="dot ${id}"></i>${text}</span>`)}</p>
+        <div class="tools"><button type="button" aria-pressed=${!!held} .onclick=${hold}>${held ? 'Resume' : 'Pause'}</button></div></div>
+      <div class="wrap" .onmouseenter=${point(true)} .onmouseleave=${point(false)}><table class="requests"><thead><tr><th scope="col" class="extra">Time</th><th scope="col">Model</th><th scope="col" class="extra">Client</th><th scope="col" class="extra">Machine</th><th scope="col" class="extra">Status</th><th scope="col">Latency breakdown</th><th scope="col" class="n">Total</th></tr></thead>
         <tbody>${list(rows, r => r.request, r => Row({ r, open: open === r.request, toggle }))}</tbody></table></div>
       ${logs}`
   }

@@ -1,5 +1,6 @@
-// The task stream: a row for each worker, a bar for each task. The picture is cut into tiles of five seconds on a strip. Each
-// second the strip moves to the left, and only tiles where a bar grew or is new are drawn again.
+// The task stream: a row for each worker, a bar for each task. The timeline is split into tiles of
+// five seconds on a strip. Each second the strip moves to the left, and only tiles where a bar grew
+// or is new are drawn again.
 import { html, list, part } from '../dom.js'
 import { store, listen } from '../store.js'
 import { many, took } from '../ui.js'
@@ -13,8 +14,8 @@ export const colour = model => {
 
 const add = (parent, name, properties) => parent.appendChild(Object.assign(document.createElement(name), properties))
 
-// Lengths are in pixels of the screen (`scale` of them are one of the page), so that a tile that moved stays sharp.
-class Picture {
+// Lengths are in device pixels (`scale` per CSS pixel), so that a moved tile stays sharp.
+class Timeline {
   element = document.createElement('div')
   frame = add(this.element, 'canvas')
   strip = add(add(this.element, 'div', { className: 'strip' }), 'div')
@@ -38,7 +39,7 @@ class Picture {
     this.strip.style.transform = `translateX(${(this.x(this.epoch + SECONDS) - this.x(now)) / this.scale}px)`
   }
 
-  // Another size, other rows or other colours: everything is drawn again.
+  // Redraws everything after a change of size, rows or colours.
   start(state, width, workers, only, now) {
     const css = getComputedStyle(document.documentElement), scale = devicePixelRatio || 1, row = workers.length > 40 ? 9 : workers.length > 14 ? 18 : 28, known = {}
     Object.assign(this, { state, workers, only, scale, row, epoch: now, font: css.fontFamily, drawn: new WeakSet(), second: (width - LEFT) * scale / SECONDS })
@@ -125,7 +126,7 @@ class Picture {
 }
 
 function About(task) {
-  return html`<b>${task.model}</b> on ${task.node}, job ${task.job.slice(0, 8)}, ${task.tasks > 1 && `${task.tasks} tasks, `}${many(task.queries, 'query', 'queries')}, ${task.end ? took(task.end - task.start) : 'running'}${task.reason && html`, <span class="bad">failed: ${task.reason}</span>`}`
+  return html`<b>${task.model}</b> on ${task.node}, job ${task.job.slice(0, 8)}, ${task.tasks > 1 && `${task.tasks} tasks, `}${many(task.queries, 'row')}, ${task.end ? took(task.end - task.start) : 'running'}${task.reason && html`, <span class="bad">failed: ${task.reason}</span>`}`
 }
 
 // In a large cluster, workers that did nothing for a minute have no row.
@@ -137,15 +138,15 @@ function rowsOf({ members, tasks, now }) {
 }
 
 export const Stream = part((redraw, signal) => {
-  const picture = new Picture(), dark = matchMedia('(prefers-color-scheme: dark)')
+  const timeline = new Timeline(), dark = matchMedia('(prefers-color-scheme: dark)')
   let only = '', pointed = null, width = 0
   const paint = () => {
     const { tasks, now } = store.data
-    if (width) picture.show({ width, workers: rowsOf(store.data).workers, tasks, now, only, dark: dark.matches })
+    if (width) timeline.show({ width, workers: rowsOf(store.data).workers, tasks, now, only, dark: dark.matches })
   }
   const size = new ResizeObserver(([{ contentRect }]) => { if (contentRect.width !== width) { width = contentRect.width; paint() } })
-  const stop = listen(paint) // each second, more often than the words around it
-  size.observe(picture.element)
+  const stop = listen(paint) // each second, more often than the text around it
+  size.observe(timeline.element)
   signal.onabort = () => { size.disconnect(); stop() }
   dark.addEventListener('change', paint, { signal })
 
@@ -160,7 +161,7 @@ export const Stream = part((redraw, signal) => {
     const models = [...share].sort((a, b) => colour(a[0]) - colour(b[0])), busy = new Set(tasks.filter(t => (t.end || now) > now - 1).map(t => t.node)).size
     return html`<section class="stream" aria-label="Tasks of the last minute">
       <ul class="legend">${list(models, ([model]) => model, Model)}</ul>
-      <div class="tasks" role="img" aria-label="${busy} of ${all.length} workers compute" .onmousemove=${event => point(picture.find(store.data.tasks, event))} .onmouseleave=${() => point(null)}>${picture.element}</div>
-      <p class="note">${pointed ? About(pointed) : `${busy} of ${all.length} machines compute now${hidden ? `, ${hidden} that were idle for a minute are not drawn` : ''}. Point at a bar to read it; a failed task has a red frame and runs again elsewhere.`}</p></section>`
+      <div class="tasks" role="img" aria-label="${busy} of ${all.length} workers are busy" .onmousemove=${event => point(timeline.find(store.data.tasks, event))} .onmouseleave=${() => point(null)}>${timeline.element}</div>
+      <p class="note">${pointed ? About(pointed) : `${busy} of ${all.length} machines are busy${hidden ? `, ${hidden} that were idle for a minute are hidden` : ''}. Hover over a bar for details; a failed task has a red outline and is retried elsewhere.`}</p></section>`
   }
 })

@@ -5,8 +5,8 @@ import { State, Command, Empty, SignIn, many, count, span, percent } from '../ui
 import { Stream, colour } from './stream.js'
 
 function Job(job, now) {
-  const running = !job.finished, share = job.done / (job.queries || 1), queries = job.state === 'planning' ? 'counting its queries' : many(job.queries, 'query', 'queries')
-  const left = job.seconds_left === null ? (job.done ? 'waits' : 'starting') : html`<b>${span(job.seconds_left)}</b> left`
+  const running = !job.finished, share = job.done / (job.queries || 1), queries = job.state === 'planning' ? 'counting rows' : many(job.queries, 'row')
+  const left = job.seconds_left === null ? (job.done ? 'waiting' : 'starting') : html`<b>${span(job.seconds_left)}</b> left`
   return html`<li class="job ${job.state}"><div class="who"><h3>${job.model}</h3><p class="quiet">${job.job.slice(0, 8)}, ${job.client}</p></div>
     <div class="far"><span class="progress" role="progressbar" aria-label=${job.job} aria-valuenow=${Math.round(share * 100)}><i class="c${colour(job.model)}" .style=${`width: ${share * 100}%`}></i></span>
       <p><span>${job.queries > 0 && job.state !== 'success' ? `${percent(share)} of ${queries}` : queries}</span>
@@ -19,19 +19,19 @@ function Job(job, now) {
 function Training({ training, model, owner, state, node, version, reason, submitted, finished }, now) {
   const since = span(now - Date.parse(finished || submitted) / 1000)
   return html`<li class="job"><div class="who"><h3>${model}</h3><p class="quiet">${training.slice(0, 14)}, ${owner}</p></div>
-    <div class="far"><p>${version ? `It became version ${version}.` : state === 'running' ? `On ${node}.` : reason}</p></div>
+    <div class="far"><p>${version ? `Deployed as version ${version}.` : state === 'running' ? `On ${node}.` : reason}</p></div>
     <p class="left">${State(state, state === 'success' ? 'done' : state)} <span class="quiet">${finished ? `${since} ago` : `for ${since}`}</span></p></li>`
 }
 
-// Trainings are not in the snapshot: they are asked for each fifth second while this view is open.
+// Trainings are not in the snapshot: they are polled every five seconds while this view is open.
 export const Work = part((redraw, signal) => {
-  let trainings = [], asked = 0
-  const take = answer => { if (answer.trainings) { trainings = answer.trainings.reverse(); redraw() } }
+  let trainings = [], polled = 0
+  const take = response => { if (response.trainings) { trainings = response.trainings.reverse(); redraw() } }
   return ({ data }) => {
     if (!data.you.name) return SignIn('jobs')
-    if (Math.abs(data.now - asked) >= 5) {
-      asked = data.now
-      call('/api/trainings', {}, { signal }).then(take, () => {}) // the frame tells of a node that is gone
+    if (Math.abs(data.now - polled) >= 5) {
+      polled = data.now
+      call('/api/trainings', {}, { signal }).then(take, () => {}) // the frame reports a lost node
     }
     return html`${JobsAndTasks(data)}${trainings.length > 0 && html`<h2 class="part">Trainings</h2>
       <ul class="jobs trainings">${list(trainings, t => t.training, t => Training(t, data.now))}</ul>`}`
@@ -40,12 +40,12 @@ export const Work = part((redraw, signal) => {
 
 function JobsAndTasks(data) {
   const { jobs, now, models } = data, running = jobs.filter(j => !j.finished), over = jobs.filter(j => j.finished).slice(0, 8)
-  if (!jobs.length) return Empty('No job yet', html`<p>A job is a folder of inputs for one model. It is cut into tasks, and finishes although machines die.</p>
+  if (!jobs.length) return Empty('No job yet', html`<p>A job is a folder of inputs for one model. It is split into tasks, and finishes even if machines fail.</p>
     ${Command({ text: models.length ? `idunno infer ${models[0].model} images/` : 'idunno deploy digits examples/digits/digits.onnx' })}`)
   const longest = running.some(j => j.seconds_left === null) ? null : Math.max(0, ...running.map(j => j.seconds_left))
   const Jobs = some => html`<ul class="jobs">${list(some, j => j.job, j => Job(j, now))}</ul>`
   return html`<div class="title"><h1>${running.length ? `${many(running.length, 'job')} running` : 'No job running'}</h1>
-      <p>${!running.length ? 'Nothing waits.' : longest !== null && `The last one is done in about ${span(longest)}.`}</p></div>
+      <p>${!running.length ? 'The queue is empty.' : longest !== null && `The last one finishes in about ${span(longest)}.`}</p></div>
     ${Stream({ data })}
     ${running.length > 0 && Jobs(running)}
     ${over.length > 0 && html`<h2 class="part">Finished</h2>${Jobs(over)}`}`

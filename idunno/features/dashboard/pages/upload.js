@@ -2,7 +2,7 @@
 import { bytes, count } from './ui.js'
 
 const BYTES_MAX = 64 * 2 ** 20, FILES_MAX = 1000
-const HEAD_BYTES = 1000 // at most, before each file of a form
+const HEADER_BYTES = 1000 // at most, before each file of a form
 const isLeftOut = name => name.startsWith('.') || name === '__pycache__' || name === '__MACOSX' // as by `idunno deploy`
 const called = (entry, method) => new Promise((resolve, reject) => entry[method](resolve, reject))
 
@@ -18,30 +18,31 @@ async function gather(entries, path, found) {
   return found
 }
 
-// A reader gives a hundred at a time.
+// readEntries returns 100 entries at a time.
 async function children(folder) {
   const reader = folder.createReader(), all = []
   for (let more; (more = await called(reader, 'readEntries')).length;) all.push(...more)
   return all
 }
 
-const tooLarge = size => size > BYTES_MAX ? `A page sends less than ${bytes(BYTES_MAX)}, and this has ${bytes(size)}` : ''
+const tooLarge = size => size > BYTES_MAX ? `The upload limit is ${bytes(BYTES_MAX)}, but this is ${bytes(size)}` : ''
 
 function ofFolder(name, files) {
   const body = new FormData(), size = [...files.values()].reduce((sum, file) => sum + file.size, 0), odd = [...files.keys()].find(path => /["\r\n]/.test(path))
   for (const [path, file] of files) body.append('file', file, path)
-  const problem = files.size > FILES_MAX ? `A page sends up to ${count(FILES_MAX)} files` : odd ? `A page cannot send the name ${odd}` : tooLarge(size + files.size * HEAD_BYTES)
+  const problem = files.size > FILES_MAX ? `The upload limit is ${count(FILES_MAX)} files` : odd ? `Cannot upload a file named ${odd}` : tooLarge(size + files.size * HEADER_BYTES)
   return { name, size, body, args: { folder: name }, files: files.size, problem }
 }
 
-// A parcel is { name, size, body, args, files, picture, problem }. `problem` says why a page cannot send it.
+// An upload is { name, size, body, args, files, isImage, problem }. `problem` is why it cannot be
+// sent.
 export function ofFiles(files) {
   if (files.length > 1) return ofFolder('model', new Map(files.map(file => [file.name, file])))
   const [file] = files, { name, size } = file
-  return { name, size, body: file, args: { file: name }, picture: file.type.startsWith('image/'), problem: tooLarge(size) }
+  return { name, size, body: file, args: { file: name }, isImage: file.type.startsWith('image/'), problem: tooLarge(size) }
 }
 
-// Call it in the handler of the drop: afterwards the browser empties `transfer`.
+// Call it in the drop handler: afterwards the browser empties `transfer`.
 export async function ofDrop(transfer) {
   const entries = [...transfer.items].map(item => item.webkitGetAsEntry?.()).filter(Boolean)
   if (!entries.some(entry => entry.isDirectory)) return ofFiles([...transfer.files])
