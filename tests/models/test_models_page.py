@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.cluster.serving.test_python_models import post, tensors
+from tests.cluster.serving.support import post, tensors
 from tests.models.reader import answers, blocks, follow, sections
 from tests.models.samples import from_hub, iris, passengers, photos
 from tests.support.python_models import write

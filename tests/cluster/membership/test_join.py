@@ -1,12 +1,7 @@
 # A cluster that grows machine by machine: init, join, a member's own directory as the way in.
 from __future__ import annotations
 
-import os
-import signal
-import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -14,23 +9,9 @@ import pytest
 
 from tests.cluster.answers import check_digits
 from tests.cluster.harness import DIGITS, TOP, Cluster, listens, until
+from tests.cluster.membership.support import running
 
 pytestmark = pytest.mark.cluster
-
-
-@contextmanager
-def running(*words: str, home: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A command in the foreground of its own process; stopped with SIGTERM, as a service manager
-    would."""
-    environment = {**os.environ, "IDUNNO_HOME": str(home), "IDUNNO_VENV": str(Path(sys.prefix))}
-    process = subprocess.Popen(list(words), env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
-    try:
-        yield process
-        process.send_signal(signal.SIGTERM)
-        assert process.wait(timeout=15) == 0, f"{words} did not stop cleanly"
-    finally:
-        process.kill()
-        process.communicate()
 
 
 def test_a_cluster_grows_by_joins_and_says_as_long_as_it_has_one_voter(tmp_path: Path) -> None:

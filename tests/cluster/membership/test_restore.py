@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Cluster, CommandFailed, listens, until
-from tests.cluster.membership.test_join import running
+from tests.cluster.membership.support import running
 
 pytestmark = pytest.mark.cluster
 

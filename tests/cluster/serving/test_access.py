@@ -22,7 +22,7 @@ from idunno.gateway.protocols.hydro.routes import id_of
 from idunno.node.directory.config import HTTP_ADDRESSES_MAX
 from idunno.node.gateway import probes
 from tests.cluster.harness import Cluster, CommandFailed, free_ports, listens, until
-from tests.cluster.serving.test_gateway import children
+from tests.cluster.serving.support import children
 
 pytestmark = pytest.mark.cluster
 

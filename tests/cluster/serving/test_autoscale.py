@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.cluster.harness import Cluster, until
-from tests.cluster.serving.test_python_models import post
+from tests.cluster.serving.support import post
 from tests.support.python_models import write
 
 pytestmark = pytest.mark.cluster

@@ -14,22 +14,9 @@ import pytest
 from PIL import Image
 
 from tests.cluster.harness import DIGITS, Cluster, until
+from tests.cluster.serving.support import children
 
 pytestmark = pytest.mark.cluster
-
-
-def children(cluster: Cluster, node: str, module: str) -> list[int]:
-    """The processes of that module that the node has started."""
-    found = []
-    for path in Path("/proc").glob("[0-9]*"):
-        try:
-            parent = int((path / "stat").read_text().rpartition(")")[2].split()[1])
-            command = (path / "cmdline").read_bytes()
-        except OSError:  # it has just ended
-            continue
-        if parent == cluster.pid(node) and module.encode() in command:
-            found.append(int(path.name))
-    return found
 
 
 def get(address: str, path: str, row: list[float] | None = None) -> Any:

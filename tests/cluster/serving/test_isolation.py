@@ -9,9 +9,9 @@ import pytest
 import idunno
 from idunno.base.errors import ModelFailed
 from tests.cluster.harness import Cluster
-from tests.cluster.serving.test_python_models import post
+from tests.cluster.serving.support import post
 from tests.support.python_models import write
-from tests.support.table_models import MODELS, deterministic, source
+from tests.support.samples.table_models import MODELS, deterministic, source
 
 pytestmark = pytest.mark.cluster
 

@@ -1,7 +1,6 @@
 # Models of Python behind every door of a real node.
 from __future__ import annotations
 
-import http.client
 import json
 import struct
 from pathlib import Path
@@ -9,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Cluster, until
+from tests.cluster.serving.support import post, tensors
 from tests.models.reader import blocks
 from tests.support.python_models import write
 from tests.support.worker import png
@@ -27,18 +27,6 @@ MODELS = {
     "rows.csv": "a,b\n1,2\n13,4\n5,6\n",
     "sound.wav": b"\xff\0\1",
 }
-
-
-def post(address, path, body, headers=None):
-    connection = http.client.HTTPConnection(address, timeout=60)
-    connection.request("POST", path, body if isinstance(body, bytes) else json.dumps(body), headers or {})
-    answer = json.loads(connection.getresponse().read())
-    connection.close()
-    return answer
-
-
-def tensors(answer):
-    return {one["name"]: (one["datatype"], one["shape"], one["data"]) for one in answer["outputs"]}
 
 
 def test_python_models_of_a_folder_answer_at_every_channel(tmp_path):

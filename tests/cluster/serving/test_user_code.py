@@ -10,7 +10,7 @@ import idunno
 from idunno.sandbox.child import confine
 from tests.cluster.harness import Cluster, CommandFailed, until
 from tests.support.python_models import write
-from tests.support.wheels import wheel
+from tests.support.samples.wheels import wheel
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(confine.why_not()), reason=confine.why_not())]
 

@@ -14,15 +14,15 @@ import pytest
 from idunno.client import sync
 from idunno.client.loop import Pool
 from tests.support.fake_cluster import FakeCluster, job_info
+from tests.support.fake_jobs import part
 from tests.support.programs import LIMIT_S, in_child, said_by
-from tests.unit.client.serving.test_models_and_jobs import part
 
 
 @pytest.mark.slow
 def test_a_program_ends_that_has_left_results_half_way() -> None:
     program = """
 from tests.support.fake_cluster import job_info
-from tests.unit.client.serving.test_models_and_jobs import part
+from tests.support.fake_jobs import part
 fake.world.jobs["j"] = job_info("j", "success", 50, 50)
 fake.world.outputs["j"] = [part(fake, i, i, i + 1) for i in range(50)]
 rows = cluster.results("j")

@@ -13,9 +13,9 @@ from idunno.base.errors import InvalidArgument
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.reader_process import ReaderProcess
+from tests.support.fake_gateway import World
 from tests.support.fake_models import DIGITS, WORDS
 from tests.support.worker import until
-from tests.unit.gateway.protocols.test_routes import World
 
 IMAGE = {"name": "image", "shape": [2, 1, 2, 2], "datatype": "FP32"}
 

@@ -24,8 +24,8 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.hosting import process
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.process import ChildFactory, ChildRunner
+from tests.support.samples.onnx_graphs import encoder
 from tests.support.worker import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until
-from tests.unit.runtimes.onnx.test_missing_strings import encoder
 
 pytestmark = pytest.mark.slow
 

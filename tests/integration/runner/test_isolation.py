@@ -15,8 +15,8 @@ from idunno.ipc.inference import RowsRequest
 from idunno.models.signature import rules_of
 from idunno.runner.requests import PASSES
 from tests.support.python_models import Process, serve  # noqa: F401
-from tests.support.table_models import MODELS, deterministic, source
-from tests.unit.runner.test_batch_invariance import made
+from tests.support.samples.onnx_graphs import made
+from tests.support.samples.table_models import MODELS, deterministic, source
 
 CALLS = "CALLS = []\ndef predict(batch: {}):\n    CALLS.append(len(batch))\n    return {}"
 

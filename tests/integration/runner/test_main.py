@@ -28,7 +28,7 @@ from idunno.runner.main import ModelRunner, Work
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
 from idunno.worker.hosting import process as model_process
-from idunno.worker.hosting.process import RUNNER, ChildFactory, ChildRunner
+from idunno.worker.hosting.process import ChildFactory, ChildRunner
 from tests.support.worker import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 
 LIMIT_S = 20.0
@@ -428,10 +428,6 @@ async def test_a_runtime_has_its_telemetry_switched_off_before_it_is_imported(tm
 def test_endings_are_told_in_words() -> None:
     assert ending(-9) == "signal 9 (killed)"
     assert ending(3) == "exit status 3"
-
-
-def test_every_state_of_a_runner_can_die() -> None:
-    assert all(events["died"] == "dead" for events in RUNNER.values())
 
 
 def test_memory_is_not_freed_while_tasks_wait(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,8 +12,8 @@ import pytest
 from idunno.base.errors import ModelFailed
 from idunno.worker.environments.pip_process import is_absent
 from idunno.worker.hosting.model_code import Unresolvable
-from tests.integration.worker.test_environments import Store, installed, worker
-from tests.support.wheels import wheel
+from tests.integration.worker.support import Store, installed, worker
+from tests.support.samples.wheels import wheel
 
 
 class Handler(http.server.BaseHTTPRequestHandler):

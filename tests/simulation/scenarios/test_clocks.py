@@ -12,8 +12,7 @@ from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Actor, Role
 from tests.simulation.machine import Machine
 from tests.simulation.scenario import Cluster
-from tests.simulation.scenarios.test_releases import lead, node_of
-from tests.simulation.scenarios.test_stories import put, tell
+from tests.simulation.scenarios.support import lead, node_of, put, tell
 
 YEARS_MS = 10 * 365 * 86_400_000
 NEAR_MS = 1_500

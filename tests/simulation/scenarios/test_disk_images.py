@@ -17,7 +17,7 @@ from tests.simulation.fakes.disk import Inode
 from tests.simulation.fakes.network import Quality
 from tests.simulation.machine import Machine
 from tests.simulation.scenario import Cluster, make
-from tests.simulation.scenarios.test_stories import others, put
+from tests.simulation.scenarios.support import others, put
 from tests.simulation.world import World
 from tests.support.seeds import cases
 

@@ -11,35 +11,14 @@ import pytest
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.client.connection.base import new_request
-from idunno.consensus.core.messages import TimeoutNow
 from idunno.coordinator.api import UpgradeResponse
 from idunno.coordinator.state_machine.schema.commands import AddToken, AddUser, Command, RaiseVersion
 from idunno.coordinator.state_machine.schema.records import UserRecord
-from idunno.node.node import Node
 from idunno.wire.calls import Actor, Role
 from tests.simulation.machine import Machine
 from tests.simulation.scenario import Cluster, make
-from tests.simulation.scenarios.test_stories import others, put
+from tests.simulation.scenarios.support import lead, node_of, others, put
 from tests.simulation.world import World, is_leader
-
-
-def node_of(machine: Machine) -> Node:
-    assert machine.node is not None
-    return machine.node
-
-
-async def lead(world: World, machine: Machine) -> None:
-    """Leadership goes to this one, as if the leader had handed it over (which chooses by
-    itself)."""
-    node = node_of(machine)
-
-    async def stand() -> None:
-        if node.driver.leader is not None:
-            node.driver.receive(node.driver.leader, TimeoutNow(node.driver.term))
-
-    while await world.has_leader() is not machine:
-        await world.inside(machine.name, stand)
-        await asyncio.sleep(0.3)
 
 
 async def look(world: World) -> UpgradeResponse:

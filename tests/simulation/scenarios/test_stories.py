@@ -2,10 +2,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
 import msgspec
 import pytest
@@ -19,37 +17,8 @@ from idunno.wire.loopback import LocalCaller
 from tests.simulation.joining import grow, join
 from tests.simulation.machine import PORT, Machine
 from tests.simulation.scenario import Cluster, make
+from tests.simulation.scenarios.support import others, put, tell
 from tests.simulation.world import World, is_leader
-
-Story = Callable[[Cluster], Coroutine[Any, Any, None]]
-
-
-def tell(name: str, story: Story, *, nodes: int = 5, jobs: bool = False, clients: int = 1) -> Cluster:
-    """A cluster whose clients work; `story` happens; all is mended and every promise checked."""
-    cluster = make(name, nodes, clients=clients)
-
-    async def whole(world: World) -> None:
-        await cluster.begin(jobs=jobs)
-        await asyncio.sleep(1.0)
-        await story(cluster)
-        await cluster.end()
-
-    cluster.world.run(whole, limit_s=900)
-    return cluster
-
-
-async def put(cluster: Cluster, name: str, size: int, timeout_s: float = 20.0) -> int:
-    """The version of a new file; noted among the promises."""
-    client = cluster.clients[0]
-    content = client.rng.randbytes(size)
-    before = len(cluster.promises.files[name].acknowledged) if name in cluster.promises.files else 0
-    await client.inside(lambda: client.put(name, content))
-    versions = cluster.promises.files[name].acknowledged
-    return max(versions) if len(versions) > before else 0
-
-
-def others(cluster: Cluster, machine: Machine) -> list[str]:
-    return [other.name for other in cluster.world.machines if other is not machine]
 
 
 def test_the_leader_dies_during_a_put_and_the_put_succeeds() -> None:

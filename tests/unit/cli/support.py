@@ -12,7 +12,9 @@ import pytest
 from idunno.cli.common import running
 from idunno.cli.root import cli
 from idunno.client.api import Cluster
-from tests.support.fake_cluster import FakeCluster
+from idunno.scheduler.api.calls import TaskCounts
+from tests.support.fake_cluster import FakeCluster, job_info, model
+from tests.support.fake_jobs import part
 
 
 @dataclass
@@ -59,3 +61,14 @@ class Terminal:
         outcome = self(*arguments)
         assert outcome.status == 0, outcome.err
         return outcome
+
+
+def finishing(idunno: Terminal, state: str, queries: int, done: int, errors: int = 0, **more: Any) -> None:
+    world = idunno.fake.world
+    world.models["digits"] = model("digits")
+    tasks = TaskCounts(success=1, failed=0 if state == "success" else 1)
+    world.job_story = [
+        job_info("", "running", queries, 0),
+        job_info("", state, queries, done, errors, tasks=tasks, **more),
+    ]
+    world.outputs[""] = [part(idunno.fake, 0, 0, done, errors=errors)]

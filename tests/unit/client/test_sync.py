@@ -16,7 +16,7 @@ from idunno.base.errors import Conflict, NotFound, Unavailable
 from idunno.client import api, sync
 from idunno.grep.messages import Line
 from tests.support.fake_cluster import FakeCluster, job_info, model
-from tests.unit.client.serving.test_models_and_jobs import part
+from tests.support.fake_jobs import part
 
 
 def test_files_and_results_without_asyncio() -> None:

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine
 from dataclasses import replace
-from typing import Any
 
 import msgspec
 import pytest
@@ -22,108 +20,12 @@ from idunno.base.errors import (
     Unconfirmed,
 )
 from idunno.base.ids import Index, NodeId, Term
-from idunno.consensus.core.config import RaftConfig
 from idunno.consensus.core.messages import PAYLOAD_BYTES_MAX, Append, RaftEnvelope, RaftMessage
 from idunno.consensus.driver import RaftDriver
-from idunno.consensus.storage.log import Log
 from tests.support.memory_disk import MemoryDisk
+from tests.unit.consensus.drivers import FAST, WAIT_S, Cluster, outcome, until
 
-FAST = RaftConfig(heartbeat_ms=15, election_timeout_ms=90, election_spread_ms=90, lost_leader_spread_ms=20)
-WAIT_S = 5.0
 LEFT_MS = 4_000
-
-
-class Cluster:
-    """Nodes n1.. with a log each; what they send is packed, unpacked and delivered in a later turn
-    of the loop."""
-
-    def __init__(self, voters: int, *, learners: int = 0, copies: int = 1, config: RaftConfig = FAST) -> None:
-        names = [NodeId(f"n{i}") for i in range(1, voters + learners + 1)]
-        self.voters, self.learners, self.copies, self.config = names[:voters], names[voters:], copies, config
-        self.disks = {name: MemoryDisk() for name in names}
-        self.drivers: dict[NodeId, RaftDriver] = {}
-        self.machines: dict[NodeId, list[tuple[Index, bytes]]] = {}
-        self.cut: set[NodeId] = set()
-        self.roles: list[tuple[NodeId, bool, Term]] = []
-        self.poison = b"\0poison"
-
-    async def __aenter__(self) -> Cluster:
-        for name, disk in self.disks.items():
-            await Log.create(disk, b"first" if name in self.voters else None)
-            await self.start(name)
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await asyncio.gather(*(driver.stop(transfer=False) for driver in self.drivers.values()))
-
-    async def start(self, name: NodeId) -> None:
-        machine: list[tuple[Index, bytes]] = []
-        self.machines[name], last = machine, [0]
-
-        def apply(index: Index, payload: bytes) -> Any:
-            if payload == self.poison:
-                raise AssertionError("cannot apply")
-            assert index == last[0] + 1, "every entry once, in order"
-            last[0] = index
-            if payload:  # else the no-op of a new term
-                machine.append((index, payload))
-            return payload.upper()
-
-        driver = RaftDriver(
-            name,
-            self.disks[name],
-            send=lambda to, message: self.send(name, to, message),
-            apply=apply,
-            config=self.config,
-            rng=random.Random(name),
-            voters=self.voters,
-            members=[*self.voters, *self.learners],
-            copies_needed=self.copies,
-        )
-        driver.on_role.append(lambda leads, term: self.roles.append((name, leads, term)))
-        self.drivers[name] = driver
-        await driver.start()
-
-    def send(self, sender: NodeId, to: NodeId, message: RaftMessage) -> None:
-        if sender in self.cut or to in self.cut or to not in self.drivers:
-            return
-        data = msgspec.msgpack.encode(RaftEnvelope(message, run=1))
-        assert len(data) < 1024 * 1024
-        arrived = msgspec.msgpack.decode(data, type=RaftEnvelope).message
-        asyncio.get_running_loop().call_soon(self.drivers[to].receive, sender, arrived)
-
-    async def kill(self, name: NodeId) -> None:
-        """As kill -9: nothing more is written, and the others see the connection close."""
-        driver = self.drivers.pop(name)
-        self.disks[name].crash(random.Random(1))
-        self.disks[name].faults.update(dict.fromkeys(("open", "replace", "rename", "remove", "sync_directory"), "dead"))
-        for other in self.drivers.values():
-            other.peer_lost(name)
-        await driver.stop(transfer=False)
-        self.disks[name].faults.clear()
-
-    def leader(self) -> RaftDriver | None:
-        leading = [d for n, d in self.drivers.items() if d.is_leader and n not in self.cut]
-        return max(leading, key=lambda d: d.term, default=None)
-
-    async def elected(self) -> RaftDriver:
-        await until(lambda: self.leader() is not None)
-        leader = self.leader()
-        assert leader is not None
-        return leader
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Give the loop turns until it holds."""
-    async with asyncio.timeout(WAIT_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
-
-
-async def outcome(work: Coroutine[Any, Any, Any]) -> IdunnoError:
-    with pytest.raises(IdunnoError) as caught:
-        await work
-    return caught.value
 
 
 @pytest.mark.slow

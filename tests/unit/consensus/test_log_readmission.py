@@ -17,7 +17,7 @@ from idunno.consensus.core.log_claims import Claim, Run, Witness
 from idunno.consensus.core.messages import Readmit, ReadmitResponse
 from idunno.consensus.log_readmission import CLAIM_PATH, PATH, QUIET_MS, Readmission
 from tests.support.memory_disk import MemoryDisk
-from tests.unit.consensus.test_driver import until
+from tests.unit.consensus.drivers import until
 
 pytestmark = pytest.mark.virtual_time
 

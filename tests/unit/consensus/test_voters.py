@@ -6,8 +6,7 @@ import pytest
 from idunno.base.errors import Conflict, InvalidArgument, NotLeader
 from idunno.base.ids import NodeId
 from idunno.consensus.core.voters import encode_voters
-from tests.unit.consensus.test_driver import WAIT_S, outcome, until
-from tests.unit.consensus.test_snapshots import Snapshotting
+from tests.unit.consensus.drivers import WAIT_S, Snapshotting, outcome, until
 
 
 @pytest.mark.slow

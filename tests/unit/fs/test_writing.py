@@ -81,7 +81,7 @@ def test_an_exception_inside_with_leaves_nothing(
 
 
 @pytest.mark.parametrize(
-    "door", [lambda fs: fs.open("a", "w"), lambda fs: fsspec.open("idunno://a", "w", where="/fake")]
+    "endpoint", [lambda fs: fs.open("a", "w"), lambda fs: fsspec.open("idunno://a", "w", where="/fake")]
 )
 def test_an_exception_inside_with_leaves_no_text_either(
     fake: FakeCluster, fs: IdunnoFileSystem, endpoint: Callable[[IdunnoFileSystem], Any]

@@ -18,7 +18,7 @@ from idunno.grep.service import GrepService
 from idunno.membership.core.messages import MemberView
 from idunno.node.system.disk import RealDisk
 from idunno.wire.calls import Actor, Peer, Role
-from tests.unit.grep.test_service import FakeCall, FakeStream, node_id
+from tests.unit.grep.support import FakeCall, FakeStream, node_id
 
 pytestmark = pytest.mark.virtual_time
 

@@ -9,7 +9,7 @@ from idunno.grep.engine import Search
 from idunno.grep.files import open_files
 from idunno.grep.messages import Order, Query
 from idunno.grep.ripgrep import count_lines, suits
-from tests.unit.grep.test_service import Ring
+from tests.unit.grep.support import Ring
 
 TEXT = "one 12 [x]\nOne_two\r\n\nÄpfel äpfel\tK\u212a\n".encode() + b"\xff\x00one\n10.0.3.4 PUT a@b.org\nlast one"
 COMMON = ["one", "^one", "one$", "^$", "o.e", r"\w+\s\d{2}", r"\bone\b", r"\[x\]", "[^a-z ]", "(?:PUT|two) ?", "k"]

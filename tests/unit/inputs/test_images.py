@@ -16,7 +16,7 @@ from idunno.inputs.images import decoding
 from idunno.inputs.images.preprocessing import default_rule, preprocess, settle
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec
-from tests.support.image_files import bmp_32, png_16, saved, tiff
+from tests.support.samples.image_files import bmp_32, png_16, saved, tiff
 
 pytestmark = pytest.mark.filterwarnings("ignore:::PIL")  # as in the child
 

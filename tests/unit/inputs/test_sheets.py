@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from idunno.base.errors import InvalidArgument
+from tests.support.samples.workbooks import Code, xlsx
 from tests.support.tables import TITANIC, given
-from tests.support.workbooks import Code, xlsx
 
 HEAD = ["age", "fare", "sex", "embarked", "pclass"]
 ANN = [22, 7.25, "female", "S"]

@@ -20,6 +20,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from idunno.models.signature import Signature, TensorSpec
+from tests.support.samples.workbooks import ods, xlsx
 from tests.support.tables import (
     FOUR,
     NAMED,
@@ -34,7 +35,6 @@ from tests.support.tables import (
     port,
     signature,
 )
-from tests.support.workbooks import ods, xlsx
 from tests.support.worker import npy
 
 HOURS = signature(port((None, 1), columns=("hours",)))

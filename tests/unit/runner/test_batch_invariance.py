@@ -6,18 +6,16 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import onnx
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.inputs.common.rows import Bad, Chunk
 from idunno.models.signature import Signature, TensorSpec
 from idunno.runner.batching import invariance
-from idunno.runner.interface.model import CHUNK_BYTES, Model
+from idunno.runner.interface.model import CHUNK_BYTES
 from idunno.runner.predictor.model import load_model
+from tests.support.samples.onnx_graphs import answers, made
 from tests.support.worker import endless
 
-RULES = "2:"
 MODELS = {
     "rows": "g (float[N,4] x) => (float[N,4] y) { y = Relu(x) }",
     "classes first": """g (float[N,4] x) => (float[3,N] y)
@@ -40,20 +38,6 @@ MODELS = {
     "unnamed queries": """g (float[P,Q,1] x) => (float[R,S,1] y) <int64 a = {1}> { y = CumSum(x, a) }""",
     "exported": "g (float[N,4] x) => (float[1,4] y) { y = Relu(x) }",  # the exporter wrote what it had tried
 }
-
-
-def made(folder: Path, text: str) -> Model:
-    folder.mkdir(exist_ok=True)
-    model = onnx.parser.parse_model(f'<ir_version: 8, opset_import: ["" : 17]>\n{text}')
-    (folder / "model.onnx").write_bytes(model.SerializeToString())
-    return load_model("onnx", str(folder), 1)
-
-
-def answers(model: Model, rows: Any) -> list[Any]:
-    return [
-        answer.error if isinstance(answer, Bad) else answer.output
-        for answer in model.predict(Chunk(list(range(len(rows))), rows), RULES)
-    ]
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from idunno.base.ids import BlockId
-from tests.unit.sdfs.leader.test_repair import BLOCKS, CONTENT, asked, good, held, repaired, victim_of
+from tests.unit.sdfs.copies import BLOCKS, CONTENT, asked, good, held, repaired, victim_of
 from tests.unit.sdfs.world import MB, World, content_of, run
 
 pytestmark = pytest.mark.virtual_time

@@ -29,15 +29,13 @@ from idunno.sdfs.core.config import SdfsConfig
 from idunno.wire.calls import Actor, Peer, Role
 from tests.support.seeds import seeds
 from tests.unit.sdfs.steps import Steps, strike_each
+from tests.unit.sdfs.uploads import CONTENT, SMALL, uploaded
 from tests.unit.sdfs.world import CONFIG, MB, OTHER, USER, Node, World, content_of, until
 
 pytestmark = pytest.mark.virtual_time
 
-CONTENT = content_of(9 * MB)
-"""Two blocks."""
 THREE = content_of(17 * MB)
 """Three: each is written in few steps."""
-SMALL = content_of(1000)
 
 
 def blocks_of(content: bytes) -> list[bytes]:
@@ -373,22 +371,6 @@ async def test_a_node_that_comes_during_a_put_gets_its_copies_before_the_commit(
         answer = await world.client().put(source, "f")
         assert (answer.copies, answer.degraded) == (4, False)
         check_durable(world, CONTENT, 4)
-
-
-async def uploaded(world: World, content: bytes) -> tuple[str, list[BlockCopies]]:
-    """An open put of alice whose one block is stored."""
-    caller = world.caller(world.node(1).id, Peer(USER))
-    begun = await caller.call(BEGIN, Begin("p1", "f"), timeout_s=5)
-    block = block_id(content)
-    chain = [replica.node for replica in begun.replicas]
-    async with caller.open(
-        WRITE_BLOCK, WriteBlock("p1", block, len(content), chain, begun.term), timeout_s=5
-    ) as stream:
-        await stream.send(content)
-        await stream.end()
-        answer = await stream.answer()
-    assert set(answer.stored) == set(chain)
-    return "p1", [BlockCopies(block, len(content), answer.stored)]
 
 
 async def test_a_commit_counts_only_different_nodes_of_the_roster() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator
 
 import msgspec
 import pytest
@@ -37,29 +36,14 @@ from tests.support.wire import (
     NODES_ONLY,
     TOLD,
     WHO,
-    Story,
     Text,
     run,
     serving_unix,
     until,
 )
+from tests.unit.wire.callers import WAYS, calling
 
-ADMIN = Peer(Actor("ann", Role.ADMIN))
 NODE = Peer(Actor("a" * 16, Role.NODE), NodeId("a" * 16))
-
-
-@contextlib.asynccontextmanager
-async def calling(way: str) -> AsyncIterator[tuple[Connection, Server, Story]]:
-    """A caller with an admin's rights, over a Unix socket or within the process."""
-    async with serving_unix() as (path, server, story):
-        caller = LocalCaller(server, ADMIN) if way == "local" else await connect_unix(path, 5)
-        try:
-            yield caller, server, story
-        finally:
-            await caller.close()
-
-
-WAYS = pytest.mark.parametrize(("loop", "way"), [("asyncio", "unix"), ("uvloop", "unix"), ("asyncio", "local")])
 
 
 @WAYS

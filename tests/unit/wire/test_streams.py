@@ -18,7 +18,7 @@ from idunno.wire.calls import BODY_BYTES_MAX, HEADER_BYTES_MAX, STREAM_CREDIT_BY
 from idunno.wire.server_session import HELD_BYTES_MAX
 from idunno.wire.streams import Inbox, Outbox, cost
 from tests.support.wire import ECHO, FLOOD, HANG, LOOPS, MISSING, NODES_ONLY, REPEAT, UNREAD, Text, until
-from tests.unit.wire.test_calls import WAYS, calling
+from tests.unit.wire.callers import WAYS, calling
 
 
 @WAYS

@@ -2,7 +2,8 @@
 from __future__ import annotations
 
 from idunno.base.errors import InvalidArgument
-from tests.unit.worker.test_agent import Processes, until, world
+from tests.support.worker import until
+from tests.unit.worker.support import Processes, world
 
 
 async def test_the_log_names_a_failed_attempt_without_the_data_of_its_job(tmp_path, caplog) -> None:

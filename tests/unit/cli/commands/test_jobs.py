@@ -3,25 +3,13 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from idunno.scheduler.api.calls import OutputInfo, TaskCounts
 from tests.support.fake_cluster import job_info, model
-from tests.unit.cli.support import Terminal
-from tests.unit.client.serving.test_models_and_jobs import part
-
-
-def finishing(idunno: Terminal, state: str, queries: int, done: int, errors: int = 0, **more: Any) -> None:
-    world = idunno.fake.world
-    world.models["digits"] = model("digits")
-    tasks = TaskCounts(success=1, failed=0 if state == "success" else 1)
-    world.job_story = [
-        job_info("", "running", queries, 0),
-        job_info("", state, queries, done, errors, tasks=tasks, **more),
-    ]
-    world.outputs[""] = [part(idunno.fake, 0, 0, done, errors=errors)]
+from tests.support.fake_jobs import part
+from tests.unit.cli.support import Terminal, finishing
 
 
 @pytest.fixture

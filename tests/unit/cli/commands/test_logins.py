@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.logins import local_cluster, log_in
 from tests.unit.cli.support import Terminal
-from tests.unit.client.connection.test_locate import local_cluster, log_in
 
 
 def test_logins_are_listed_with_the_one_that_commands_use(

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from idunno.client.files import local_files
-from tests.unit.cli.commands.test_jobs import finishing
+from tests.unit.cli.support import finishing
 
 ROWS = b"a,b\n1,2\n"
 

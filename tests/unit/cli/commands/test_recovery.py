@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from idunno.client.admin.backups import private
+from tests.support.backups import written
 from tests.support.stopped_nodes import Remains, machine_of, put, put_small, without_waiting
 from tests.unit.cli.support import Terminal
-from tests.unit.node.admin.test_restore import written
 
 
 @pytest.fixture(autouse=True)

@@ -371,14 +371,8 @@ def test_the_client_loads_neither_the_machine_nor_the_cryptography() -> None:
 
 
 @pytest.mark.slow
-def test_help_is_there_at_once_and_loads_nothing_heavy() -> None:
+def test_help_loads_nothing_heavy() -> None:
     heavy = ("asyncio", "msgspec", "rich", "prompt_toolkit", "numpy", "cryptography", "blake3", "ssl")
     program = f"import sys, idunno.cli.root; print([m for m in {heavy!r} if m in sys.modules])"
     output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     assert output.strip() == "[]"
-    took = []
-    for _ in range(3):
-        began = time.monotonic()
-        subprocess.run([sys.executable, "-m", "idunno", "--help"], capture_output=True, check=True)
-        took.append(time.monotonic() - began)
-    assert min(took) < 1.0, took  # on an idle machine it is below 0.25

@@ -1,30 +1,13 @@
 # From WHERE, as a user writes it, to doors.
 from __future__ import annotations
 
-import json
-import os
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
 from idunno.base.errors import Corrupt, InvalidArgument, Unauthenticated, Unavailable
 from idunno.client.connection.locate import SocketEndpoint, TcpEndpoint, home, locate, parse_address, remember
-
-
-def node(path: Path, *, runs: bool = True) -> Path:
-    path.mkdir(parents=True)
-    (path / "node.toml").write_text("")
-    if runs:
-        (path / "node.sock").touch()
-    return path
-
-
-def local_cluster(at_home: Path, nodes: int = 3) -> None:
-    for i in range(nodes):
-        node(at_home / "local" / f"n{i + 1}")
-    about = {"cluster": "c", "nodes": ["n1"], "addresses": [f"127.0.0.1:{7400 + i}" for i in range(nodes)]}
-    (at_home / "local" / "cluster.json").write_text(json.dumps(about))
+from tests.support.logins import local_cluster, log_in, node
 
 
 def labels(where: str | Path | None, environ: dict[str, str]) -> list[str]:
@@ -100,17 +83,6 @@ def test_an_address_without_a_login_names_the_command_that_makes_one(tmp_path: P
     for where in ("127.0.0.1:7500", "10.0.0.1:7400", "[::1]:7999"):
         with pytest.raises(Unauthenticated, match="run `idunno login"):
             locate(where, {"IDUNNO_HOME": str(tmp_path)})
-
-
-def log_in(at_home: Path, address: str, cluster: str = "c", members: Sequence[str] = (), seconds_ago: int = 0) -> Path:
-    """What `idunno login` leaves of itself."""
-    login = at_home / "logins" / address.replace(":", "_")
-    login.mkdir(parents=True)
-    rows = [{"node": "0" * 16, "name": f"n{i}", "address": one, "fingerprint": ""} for i, one in enumerate(members, 1)]
-    about = {"cluster": cluster, "name": "alice", "role": "user", "address": address, "members": rows}
-    (login / "cluster.json").write_text(json.dumps(about))
-    os.utime(login / "cluster.json", (1_790_000_000 - seconds_ago,) * 2)
-    return login
 
 
 def test_a_login_knows_the_other_members_too(tmp_path: Path) -> None:

@@ -13,9 +13,9 @@ from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, NotFound
 from idunno.models.kinds import find_model
 from idunno.models.signature import DEFAULT, ImagePreprocessing, Signature, TensorSpec, encode, signature_name
 from tests.support.fake_cluster import FakeCluster, model
-from tests.unit.client.serving.test_models_and_jobs import play
-from tests.unit.runtimes.onnx.test_files import model as onnx_model
-from tests.unit.runtimes.onnx.test_files import weight
+from tests.support.fake_jobs import play
+from tests.support.samples.onnx_files import model as onnx_model
+from tests.support.samples.onnx_files import weight
 
 
 @pytest.fixture

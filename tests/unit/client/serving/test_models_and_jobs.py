@@ -4,7 +4,6 @@ from __future__ import annotations
 import asyncio
 import zipfile
 from collections import Counter
-from collections.abc import Awaitable, Callable
 from functools import partial
 from io import BytesIO
 from pathlib import Path
@@ -30,14 +29,7 @@ from idunno.scheduler.api.calls import ModelInfo, ModelWorker, OutputInfo, TaskC
 from idunno.wire.calls import Call
 from tests.support import fake_cluster as support
 from tests.support.fake_cluster import FakeCluster, job_info, model
-
-
-def play(fake: FakeCluster, body: Callable[[Cluster], Awaitable[Any]], *, timeout_s: float | None = None) -> Any:
-    async def story() -> Any:
-        async with await fake.connect(timeout_s) as cluster:
-            return await body(cluster)
-
-    return asyncio.run(story())
+from tests.support.fake_jobs import part, play
 
 
 @pytest.fixture
@@ -205,15 +197,6 @@ def test_a_submission_whose_answer_was_lost_finds_its_job(tmp_path: Path) -> Non
 
 
 # -- waiting and results ---------------------------------------------------------------------------
-
-
-def part(fake: FakeCluster, task: int, first: int, last: int, **more: Any) -> OutputInfo:
-    name = f".idunno/jobs/j/{task}"
-    errors, told = more.pop("errors", 0), more.pop("told", True)
-    lines = b"".join(b'{"query":%d,"error":"is no image"}\n' % query for query in range(first, first + errors))
-    lines += b"".join(b'{"query":%d,"output":%d}\n' % (query, query * 10) for query in range(first + errors, last))
-    fake.world.put(name, lines if more.pop("newline", True) else lines.rstrip(b"\n"))
-    return OutputInfo(task, first, last, name, len(lines), errors=errors if told else -1)
 
 
 async def collect(cluster: Cluster, job: str) -> list[dict[str, Any]]:

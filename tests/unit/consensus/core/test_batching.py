@@ -6,7 +6,7 @@ import random
 
 from idunno.consensus.core.batching import COMPANY_MIN, QUIET_S, STALE_S, WAIT_MAX_S, Gathering
 from idunno.consensus.core.messages import Append
-from tests.unit.consensus.test_driver import WAIT_S, Cluster
+from tests.unit.consensus.drivers import WAIT_S, Cluster
 
 
 def answered(callers: int, at_s: float = 1.0) -> Gathering:

@@ -19,7 +19,7 @@ from idunno.consensus.core.messages import (
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.core.terms import Terms
 from idunno.consensus.core.voters import Voters
-from tests.unit.consensus.core.test_raft import LATE, A, B, ack, append, core, lead, of, sync
+from tests.unit.consensus.core.support import LATE, A, B, ack, append, core, lead, of, sync
 from tests.unit.consensus.world import CONFIG, World
 
 ME = NodeId("me")

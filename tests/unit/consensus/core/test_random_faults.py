@@ -12,6 +12,7 @@ from idunno.consensus.core.config import RaftConfig
 from idunno.consensus.core.messages import APPEND_BYTES_MAX, Append
 from idunno.consensus.core.raft import Raft
 from tests.support.seeds import SHARE, seeds
+from tests.unit.consensus.core.support import CommitsOldTerms
 from tests.unit.consensus.world import CONFIG, World
 
 
@@ -126,13 +127,6 @@ def test_a_run_is_its_seed() -> None:
     first, second = storm(7, ms=5_000, changes=0.1, snapshots=0.1), storm(7, ms=5_000, changes=0.1, snapshots=0.1)
     assert first.sent == second.sent
     assert first.chosen == second.chosen
-
-
-class CommitsOldTerms(Raft):
-    """Planted: commits an entry of an older term by counting (thesis, figure 3.7)."""
-
-    def _advance_commit(self) -> None:
-        self._commit_to(self._synced_by_majority())
 
 
 class VotesForAnybody(Raft):

@@ -23,7 +23,7 @@ from idunno.consensus.core.messages import (
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.core.voters import decode_voters, names_voters
 from tests.support.seeds import seeds
-from tests.unit.consensus.core.test_raft import LATE, A, B, ack, append, core, lead, of, sync
+from tests.unit.consensus.core.support import LATE, A, B, ack, append, core, lead, of, sync
 from tests.unit.consensus.world import Store, World
 
 

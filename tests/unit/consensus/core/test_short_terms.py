@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.consensus.core.test_random_faults import CommitsOldTerms
+from tests.unit.consensus.core.support import CommitsOldTerms
 from tests.unit.consensus.registers import SIZES
 from tests.unit.consensus.reigns import short_reigns
 

@@ -19,7 +19,7 @@ from idunno.consensus.core.messages import (
 )
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.core.voters import encode_voters
-from tests.unit.consensus.core.test_raft import LATE, A, B, C, D, ack, append, core, lead, of, sync
+from tests.unit.consensus.core.support import LATE, A, B, C, D, ack, append, core, lead, of, sync
 from tests.unit.consensus.world import World
 
 ME = NodeId("me")

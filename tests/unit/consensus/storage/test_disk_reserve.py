@@ -19,9 +19,8 @@ from idunno.consensus.storage import snapshot_file as files
 from idunno.consensus.storage.disk_reserve import LEAST_BYTES, RESERVE_PATH, Reserve
 from idunno.consensus.storage.log import RESERVE_SEGMENTS, RESERVE_STATES_BYTES, Log
 from tests.support.memory_disk import MemoryDisk, _MemoryFile
-from tests.unit.consensus.storage.test_log import add, content, run
-from tests.unit.consensus.test_driver import WAIT_S, until
-from tests.unit.consensus.test_snapshots import BIG, CONFIG, Snapshotting
+from tests.unit.consensus.drivers import BIG, CONFIG, WAIT_S, Snapshotting, until
+from tests.unit.consensus.storage.support import add, content, run
 
 KB = 1024
 MORE = b"more" * 2 * KB

@@ -2,11 +2,10 @@
 # loses nothing.
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import random
-from collections.abc import Coroutine, Sequence
-from typing import Any, TypeVar
+from collections.abc import Sequence
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -16,7 +15,6 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, Corrupt, DiskFailed, Incompatible, NotFound
 from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.core.events import HardState
-from idunno.consensus.core.messages import Entry
 from idunno.consensus.storage.log import STATE_PATH, Log
 from idunno.consensus.storage.log_records import (
     RECORD_HEADER_BYTES,
@@ -30,14 +28,10 @@ from idunno.consensus.storage.log_records import (
 )
 from tests.support.memory_disk import MemoryDisk
 from tests.support.memory_disk import _MemoryFile as MemoryFile
+from tests.unit.consensus.storage.support import add, content, run
 
-T = TypeVar("T")
 SEGMENT = "log/00000001.seg"
 SMALL = 4096  # bytes of a segment: small, so that tests cross its border
-
-
-def run(work: Coroutine[Any, Any, T]) -> T:
-    return asyncio.run(work)
 
 
 async def made(first: bytes | None = b"first") -> MemoryDisk:
@@ -48,22 +42,6 @@ async def made(first: bytes | None = b"first") -> MemoryDisk:
 
 async def opened(disk: MemoryDisk, **options: Any) -> Log:
     return await Log.open(disk, segment_bytes=SMALL, **options)
-
-
-async def add(log: Log, first: int, *entries: tuple[int, bytes], flush: bool = True) -> None:
-    """As the core and its driver do: terms, stage, flush."""
-    if first <= log.terms.last:
-        log.terms.truncate(first)
-    for term, payload in entries:
-        log.terms.append(Term(term), len(payload))
-    log.stage(Index(first), [Entry(Term(term), payload) for term, payload in entries])
-    if flush:
-        await log.flush()
-
-
-async def content(log: Log) -> list[tuple[int, bytes]]:
-    payloads = await log.read(1, log.terms.last)
-    return [(log.terms.term(i) or 0, payload) for i, payload in enumerate(payloads, 1)]
 
 
 async def test_a_new_log_holds_its_first_entry_at_index_1_and_term_1() -> None:

@@ -9,7 +9,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.coordinator.state_machine.state.ledger import Counts
 from tests.support.state_machine import ADMIN, SYSTEM, World, done
-from tests.unit.coordinator.state_machine.test_ledger import fail
+from tests.unit.coordinator.state_machine.support import fail
 
 
 def test_a_job_that_is_cut_anew_answers_each_query_once() -> None:

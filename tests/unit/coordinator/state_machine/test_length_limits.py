@@ -14,7 +14,7 @@ from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, ModelFile
 from tests.support.state_machine import ADMIN, ALICE, N1, SYSTEM, World, block
-from tests.unit.coordinator.state_machine.test_permissions import COMMANDS, alices_world, tag
+from tests.unit.coordinator.state_machine.every_command import COMMANDS, alices_world, tag
 
 LONG = 300_000
 """What a log entry has room for."""

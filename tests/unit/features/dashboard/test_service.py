@@ -17,7 +17,7 @@ from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, RequestStats
 from idunno.gateway.protocols.common import metrics
 from idunno.node.services.status_report import members, status
 from tests.support.state_machine import World
-from tests.unit.node.services.test_status_report import record, seen
+from tests.support.status import record, seen
 
 
 class Others:

@@ -4,26 +4,11 @@ import socket
 import msgspec
 import pytest
 
-from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines
+from idunno.features.doctor.core.findings import Clock, Link, of_clocks, of_links, of_machines
 from idunno.node.admin.init_and_join import init
 from idunno.node.admin.stopped_nodes import check_directory
 from tests.cluster.harness import free_ports
-
-WELL = Facts(
-    node="n1",
-    software="1.0",
-    machine_version=5,
-    free_bytes=50 * 10**9,
-    total_bytes=100 * 10**9,
-    sync_ms=1.0,
-    write_mb_per_s=300.0,
-    files_max=65_536,
-)
-
-
-def faults(findings):
-    assert all(bool(one.next) == (one.level != "ok") for one in findings)
-    return [one for one in findings if one.level != "ok"]
+from tests.unit.features.doctor.support import WELL, faults
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from idunno.base.errors import Incompatible, Unavailable
 from idunno.features.doctor import service as checkup
 from idunno.features.doctor.api import CHECK
 from idunno.membership.core.messages import MemberView
-from tests.unit.features.doctor.test_findings import WELL, faults
+from tests.unit.features.doctor.support import WELL, faults
 
 
 async def test_a_datagram_that_is_lost_in_one_direction_a_dead_node_and_an_older_one(monkeypatch):

@@ -15,7 +15,7 @@ from idunno.gateway.control.messages import Meet, Predict, encode, from_gateway
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.ipc.inference import BatchResponse, RowsRequest
 from tests.support.worker import until
-from tests.unit.gateway.inference.test_dispatcher import Process, Request, World, hang, next_of, world
+from tests.unit.gateway.fake_replicas import Process, Request, World, hang, next_of, world
 
 KEY = ("m", 1)
 

@@ -5,7 +5,7 @@ import pytest
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, InvalidArgument, ModelFailed, NotReady
 from idunno.gateway.inference.core.breaker import FAILURES, PAUSE_MAX_S, PAUSE_S, QUICK_S, SLOW_S, Breaker
-from tests.unit.gateway.protocols.test_routes import World
+from tests.support.fake_gateway import World
 
 
 def broken() -> Breaker:

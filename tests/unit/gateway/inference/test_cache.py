@@ -7,7 +7,7 @@ from idunno.base.errors import DeadlineExceeded
 from idunno.gateway.inference.core import cache
 from idunno.gateway.inference.core.cache import max_age
 from idunno.gateway.inference.core.request import WAITED, Outputs
-from tests.unit.gateway.protocols.test_routes import World
+from tests.support.fake_gateway import World
 
 AGE = {"cache_control": "max-age=60"}
 ROW, OTHER = b"[1, 2, 3, 4]", b"[5, 2, 3, 4]"

@@ -6,7 +6,7 @@ from idunno.gateway.inference.core import history
 from idunno.gateway.inference.core.history import NodeRequest, Stages
 from idunno.gateway.inference.core.request import Trip
 from idunno.scheduler.api.applications import Application, Stage, Variant
-from tests.unit.gateway.protocols.test_routes import World
+from tests.support.fake_gateway import World
 
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import NotReady
-from tests.unit.gateway.protocols.test_routes import World
+from tests.support.fake_gateway import World
 
 parser = pytest.importorskip("prometheus_client.parser", reason="the extra `test` has it")
 

@@ -20,7 +20,7 @@ from idunno.wire.calls import Role
 from idunno.wire.certificates import fingerprint, is_key_of, make_ca, sign
 from idunno.wire.tokens import make_token
 from tests.support.stopped_nodes import Remains, machine_of, put, without_waiting
-from tests.unit.node.admin.test_recover import Crash, CrashAt
+from tests.unit.node.admin.support import Crash, CrashAt
 
 NEW = "a" * 32
 

@@ -22,22 +22,7 @@ from idunno.node.run import run
 from idunno.node.system import disk
 from idunno.wire.certificates import fingerprint, is_key_of, is_signed_by
 from tests.support.stopped_nodes import START_MS, Remains, entry, machine_of, put, put_small, without_waiting
-
-
-class Crash(Exception):
-    pass
-
-
-class CrashAt:
-    """Dies before the step of that number."""
-
-    def __init__(self, number: int) -> None:
-        self.number, self.steps = number, list[str]()
-
-    def __call__(self, what: str) -> None:
-        self.steps.append(what)
-        if len(self.steps) == self.number:
-            raise Crash(what)
+from tests.unit.node.admin.support import Crash, CrashAt, files_of
 
 
 def yes(_: Report) -> bool:
@@ -54,14 +39,6 @@ def look(directories: list[Path]) -> Report:
 
     assert recover(directories, no)["recovered"] is False
     return seen[0]
-
-
-def files_of(directory: Path) -> dict[str, bytes]:
-    return {
-        str(path.relative_to(directory)): path.read_bytes()
-        for path in sorted(directory.rglob("*"))
-        if path.is_file() and path.name != "node.pid"
-    }
 
 
 @pytest.fixture(autouse=True)

@@ -4,24 +4,21 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument, Unauthenticated
 from idunno.coordinator import backup_file as b
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import BeginPut, DeleteFile
 from idunno.coordinator.state_machine.schema.records import UserRecord
 from idunno.node.admin.restore import restore
 from idunno.node.directory.config import NodeConfig, load_config
 from idunno.node.directory.identity import DECIDED, UP_FILE, load_identity, load_peers, load_secrets
-from idunno.sdfs.core.block_id import block_id
-from idunno.wire.certificates import is_key_of, make_ca
+from idunno.wire.certificates import is_key_of
+from tests.support.backups import CA, written
 from tests.support.stopped_nodes import START_MS, Remains, entry, machine_of, put, put_small, without_waiting
-from tests.unit.node.admin.test_recover import Crash, CrashAt, files_of
+from tests.unit.node.admin.support import Crash, CrashAt, files_of
 
 CONFIG = NodeConfig(name="first", listen="127.0.0.1:950")
-CA = make_ca()
 PASSPHRASE = "correct horse battery"
 
 
@@ -29,21 +26,6 @@ PASSPHRASE = "correct horse battery"
 def _no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     without_waiting(monkeypatch)
     monkeypatch.setattr(b, "SCRYPT_N", 2**8)  # what is expensive on purpose is not what is tested here
-
-
-def written(machine: ClusterStateMachine, path: Path, *, passphrase: str | None = None) -> Path:
-    """A backup as a client writes it."""
-    writer = b.Writer()
-    head = b.Head(b.FORMAT, machine.roster.cluster, machine.index, machine.now_ms, 1, "test", passphrase is not None)
-    stream = b"".join(b.without_secrets(machine).capture())
-    parts = [writer.begin(head)]
-    parts += [writer.record(b.MACHINE, stream[at : at + 100_000]) for at in range(0, len(stream), 100_000)]
-    parts.append(writer.record(b.SMALL, msgspec.msgpack.encode([b.Small(block_id(b"tiny"), b"tiny")])))
-    if passphrase is not None:
-        keys = msgspec.msgpack.encode(b.Keys(*CA, machine.roster.users(), machine.roster.tokens()))
-        parts.append(writer.record(b.KEYS, b.seal_keys(keys, passphrase, head, lambda n: bytes(n))))
-    path.write_bytes(b"".join([*parts, writer.end()]))
-    return path
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.storage.signatures import digest
 from tests.support.fake_models import DIGITS
 from tests.support.worker import until
-from tests.unit.node.gateway.test_supervisor import ME, OTHER, Registry, machine_with, record
+from tests.unit.node.gateway.support import ME, OTHER, Registry, machine_with, record
 
 
 async def test_the_signature_is_read_from_the_store_and_nobody_waits_for_a_second_try(

@@ -14,10 +14,7 @@ import pytest
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotReady, Unavailable
 from idunno.base.ids import Index, NodeId
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.effects import ModelChanged, RosterChanged
-from idunno.coordinator.state_machine.schema.records import ModelRecord, WorkerRecord
 from idunno.gateway.access.core.keys import Key
 from idunno.gateway.control.messages import (
     Call,
@@ -43,42 +40,7 @@ from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from tests.support.worker import until
-
-ME, OTHER, THIRD = NodeId("1" * 16), NodeId("2" * 16), NodeId("3" * 16)
-
-
-def record(version: int = 1, state: str = "deployed", *, on: tuple[NodeId, ...] = ()) -> ModelRecord:
-    workers = tuple(WorkerRecord(node, "ready", 0) for node in on)
-    return ModelRecord("m", version, "me", "onnx", (), 0, 0, 1000, 0, 0, state, 0, "", workers)
-
-
-class Registry:
-    def __init__(self) -> None:
-        self.record = record()
-
-    def trial(self, model: str) -> None:
-        return None
-
-    def find(self, model: str) -> ModelRecord | None:
-        return self.record if model == "m" else None
-
-    def get(self, model: str) -> ModelRecord:
-        return self.record
-
-    def serving(self, model: str) -> ModelRecord:
-        raise NotReady(self.record.reason)
-
-    def models(self) -> list[ModelRecord]:
-        return [self.record]
-
-    def version(self, model: str, version: int) -> ModelRecord | None:
-        return self.record if version == self.record.version else None
-
-
-def machine_with(registry: Registry) -> ClusterStateMachine:
-    roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get)
-    parts = {"registry": registry, "roster": roster, "applications": Applications()}
-    return cast(ClusterStateMachine, SimpleNamespace(**parts, asked_versions=lambda model: ()))
+from tests.unit.node.gateway.support import ME, OTHER, THIRD, Registry, machine_with, record
 
 
 class Gateways:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from idunno.base.ids import NodeId
 from idunno.membership.core.events import MemberView
 from idunno.node.members.early_failures import HOLDS_S, EarlyFailureDetector
-from tests.unit.scheduler.core.test_presence import view
+from tests.support.membership import view
 
 N2 = NodeId("n2")
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from idunno.cli.common.attention import copies, lines
 from idunno.node.services.attention import UnreadyModel
 from idunno.node.services.status_report import LeaderView, status
-from tests.unit.node.services.test_status_report import record, seen, view
+from tests.support.status import record, seen, view
 
 THREE = record(1), record(2), record(3)
 

@@ -2,31 +2,16 @@
 # that it wrote.
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
 import onnx
 import pytest
-from onnx import TensorProto, external_data_helper, helper, numpy_helper
+from onnx import helper
 
 from idunno.base.errors import InvalidArgument
 from idunno.runtimes.onnx.files import DATA_FILES_MAX, data_files
-
-
-def weight(name: str, location: str = "") -> TensorProto:
-    """A tensor with its values in the file `location`, or in itself."""
-    tensor = numpy_helper.from_array(np.arange(300, dtype=np.float32), name)
-    if location:
-        external_data_helper.set_external_data(tensor, location, offset=0, length=1200)
-        tensor.ClearField("raw_data")
-        tensor.data_location = TensorProto.EXTERNAL
-    return tensor
-
-
-def model(initializers: Sequence[TensorProto], nodes: Sequence[onnx.NodeProto] = ()) -> onnx.ModelProto:
-    value = helper.make_tensor_value_info("x", TensorProto.FLOAT, ["N"])
-    return helper.make_model(helper.make_graph(nodes, "g", [value], [value], initializer=initializers))
+from tests.support.samples.onnx_files import model, weight
 
 
 def test_a_model_whose_weights_are_inside_names_no_files() -> None:

@@ -2,7 +2,6 @@
 # categories, and a gap of the training data is one named "nan".
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -17,31 +16,9 @@ from idunno.inputs.formats import open_source
 from idunno.runner.interface.model import Model, RowOutput
 from idunno.runner.predictor.model import load_model
 from idunno.runtimes.onnx.categories import categories_known
+from tests.support.samples.onnx_graphs import encoder
 
 RULES = "2:"
-
-
-def encoder(folder: Path, **categories: Sequence[str]) -> Model:
-    """A model with an input of text for each name, and for each a 1 at the place of its
-    category."""
-    nodes = []
-    for at, (name, words) in enumerate(categories.items()):
-        kind, more = ("OneHotEncoder", {"cats_strings": words, "zeros": 1})
-        if at % 2:  # as scikit-learn's OrdinalEncoder is exported
-            kind, more = "LabelEncoder", {"keys_strings": words, "values_int64s": list(range(len(words)))}
-        nodes.append(helper.make_node("Identity", [name], [f"same {name}"]))
-        nodes.append(helper.make_node(kind, [f"same {name}"], [f"{name}_code"], domain="ai.onnx.ml", **more))
-    kinds = [TensorProto.FLOAT, TensorProto.INT64]
-    graph = helper.make_graph(
-        nodes,
-        "encoder",
-        [helper.make_tensor_value_info(name, TensorProto.STRING, ["N", 1]) for name in categories],
-        [helper.make_tensor_value_info(f"{n}_code", kinds[at % 2], None) for at, n in enumerate(categories)],
-    )
-    opsets = [helper.make_opsetid("", 17), helper.make_opsetid("ai.onnx.ml", 3)]
-    model = helper.make_model(graph, opset_imports=opsets, ir_version=8)
-    (folder / "model.onnx").write_bytes(model.SerializeToString())
-    return load_model("onnx", str(folder), 1)
 
 
 def codes(model: Model, chunk: Chunk) -> list[Any]:

@@ -16,8 +16,8 @@ from idunno.inputs.common.rows import Chunk, EncodedImage
 from idunno.models import model_toml
 from idunno.models.signature import ImagePreprocessing, Signature
 from idunno.runner.interface.model import RowOutput
+from tests.support.samples.onnx_graphs import answers, made
 from tests.support.worker import png
-from tests.unit.runner.test_batch_invariance import answers, made
 
 ROWS = "g (float[N,4] x) => (float[N,4] y) { y = Relu(x) }"
 IMAGES = "g (float[N,3,H,W] x) => (float[N,3,H,W] y) { y = Identity(x) }"

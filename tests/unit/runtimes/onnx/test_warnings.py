@@ -10,7 +10,7 @@ from onnx import TensorProto, helper
 
 from idunno.ipc.control import Count, Counted, Load
 from idunno.runner.main import ModelRunner
-from tests.unit.runtimes.onnx.test_missing_strings import encoder
+from tests.support.samples.onnx_graphs import encoder
 
 
 def note(folder: Path, table: str) -> str:

@@ -8,7 +8,7 @@ import pytest
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import Held, LoadedModel
 from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled
-from tests.unit.scheduler.core.test_dispatch import World, drops, ends, leases
+from tests.unit.scheduler.core.support import World, drops, ends, leases
 
 QUERY_US = 50_000  # a task has ten queries
 

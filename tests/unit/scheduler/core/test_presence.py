@@ -1,11 +1,9 @@
 from __future__ import annotations
 
-from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.membership.core.events import MemberView
 from idunno.scheduler.core.common.presence import STEADY_MS, UNSEEN_MS, Presence
-
-ME, OTHER = NodeId("n1"), NodeId("n2")
+from tests.support.membership import ME, OTHER, view
 
 
 def roster(presence: str = "present", boot: int = 3) -> list[NodeRecord]:
@@ -13,10 +11,6 @@ def roster(presence: str = "present", boot: int = 3) -> list[NodeRecord]:
         NodeRecord(node=ME, name="n1", address="h:1", fingerprint=b"", boot=1),
         NodeRecord(node=OTHER, name="n2", address="h:2", fingerprint=b"", presence=presence, boot=boot),
     ]
-
-
-def view(state: str, boot: int = 3, reason: str = "n3 and n4 accuse it") -> list[MemberView]:
-    return [MemberView(OTHER, "n2", "h:2", state, 1, boot, 0, reason)]
 
 
 def say(

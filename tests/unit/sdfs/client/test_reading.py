@@ -32,7 +32,7 @@ from idunno.sdfs.core.api import READ_BLOCK, WRITE_BLOCK, BlockCopies, ReadBlock
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Actor, Item, Peer, Role
 from tests.support.loops import VirtualLoop
-from tests.unit.sdfs.test_faults import CONTENT, SMALL, uploaded
+from tests.unit.sdfs.uploads import CONTENT, SMALL, uploaded
 from tests.unit.sdfs.world import CONFIG, MB, USER, Node, World, content_of, run
 
 pytestmark = pytest.mark.virtual_time

@@ -9,7 +9,7 @@ from idunno.base.disk import Space
 from idunno.base.errors import Conflict, NotLeader
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.leader import repair
-from tests.unit.sdfs.leader.test_repair import BLOCKS, CONTENT, good, held, victim_of
+from tests.unit.sdfs.copies import BLOCKS, CONTENT, good, held, victim_of
 from tests.unit.sdfs.world import MB, Node, World, content_of
 
 pytestmark = pytest.mark.virtual_time

@@ -9,42 +9,19 @@ import pytest
 
 from idunno.base.disk import Space
 from idunno.base.errors import StaleTerm, Unavailable
-from idunno.base.ids import BlockId, NodeId, Term
+from idunno.base.ids import NodeId, Term
 from idunno.coordinator.state_machine.schema.commands import RemoveNode
-from idunno.sdfs.core.api import REPAIR, Repair, RepairResponse
-from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.core.messages import DROP, HAVE_BLOCK, Copy, Drop, HaveBlock
 from idunno.sdfs.core.repair_plan import Trimming
 from idunno.sdfs.leader import repair
 from idunno.sdfs.node.leader_orders import Orders
 from idunno.wire.calls import Actor, Peer, Role
 from tests.support import state_machine as coordinator
+from tests.unit.sdfs.copies import BLOCKS, CONTENT, asked, good, held, repaired, victim_of
 from tests.unit.sdfs.steps import Steps, strike_each
-from tests.unit.sdfs.world import MB, USER, Node, World, content_of, until
+from tests.unit.sdfs.world import MB, Node, World, until
 
 pytestmark = pytest.mark.virtual_time
-
-CONTENT = content_of(9 * MB)
-"""Two blocks."""
-BLOCKS = [block_id(CONTENT[: 8 * MB]), block_id(CONTENT[8 * MB :])]
-
-
-def good(world: World, block: BlockId) -> list[Node]:
-    """Living nodes that hold the block, and would have it whole after a loss of power."""
-    return [node for node in world.durable(block) if node.alive and block in node.blocks]
-
-
-def held(world: World, block: BlockId) -> list[Node]:
-    return [node for node in world.living if block in node.blocks]
-
-
-async def repaired(world: World) -> None:
-    await until(lambda: all(len(held(world, block)) >= 4 for block in BLOCKS))
-    for _ in range(600):
-        if all(len(good(world, block)) >= 4 for block in BLOCKS):  # it reads all of them: dear
-            return
-        await asyncio.sleep(0.2)
-    raise AssertionError("there are not four good copies")
 
 
 async def at_rest(world: World) -> None:
@@ -56,14 +33,6 @@ async def at_rest(world: World) -> None:
 
     await asyncio.sleep(5)
     await until(rests)
-
-
-async def asked(world: World) -> RepairResponse:
-    return await world.caller(world.living[-1].id, Peer(USER)).call(REPAIR, Repair(), timeout_s=5)
-
-
-def victim_of(world: World, *, leader: bool) -> Node:
-    return next(node for node in held(world, BLOCKS[0]) if (node.id == world.leader) == leader)
 
 
 # -- a node is gone --------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from idunno.sdfs.core.messages import Inventory
 from idunno.sdfs.core.placement import Candidate, unable
 from idunno.sdfs.node.inventory import Reporter
 from idunno.sdfs.store.blocks import BlockStore
-from tests.unit.sdfs.store.test_blocks import keep, opened
+from tests.unit.sdfs.block_stores import keep, opened
 from tests.unit.sdfs.world import CONFIG, ToldDisk, until
 
 pytestmark = pytest.mark.virtual_time

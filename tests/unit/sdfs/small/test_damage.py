@@ -14,7 +14,7 @@ from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.small import segments as layout
 from idunno.sdfs.small.segments import HEAD_BYTES, SEGMENT_MAGIC, Walk, path_of
 from idunno.sdfs.small.store import SEGMENT_BYTES_MAX, SmallStore
-from tests.unit.sdfs.small.test_sweep import content, filled, keep, lacking, opened, segments, snapshot
+from tests.unit.sdfs.small.support import content, filled, keep, lacking, opened, segments, snapshot
 from tests.unit.sdfs.world import ToldDisk, ToldFile, inline, run, until
 
 pytestmark = pytest.mark.virtual_time

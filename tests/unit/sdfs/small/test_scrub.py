@@ -17,7 +17,7 @@ from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.small.segments import HEAD_BYTES, PAGE_BYTES, path_of
 from idunno.wire.calls import Peer
 from tests.support.memory_disk import _Inode
-from tests.unit.sdfs.small.test_sweep import keep, lacking, segments, snapshot
+from tests.unit.sdfs.small.support import keep, lacking, segments, snapshot
 from tests.unit.sdfs.world import USER, Node, ToldDisk, ToldFile, World, content_of, until
 
 pytestmark = pytest.mark.virtual_time

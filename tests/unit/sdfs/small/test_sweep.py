@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import copy
 import random
-from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
@@ -19,56 +18,13 @@ from idunno.sdfs.small.segments import path_of
 from idunno.sdfs.small.store import SmallStore
 from idunno.sdfs.small.sweep_marks import Marks
 from tests.support.seeds import seeds, share
-from tests.unit.sdfs.world import ToldDisk, ToldFile, inline, run
-
-SEGMENT_BYTES = 3_000
+from tests.unit.sdfs.small.support import SEGMENT_BYTES, content, filled, keep, lacking, opened, segments, snapshot
+from tests.unit.sdfs.world import ToldDisk, ToldFile, run
 
 
 @pytest.fixture(autouse=True)
 def _small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.sdfs.small.store.BATCH_BYTES", 1_000)
-
-
-async def opened(disk: ToldDisk) -> SmallStore:
-    store = SmallStore(disk, inline)
-    store.segment_bytes = SEGMENT_BYTES
-    await store.open()
-    return store
-
-
-def content(number: int) -> bytes:
-    return b"%06d" % number * (10 + number % 40)
-
-
-def keep(store: SmallStore, numbers: Iterable[int]) -> None:
-    for number in numbers:
-        store.keep(block_id(content(number)), content(number))
-
-
-async def filled(count: int) -> tuple[ToldDisk, SmallStore]:
-    """With that many contents, synced."""
-    disk = ToldDisk()
-    store = await opened(disk)
-    keep(store, range(count))
-    await store.flush()
-    return disk, store
-
-
-async def lacking(store: SmallStore, numbers: Iterable[int]) -> list[int]:
-    return [number for number in numbers if await store.get(block_id(content(number))) != content(number)]
-
-
-async def snapshot(store: SmallStore, live: Iterable[int]) -> None:
-    """As consensus does it: all that the machine refers to is held; synced; then what is left may
-    go."""
-    store.mark()
-    assert all(store.hold(block_id(content(number))) for number in live)
-    await store.flush()
-    await store.sweep()
-
-
-def segments(disk: ToldDisk) -> set[str]:
-    return {path for path in disk.paths() if path.startswith("small/")}
 
 
 @pytest.mark.virtual_time

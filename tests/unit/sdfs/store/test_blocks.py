@@ -18,35 +18,17 @@ from idunno.sdfs.store.blocks import (
     WRITE_BYTES,
     BlockStore,
 )
-from tests.unit.sdfs.world import CONFIG, MB, ToldDisk, ToldFile, content_of, until
+from tests.unit.sdfs.block_stores import CONTENT, keep, opened
+from tests.unit.sdfs.world import MB, ToldDisk, ToldFile, content_of, until
 
 pytestmark = pytest.mark.virtual_time
 
-CONTENT = content_of(WRITE_BYTES + MB)  # two writes
 BLOCK = block_id(CONTENT)
 PATH = f"blocks/{BLOCK[:2]}/{BLOCK}"
 
 
 class PowerLoss(Exception):
     pass
-
-
-async def opened(disk: ToldDisk, config: SdfsConfig = CONFIG) -> BlockStore:
-    store = BlockStore(disk, config)
-    await store.open()
-    return store
-
-
-async def keep(
-    store: BlockStore, content: bytes = CONTENT, *, named: BlockId | None = None, step: int = 100_000
-) -> None:
-    writer = await store.begin(named or block_id(content), len(content))
-    try:
-        for at in range(0, len(content), step):
-            await writer.append(content[at : at + step])
-        await writer.finish()
-    finally:
-        await writer.close()
 
 
 async def read(store: BlockStore, block: BlockId = BLOCK, offset: int = 0, length: int = len(CONTENT)) -> bytes:

@@ -11,8 +11,8 @@ from idunno.worker.core.cores import Cores, cores_of
 from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.hosting import keeper
 from tests.support.worker import until
-from tests.unit.worker.hosting.test_loads import full_world, states
-from tests.unit.worker.test_agent import Processes
+from tests.unit.worker.hosting.support import full_world, states
+from tests.unit.worker.support import Processes
 
 
 @pytest.fixture(autouse=True)

@@ -3,50 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
 
 from idunno.base.errors import ModelFailed, NotReady
-from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import Lease, LoadedModel
 from idunno.worker.hosting import host, loads
 from tests.support.worker import until
-from tests.unit.worker.test_agent import FakeRunner, Processes, World, world
-
-NEED = 100_000_000
-"""What a process of the test needs, and more: needs are rounded up."""
-
-
-@asynccontextmanager
-async def full_world(
-    folder: Path, processes: Processes, models: str, room_for: int, **config: Any
-) -> AsyncIterator[World]:
-    """A worker that holds these models, one letter each, and may have so many of them loaded."""
-    processes.signature, processes.memory_bytes = Signature("onnx", (), (), batched=True), NEED
-    async with world(folder, processes, model=False, memory_bytes=int(NEED * 1.15) * room_for, **config) as w:
-        assignments = []
-        for name in models:
-            (folder / name).mkdir()
-            (folder / name / "model.onnx").write_bytes(name.encode())
-            assignments.append(w.files.model(name, folder / name))
-            w.scheduler.assign(*assignments)
-            await until(lambda name=name: bool(w.scheduler.polls) and (name, 1) in w.scheduler.polls[-1].ready)
-        yield w
+from tests.unit.worker.hosting.support import NEED, full_world, states
+from tests.unit.worker.support import FakeRunner, Processes, World
 
 
 def loaded(w: World) -> set[str]:
     found = w.scheduler.polls[-1].loaded
     assert found is not None
     return {one.model for one in found}
-
-
-def states(w: World) -> dict[str, str]:
-    return {model: state for model, _, state in w.agent.models}
 
 
 async def test_each_of_many_models_answers_and_the_longest_unused_ones_are_unloaded(tmp_path: Path) -> None:

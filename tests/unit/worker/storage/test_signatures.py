@@ -10,7 +10,7 @@ from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.models.signature import Signature, TensorSpec, decode, encode, rules_of, signature_name
 from idunno.worker.storage.signatures import StoredSignature
 from tests.support.worker import MemoryFiles, until
-from tests.unit.worker.test_agent import Processes, world
+from tests.unit.worker.support import Processes, world
 
 X = TensorSpec("x", "float32", (None, 4), 0)
 OPEN = Signature("onnx", (X,), (X,), batched=None, why="nobody knows")

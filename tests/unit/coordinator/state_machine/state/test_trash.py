@@ -15,7 +15,7 @@ from idunno.coordinator.state_machine.schema.effects import BlocksFreed, Retenti
 from idunno.coordinator.state_machine.state import namespace as ns
 from idunno.coordinator.state_machine.state import trash
 from tests.support.state_machine import ADMIN, ALICE, BOB, SYSTEM, World, block, user
-from tests.unit.coordinator.state_machine.test_namespace import small
+from tests.unit.coordinator.state_machine.support import small
 
 
 def test_what_was_deleted_comes_back_with_its_numbers_and_a_retry_finds_it() -> None:

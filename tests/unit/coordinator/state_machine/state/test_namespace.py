@@ -19,10 +19,7 @@ from idunno.coordinator.state_machine.schema.records import Block
 from idunno.coordinator.state_machine.state import namespace as ns
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.support.state_machine import ADMIN, ALICE, BOB, SYSTEM, World, block
-
-
-def small(put: str, name: str, content: bytes = b"hello", if_version: int | None = None) -> c.PutSmall:
-    return c.PutSmall(put, name, small_block(content).block, content, if_version)
+from tests.unit.coordinator.state_machine.support import small
 
 
 def test_a_put_makes_a_version_only_at_its_commit() -> None:

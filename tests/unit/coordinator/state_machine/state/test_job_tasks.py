@@ -13,7 +13,7 @@ from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import KEPT_MS
 from tests.support.state_machine import ADMIN, N2, SYSTEM, World, block, done
-from tests.unit.coordinator.state_machine.test_ledger import Jobs, fail
+from tests.unit.coordinator.state_machine.support import Jobs, fail
 
 
 class NewestJobs(Jobs):

@@ -1,0 +1,25 @@
+# A node that runs in the foreground, for tests of init and join.
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+
+@contextmanager
+def running(*words: str, home: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """A command in the foreground of its own process; stopped with SIGTERM, as a service manager
+    would."""
+    environment = {**os.environ, "IDUNNO_HOME": str(home), "IDUNNO_VENV": str(Path(sys.prefix))}
+    process = subprocess.Popen(list(words), env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+    try:
+        yield process
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(timeout=15) == 0, f"{words} did not stop cleanly"
+    finally:
+        process.kill()
+        process.communicate()

@@ -1,0 +1,89 @@
+# One instance of every command, and a state in which each can be applied.
+from __future__ import annotations
+
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.coordinator.state_machine.state.block_checks import small_block
+from tests.support.state_machine import (
+    N1,
+    N2,
+    SYSTEM,
+    World,
+    block,
+    done,
+    genesis,
+    key,
+    node,
+    timing,
+    token,
+    user,
+)
+
+FILES = (ModelFile("m.onnx", "models/digits", 1, 10, (block("digits"),)),)
+COMMANDS: list[c.Command] = [
+    genesis(),
+    c.AddNode(node(4), "t-node"),
+    c.UpdateNode(N1, "h:1", 1, 1, "", ""),
+    c.SetPresence(N1, "failed", 0, ""),
+    c.RemoveNode(N2),
+    c.PauseNode(N1, True),
+    c.RenewClusterKey(bytes(32)),
+    c.RaiseVersion(5),
+    c.SetTimeBack(1),
+    c.TakeDigest(),
+    c.ConfirmDigest(1, bytes(32)),
+    c.AddUser(user("carol"), "t-user"),
+    c.RevokeUser("alice"),
+    c.AddToken(token("t1", "user")),
+    c.RevokeToken("t-user"),
+    c.AddKey(key("k1", "shop"), user("shop")),
+    c.BeginPut("p9", "file"),
+    c.CommitPut("open", "other", 10, (block("x"),)),
+    c.AbortPut("open", ""),
+    c.PutSmall("p9", "file", small_block(b"x").block, b"x"),
+    c.DeleteFile("file"),
+    c.Deploy("digits", "onnx", FILES, 0, 0, 1_000, 0, 0, (N1,)),
+    c.Undeploy("digits"),
+    c.Rollback("digits", 0, (N1,)),
+    c.SetLoaded("digits", False),
+    c.Assign("digits", 1, N1, ""),
+    c.Unassign("digits", 1, N1, ""),
+    c.ReportWorker("digits", 1, N1),
+    c.CountQueries((("digits", timing(3)),)),
+    c.SetBatchSize("digits", 5),
+    c.Promote("digits", 100),
+    c.Configure("digits", 1, 2, 0, 1_000, 0, 0),
+    c.SetApplication(ApplicationRecord("digits", default="0")),
+    c.RemoveApplication("digits"),
+    c.SubmitJob("job2", "digits", "file", 1, "lines"),
+    c.SubmitRequest("job2", "digits", 1, "json", "digest"),
+    c.PlanJob("job1", 1, 1),
+    c.CutJob("job1", 0, 0, 1),
+    done("job1", 0, 4),
+    c.FailAttempt("job1", 0, N1, 0, ""),
+    c.CancelJob("job1"),
+    c.ForgetJob("job1"),
+    c.ExpireJob("job1", 9, 10**12),
+    c.SetRetention("f", 3),
+    c.Expire("file", (1,)),
+    c.RestoreTrash("gone"),
+    c.Purge((1,)),
+    c.RemoveOrphan(".idunno/jobs/job9/input", 1),
+]
+
+
+def tag(command: c.Command) -> str:
+    return str(type(command).__struct_config__.tag)
+
+
+def alices_world() -> World:
+    """Alice owns a file, an open put, a model and a job."""
+    world = World()
+    world.do(c.AddUser(user("alice", i=60), "t-user"), SYSTEM)
+    world.put("file")
+    world.put("gone")
+    world.do(c.DeleteFile("gone"))
+    world.do(c.BeginPut("open", "other"))
+    world.planned(4, 4)
+    return world
