@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 import difflib
-import json
 import re
 import tomllib
 from collections.abc import Iterable, Mapping
@@ -17,6 +16,7 @@ from typing import Annotated, Any, Final, TypeAlias, get_type_hints
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.toml_writer import toml_value
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import RESAMPLES, TEXT, ImagePreprocessing, Signature, TensorSpec
 from idunno.models.timeouts import CALL_S, LOAD_S, TIMEOUT_MAX_S, Timeouts
@@ -196,23 +196,23 @@ def write(signature: Signature) -> str:
     lines.append('# example = "rows.csv"  # an input that a new version must answer before it serves')
     for what, some in (("inputs", signature.inputs), ("outputs", signature.outputs)):
         for spec in some:
-            lines += ["", f"[[{what}]]", f"name = {_text(spec.name)}", f"batch_axis = {_axis(spec)}"]
+            lines += ["", f"[[{what}]]", f"name = {toml_value(spec.name)}", f"batch_axis = {_axis(spec)}"]
             if spec.columns:
                 lines.append(_texts("columns", spec.columns))
             elif what == "inputs" and spec.meaning == "numbers" and len(spec.row_shape) == 1 and spec.row_shape != (1,):
                 lines.append('# columns = ["age", "income"]  # the names of a row\'s values, in this order')
             if what == "inputs" and signature.kind != "onnx" and spec.type in TYPES:
-                shape = f"shape = {_toml([n or -1 for n in spec.row_shape])}  # of one query; -1: any length"
-                lines += [f"type = {_text(spec.type)}", f"# {shape}" if spec.loose else shape]
+                shape = f"shape = {toml_value([n or -1 for n in spec.row_shape])}  # of one query; -1: any length"
+                lines += [f"type = {toml_value(spec.type)}", f"# {shape}" if spec.loose else shape]
             if what == "inputs" and spec.meaning in MEANINGS:
-                lines.append(f"meaning = {_text(spec.meaning)}  # {' | '.join(MEANINGS)}")
+                lines.append(f"meaning = {toml_value(spec.meaning)}  # {' | '.join(MEANINGS)}")
             if spec.missing is not None:
-                lines.append(f"missing = {_text(spec.missing)}  # what the model calls a missing text")
+                lines.append(f"missing = {toml_value(spec.missing)}  # what the model calls a missing text")
     if signature.image is not None:
         lines += ["", "[picture]"]
         for key, value in _steps(signature.image):
             about = " | ".join(CHOICES[key]) if key in CHOICES else POSSIBLE[key]
-            lines.append(f"{key} = {_toml(value)}  # {about}")
+            lines.append(f"{key} = {toml_value(value)}  # {about}")
     assert specs, "a model has inputs and outputs"
     return "\n".join(lines) + "\n"
 
@@ -244,7 +244,7 @@ def _value(given: Mapping[str, Any], key: str, kind: Any, where: str) -> Any:
         value = None
     choices = CHOICES.get(key)
     if value is None or (choices is not None and value not in choices):
-        possible = " or ".join(map(_text, choices)) if choices is not None else POSSIBLE.get(key, str(kind))
+        possible = " or ".join(map(toml_value, choices)) if choices is not None else POSSIBLE.get(key, str(kind))
         raise InvalidArgument(f"{NAME}: {_path(where, key)} is {_shown(given[key])}: possible is {possible}")
     return value
 
@@ -304,21 +304,16 @@ def _path(where: str, key: str) -> str:
 
 
 def _shown(value: Any) -> str:
-    text = _toml(value) if isinstance(value, (str, bool, int, float, list)) else "a table or a time"
+    text = toml_value(value) if isinstance(value, (str, bool, int, float, list)) else "a table or a time"
     return text if len(text) <= 60 else f"{text[:57]}..."
 
 
 # -- writing ---------------------------------------------------------------------------------------
 
 
-def _text(text: str) -> str:
-    """As a text of TOML, which escapes as JSON does, and DEL too."""
-    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
-
-
 def _texts(key: str, texts: Iterable[str]) -> str:
     """A key with a list of texts, in lines that a terminal can show."""
-    items = list(map(_text, texts))
+    items = list(map(toml_value, texts))
     line = f"{key} = [{', '.join(items)}]"
     if len(line) <= COLUMNS:
         return line
@@ -328,14 +323,6 @@ def _texts(key: str, texts: Iterable[str]) -> str:
             lines.append("   ")
         lines[-1] += f" {item},"
     return "\n".join([f"{key} = [", *lines[1:], "]"])
-
-
-def _toml(value: Any) -> str:
-    if isinstance(value, (list, tuple)):
-        return f"[{', '.join(map(_toml, value))}]"
-    if isinstance(value, bool):
-        return str(value).lower()
-    return _text(value) if isinstance(value, str) else repr(value)
 
 
 def _steps(rule: ImagePreprocessing) -> Iterable[tuple[str, Any]]:

@@ -204,12 +204,13 @@ def _stages(application: Application) -> str:
 
 
 def _settings(application: Application) -> str:
-    from idunno.client.serving.cluster_file import application_fields, toml
+    from idunno.base.toml_writer import toml_value
+    from idunno.client.serving.cluster_file import application_fields
 
     if application.trial:
         return "trial"
     fields = application_fields(application)
-    return ", ".join(f"{key} = {toml(value)}" for key, value in fields.items() if key not in ("stages", "labels"))
+    return ", ".join(f"{key} = {toml_value(value)}" for key, value in fields.items() if key not in ("stages", "labels"))
 
 
 def _show(application: Application, figures: ApplicationFigures) -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import difflib
 import json
-import re
 import tomllib
 from collections.abc import Collection
 from contextlib import suppress
@@ -17,13 +16,13 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
+from idunno.base.toml_writer import toml_key, toml_value
 from idunno.client.serving.stage_notation import read_stage, stage_text
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
 
 T = TypeVar("T", bound=msgspec.Struct)
 _Count = Annotated[int, msgspec.Meta(ge=0)]
-_BARE = re.compile(r"[A-Za-z0-9_-]+")
 _OF_THE_CLUSTER = ("name", "owner", "trial", "reason")
 """Fields of an application that are no keys of the file."""
 
@@ -69,11 +68,11 @@ def read(content: bytes) -> ClusterFile:
 
 
 def write(file: ClusterFile) -> str:
-    tables = [(f"models.{_key(name)}", given_fields(model)) for name, model in file.models.items()]
+    tables = [(f"models.{toml_key(name)}", given_fields(model)) for name, model in file.models.items()]
     for name, application in file.applications.items():
-        tables.append((f"applications.{_key(name)}", application_fields(application)))
+        tables.append((f"applications.{toml_key(name)}", application_fields(application)))
     return "\n".join(
-        f"[{title}]\n" + "".join(f"{key} = {toml(value)}\n" for key, value in fields.items())
+        f"[{title}]\n" + "".join(f"{key} = {toml_value(value)}\n" for key, value in fields.items())
         for title, fields in tables
     )
 
@@ -96,18 +95,6 @@ def given_fields(value: msgspec.Struct) -> dict[str, Any]:
         if getattr(value, field.name) != default:
             found[field.name] = getattr(value, field.name)
     return found
-
-
-def toml(value: Any) -> str:
-    if isinstance(value, dict):
-        return "{" + ", ".join(f"{_key(key)} = {toml(item)}" for key, item in value.items()) + "}"
-    if isinstance(value, list):
-        return f"[{', '.join(map(toml, value))}]"
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
-
-
-def _key(name: str) -> str:
-    return name if _BARE.fullmatch(name) else toml(name)
 
 
 def _has_null(value: Any) -> bool:

@@ -20,6 +20,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument, NotFound
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.structs import AsDataclass
+from idunno.base.toml_writer import toml_value
 from idunno.client.files.local_files import in_thread, replacing_aside
 from idunno.client.serving import cluster_file
 from idunno.client.serving.applications import Applications
@@ -213,7 +214,7 @@ def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
 def _shown(key: str, value: Any) -> str:
     if key == "latency_ms":  # the cluster keeps microseconds
         value = round(float(value), 3)
-    return cluster_file.toml(dict(sorted(value.items())) if key == "labels" else value)
+    return toml_value(dict(sorted(value.items())) if key == "labels" else value)
 
 
 def _check_models(application: Application, before: Application | None, models: set[str]) -> None:

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
+from idunno.base.toml_writer import toml_value
 from idunno.gateway.control.messages import GRPC
 from idunno.gateway.protocols.registry import check_protocol
 from idunno.node.system.disk import replace_file
@@ -237,15 +238,5 @@ def load_config(directory: Path) -> NodeConfig:
 
 
 def save_config(directory: Path, config: NodeConfig) -> None:
-    lines = []
-    for name, value in asdict(config).items():
-        text = (
-            str(value).lower() if isinstance(value, bool) else str(value) if isinstance(value, int) else _quoted(value)
-        )
-        lines.append(f"{name} = {text}\n")
+    lines = [f"{name} = {toml_value(value)}\n" for name, value in asdict(config).items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())
-
-
-def _quoted(text: str) -> str:
-    escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return f'"{escaped}"'
