@@ -1,9 +1,9 @@
-# The doors of the models' processes on this node. Through a door the
-# gateway asks a process directly, past the agent.
+# The channels of this node's model processes. Through a channel, the gateway sends requests
+# directly to a process, bypassing the agent.
 #
-# Rule 1: the agent makes a door when it starts a process, and keeps the gateway's end, so that it
-#         can hand the same one to the next gateway.
-# Rule 2: a door is withdrawn before its process ends. Then no request is lost by that.
+# Rule 1: the agent creates a channel when it starts a process, and keeps the gateway's end, so that
+# it can hand the same one to the next gateway.
+# Rule 2: a channel is withdrawn before its process ends, so that no request is lost.
 from __future__ import annotations
 
 import itertools
@@ -23,7 +23,7 @@ _NUMBERS: Final[Iterator[int]] = itertools.count(1)
 
 
 class ProcessChannel:
-    """The door of one process, from its start to its end."""
+    """The channel of one process, from its start to its end."""
 
     def __init__(self) -> None:
         self.number = next(_NUMBERS)
@@ -41,12 +41,12 @@ class ProcessChannel:
         return self._process.fileno(), self._page
 
     def inherited(self) -> None:
-        """The process has them. Its end stays open here as well, for `tell_death`."""
+        """The process has them. Its end stays open here as well, for `report_death`."""
         os.close(self._page)
 
     def unread_since(self, now_s: float, *, is_idle: bool) -> float | None:
-        """Since which of these calls a question waits for a process that has nothing else to do,
-        as for one that a signal has stopped. None: none does."""
+        """The time of the call that first saw a request left unread by an idle process, such as one
+        stopped by a signal. None: no request is waiting."""
         waiting = select.poll()
         waiting.register(self._process, select.POLLIN)
         if not is_idle or not waiting.poll(0):
@@ -55,9 +55,8 @@ class ProcessChannel:
             self._unread_s = now_s
         return self._unread_s
 
-    def tell_death(self, how: str) -> None:
-        """Tell the gateway how the process has died. It learns that it has when the door is
-        closed."""
+    def report_death(self, how: str) -> None:
+        """Tell the gateway how the process died. It detects the death when the channel closes."""
         with suppress(packets.Ended, OSError):
             packets.Packets(self._process).send(encode(BatchResponse(0, [], 0.0, died=how)))
 
@@ -69,14 +68,14 @@ class ProcessChannel:
 
 
 class Listener(Protocol):
-    """Hears of the doors of models that are loaded."""
+    """Is notified of the channels of loaded models."""
 
     def channel_opened(self, channel: ProcessChannel) -> None:
-        """Called again when the contract has changed."""
+        """Called again when the signature has changed."""
         ...
 
     async def channel_closes(self, channel: ProcessChannel) -> None:
-        """Returns when nobody uses the door any more."""
+        """Returns when the channel is unused."""
         ...
 
     def channel_closed(self, channel: ProcessChannel) -> None:
@@ -85,19 +84,19 @@ class Listener(Protocol):
 
 
 class ProcessChannels:
-    """All open doors. `listener` may come and go."""
+    """All open channels. `listener` may come and go."""
 
     def __init__(self) -> None:
         self.listener: Listener | None = None
-        self.last_look: Callable[[ProcessChannel], None] = lambda channel: None
-        """Called when a process has ended, before its door is closed."""
+        self.on_exit: Callable[[ProcessChannel], None] = lambda channel: None
+        """Called when a process has ended, before its channel is closed."""
         self._open: dict[int, ProcessChannel] = {}
 
     def __iter__(self) -> Iterator[ProcessChannel]:
         return iter(tuple(self._open.values()))
 
     def opened(self, channel: ProcessChannel, signature: Signature | None) -> None:
-        """The process has its model, or another contract."""
+        """The process has loaded its model, or its signature has changed."""
         channel.signature = signature
         self._open[channel.number] = channel
         if self.listener is not None:
@@ -108,6 +107,6 @@ class ProcessChannels:
             await self.listener.channel_closes(channel)
 
     def ended(self, channel: ProcessChannel) -> None:
-        self.last_look(channel)
+        self.on_exit(channel)
         if self._open.pop(channel.number, None) is not None and self.listener is not None:
             self.listener.channel_closed(channel)

@@ -6,24 +6,23 @@ from pathlib import Path
 from typing import Final
 
 ENOUGH_S: Final = 0.2
-"""Of computing. The system counts processor time in hundredths of a second."""
+"""Minimum compute time to measure. The kernel counts CPU time in hundredths of a second."""
 
 
 class CpuUse:
-    """Make it when the process has loaded its model."""
+    """Create it when the process has loaded its model."""
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
-        self._before_s = self._processor_s()
-        self.tasks_s = 0.0  # for how long it has worked for the agent since
+        self._before_s = self._cpu_s()
+        self.tasks_s = 0.0  # time spent on the agent's tasks since then
 
     def cores(self, requests_s: float) -> float:
-        """`requests_s`: for how long it has answered requests. Returns 0 if it has not worked
-        enough."""
+        """`requests_s`: time spent on online requests. Returns 0 if it has not worked enough."""
         worked_s = self.tasks_s + requests_s
-        return max(0.01, (self._processor_s() - self._before_s) / worked_s) if worked_s >= ENOUGH_S else 0.0
+        return max(0.01, (self._cpu_s() - self._before_s) / worked_s) if worked_s >= ENOUGH_S else 0.0
 
-    def _processor_s(self) -> float:
+    def _cpu_s(self) -> float:
         try:
             fields = Path(f"/proc/{self._pid}/stat").read_bytes().rpartition(b")")[2].split()
         except OSError:  # it has just ended

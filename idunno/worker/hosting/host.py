@@ -1,12 +1,12 @@
 # Holds one model on this worker: loads it when it is needed, and keeps
 # its processes running.
 #
-# Rule 1: the first worker that loads a version stores its contract. After that the model is ready
-#         on the others, too, although they have not loaded it: it is *asleep*. All processes work
-#         by the contract.
+# Rule 1: the first worker that loads a version stores its signature. After that the model is ready
+#         on the others, too, although they have not loaded it: it is *asleep*. All processes use
+#         that signature.
 # Rule 2: a task wakes the model. It gets more processes (core/cores.py) when tasks need them or the
 #         scheduler wants them kept (keeper.py), and there is memory. When other models need the
-#         memory, it falls asleep again (model_loads.py). Only polls tell the scheduler of that.
+#         memory, it falls asleep again (loads.py). The scheduler learns that only from polls.
 # Rule 3: a process that dies, at work or idle, is replaced with back-off. While there is none the
 #         model is not ready, and tasks for it are given back: they wait at the scheduler, where
 #         every worker can take them. A model that finds no memory is not ready for a while, either.
@@ -40,15 +40,15 @@ from idunno.worker.storage.signatures import Store, StoredSignature
 log = logging.getLogger("idunno.worker")
 
 SLOW_LOAD_MS: Final = 10_000
-"""From then on, whoever waits for a deploy is told that the model is being loaded."""
-LEARN_S: Final = 5.0
-"""To ask what others have settled, while a task waits in its slot: without an answer it settles
-that itself."""
+"""After this long, a client that waits for a deploy is told that the model is loading."""
+REFRESH_S: Final = 5.0
+"""Timeout for reading the stored signature while a task waits in its slot. After that, the task
+decides on batching itself."""
 BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_MAX_S: Final = 30.0
 RESTARTS_MAX: Final = 3
 MEASURE_MS: Final = 1_000
-"""How often the memory of a process is looked at after its tasks."""
+"""How often the memory of a process is measured after its tasks."""
 
 MODEL: Final[dict[str, dict[str, str]]] = {
     "fetching": {"known": "asleep", "fetched": "loading", "failed": "failed", "closed": "closed"},
@@ -94,13 +94,13 @@ class ModelHost:
         self._code, self._environment, self._held = code, "", AsyncExitStack()
         self._files: Sequence[ModelFile] = ()
         self._stored: StoredSignature | None = None
-        self.signature: Signature | None = None  # None: its runtime makes none
-        self._told: dict[Runner, Signature] = {}  # the contract that each process works by
+        self.signature: Signature | None = None  # None: its runtime produces none
+        self._signatures: dict[Runner, Signature] = {}  # the signature that each process uses
         self._pin: Pin | None = None
         self._idle: list[Runner] = []
         self._count = 0  # processes, busy and starting ones included
         self._crashes = 0  # in a row, without a task done in between
-        self._measured_ms = self._cores_ms = 0  # when the memory and the cores of a process were looked at
+        self._measured_ms = self._cores_ms = 0  # when the memory and the cores of a process were measured
         self._load_ms = 0  # how long the last load took
         self._load_began_ms = 0
         self._rests = 0  # how often in a row there was no memory for the model
@@ -111,7 +111,7 @@ class ModelHost:
         self._growing: asyncio.Task[None] | None = None
         self._preparing: asyncio.Task[None] | None = None
         self._none_left = asyncio.Event()
-        self._burials: set[asyncio.Task[None]] = set()
+        self._reapers: set[asyncio.Task[None]] = set()
         self._life: asyncio.Task[None] | None = None
 
     @property
@@ -121,7 +121,7 @@ class ModelHost:
     def start(self) -> None:
         """Set the model up in the background, and keep it running."""
         self._life = asyncio.create_task(self._live(), name=f"model {self.assignment.model}")
-        self._life.add_done_callback(self._ended)
+        self._life.add_done_callback(self._task_ended)
 
     @property
     def serves(self) -> bool:
@@ -139,7 +139,7 @@ class ModelHost:
 
     @property
     def progress(self) -> str:
-        """For whoever waits for the deploy; "": there is nothing to tell."""
+        """Progress for a client that waits for the deploy; "": nothing to report."""
         is_slow = self.state == "loading" and self._count and self._loads.now_ms() >= self._load_began_ms + SLOW_LOAD_MS
         if is_slow:
             return f"still loading the model: that may take {LOAD_S:g} s, or the load_timeout in its model.toml"
@@ -167,8 +167,8 @@ class ModelHost:
             self._loads.end(self.key)
 
     async def wake(self, timeout_s: float) -> None:
-        """Load the model if it is asleep, for a person's request. Raises NotReady, with what the
-        model waits for; the load goes on then."""
+        """Load the model for an online request if it is asleep. Raises NotReady with what the model
+        is waiting for; the load then continues."""
         if not self.serves:
             raise NotReady(self._waits_for())
         self._loads.memory.awaited(self.key, self._loads.now_ms())
@@ -181,11 +181,11 @@ class ModelHost:
 
     def _waits_for(self) -> str:
         if self.state in ("waking", "crowded out") and not self._loads.memory.models[self.key].processes:
-            return f"it waits for memory, which is in use: {self._loads.memory.in_use() or 'by other programs'}"
+            return f"it is waiting for memory, which is in use: {self._loads.memory.in_use() or 'by other programs'}"
         if self.state == "fetching" or (self.state == "waking" and self._pin is None):
             return "its files are being fetched"
         if self.state == "restarting":
-            return "its process has died, and is started again"
+            return "its process died and is restarting"
         return "it could not be set up" if self.state == "failed" else "it is being loaded"
 
     async def acquire(self) -> Runner:
@@ -195,7 +195,7 @@ class ModelHost:
         Raises NotReady when there is none now, and ModelFailed when another one could not be
         started.
         """
-        await self._learn()
+        await self._refresh_signature()
         while True:
             if self.state != "ready":
                 raise NotReady(f"model {self.assignment.model} is {self.state} here")
@@ -203,37 +203,37 @@ class ModelHost:
                 runner = self._idle.pop()
                 if runner.alive:
                     try:
-                        await self._tell(runner)
+                        await self._send_signature(runner)
                     except BaseException:
-                        await self._bury(runner, crashed=not runner.alive)
+                        await self._reap(runner, crashed=not runner.alive)
                         raise
                     return runner
-                await self._bury(runner, crashed=True)
+                await self._reap(runner, crashed=True)
                 if self.state != "ready":
-                    raise NotReady(f"model {self.assignment.model} died here and is started again")
+                    raise NotReady(f"model {self.assignment.model} died here and is restarting")
             if self._count < self.processes_max and self._loads.add(self.key):
                 return await self._load_more()
             await self._loads.change()  # another task ends
 
     async def settled(self, signature: Signature, runner: Runner) -> bool:
-        """Store the contract that a task has settled.
+        """Store the signature in which a task has decided on batching.
 
-        Returns whether its answers count. They do not if another worker has settled it otherwise
-        before: `runner` works by that now, and the task has to run again.
+        Returns whether the task's outputs are valid. They are not if another worker decided
+        differently first: `runner` then uses that signature, and the task must run again.
         """
         if self._stored is None:
-            raise AssertionError(f"{self.assignment.model} settles a contract before it is ready")
+            raise AssertionError(f"{self.assignment.model} settles a signature before it is ready")
         if self.signature is None or self.signature.batched is None:  # else a task beside this one was faster
             self.signature = await self._stored.write(signature)
         agreed = self.signature.batched == signature.batched and self.signature.outputs == signature.outputs
-        self._told[runner] = self._stored.signed(signature)
-        await self._tell(runner)
+        self._signatures[runner] = self._stored.signed(signature)
+        await self._send_signature(runner)
         return agreed
 
     async def renew(self, dead: Runner) -> Runner:
         """Another process for the same task, in place of one that died. Raises NotReady,
         ModelFailed; then there is none to release."""
-        self._told.pop(dead, None)
+        self._signatures.pop(dead, None)
         await dead.close()
         self._count -= 1
         try:
@@ -245,7 +245,7 @@ class ModelHost:
             raise
 
     async def release(self, runner: Runner, *, done: bool) -> None:
-        """`done`: the task got its answer. Otherwise a process that is gone counts as a crash."""
+        """`done`: the task completed. Otherwise a process that is gone counts as a crash."""
         if done:
             self._crashes = 0
             if runner.alive and self._loads.now_ms() >= self._measured_ms + MEASURE_MS:
@@ -253,7 +253,7 @@ class ModelHost:
         if runner.alive and self.state == "ready":
             self._idle.append(runner)
         else:
-            await self._bury(runner, crashed=not runner.alive and not done)
+            await self._reap(runner, crashed=not runner.alive and not done)
 
     async def sleep(self) -> bool:
         """Unload the model, which no task needs now. Returns False if it is not loaded."""
@@ -265,15 +265,15 @@ class ModelHost:
         await asyncio.shield(self._ending(self._end_all()))
         return True
 
-    def asked_ms(self) -> int:
-        """When a person last asked the model directly; 0: never."""
-        return int(max((runner.asked_s for runner in self._told), default=0.0) * 1000)
+    def last_request_ms(self) -> int:
+        """When the model last received an online request; 0: never."""
+        return int(max((runner.asked_s for runner in self._signatures), default=0.0) * 1000)
 
     def grow(self, count: int) -> None:
-        """Start so many more processes in the background, as far as there is unused memory."""
+        """Start `count` more processes in the background, as far as there is unused memory."""
         if self._growing is None or self._growing.done():
             self._growing = asyncio.create_task(self._grow(count), name=f"processes of model {self.assignment.model}")
-            self._growing.add_done_callback(self._ended)
+            self._growing.add_done_callback(self._task_ended)
 
     async def end_spare(self) -> bool:
         """End a process that has nothing to do, if there is another."""
@@ -281,7 +281,7 @@ class ModelHost:
             return False
         runner = min(self._idle, key=lambda one: one is self._first)
         self._idle.remove(runner)
-        await asyncio.shield(self._ending(self._bury(runner, crashed=False)))
+        await asyncio.shield(self._ending(self._reap(runner, crashed=False)))
         return True
 
     async def close(self) -> None:
@@ -292,8 +292,8 @@ class ModelHost:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
-        if self._burials:
-            await asyncio.wait(self._burials)
+        if self._reapers:
+            await asyncio.wait(self._reapers)
         await self._end_all()
         await self._held.aclose()
         self._loads.drop(self.key, self)
@@ -309,7 +309,7 @@ class ModelHost:
         if not (old in SERVES and new in SERVES):
             self._changed(self)
 
-    def _ended(self, life: asyncio.Task[None]) -> None:
+    def _task_ended(self, life: asyncio.Task[None]) -> None:
         error = life.exception() if not life.cancelled() else None
         if error is not None and not isinstance(error, NotReady):
             log.critical("model host failed", extra={"model": self.assignment.model}, exc_info=error)
@@ -337,7 +337,7 @@ class ModelHost:
             log.info("model ready", extra={"model": model, "version": self.assignment.version})
             if self.state == "asleep":
                 self._preparing = asyncio.create_task(self._prepare(), name=f"prepare model {model}")
-                self._preparing.add_done_callback(self._ended)
+                self._preparing.add_done_callback(self._task_ended)
             while True:
                 await self._none_left.wait()
                 self._none_left.clear()
@@ -353,7 +353,7 @@ class ModelHost:
             await self._end_all()
 
     async def _set_up(self) -> None:
-        """Load a version that nobody has loaded yet, and store its contract if it has none."""
+        """Load a version that no worker has loaded yet, and store its signature if it has none."""
         assert self._stored is not None
         if not self._may_load.is_set():  # another worker goes first
             await self._cache.prefetch(self._parts())
@@ -368,7 +368,7 @@ class ModelHost:
         displaces, began_ms = self._loads.displaces(self.key), self._loads.now_ms()
         try:
             runner = await self._load_first()
-            if self.signature is None and (made := self._told.get(runner)) is not None:
+            if self.signature is None and (made := self._signatures.get(runner)) is not None:
                 self.signature = await self._stored.write(made)
         finally:
             self.displaced_ms = max(1, self._loads.now_ms() - began_ms) if displaces else 0
@@ -377,7 +377,7 @@ class ModelHost:
         self._loaded()
 
     async def _prepare(self) -> None:
-        """Fetch the files before they are needed, and load the model if nobody minds."""
+        """Fetch the files before they are needed, and load the model if the worker is idle."""
 
         async def load() -> None:
             if self.state == "asleep":
@@ -401,7 +401,9 @@ class ModelHost:
             for error in filter(None, added):
                 if not isinstance(error, IdunnoError):
                     raise error
-                log.warning("no further process", extra={"model": self.assignment.model, "error": str(error)})
+                log.warning(
+                    "extra model process not started", extra={"model": self.assignment.model, "error": str(error)}
+                )
             if any(added):
                 await asyncio.sleep(BACKOFF_MAX_S)
 
@@ -409,7 +411,7 @@ class ModelHost:
         """Load the model again, or wait until that is done. Raises NotReady."""
         if self._waking is None or self._waking.done():
             self._waking = asyncio.create_task(self._wake(), name=f"load model {self.assignment.model}")
-            self._waking.add_done_callback(self._ended)
+            self._waking.add_done_callback(self._task_ended)
         # A task that is dropped must not end the load for the others.
         waking = self._waking
         await asyncio.wait([waking])
@@ -421,8 +423,8 @@ class ModelHost:
         """Load the model again. Raises NotReady: what went wrong is dealt with here."""
         self._step("needed")
         try:
-            if self._burials:  # they would give back the memory that is reserved now
-                await asyncio.wait(self._burials)
+            if self._reapers:  # they would give back the memory that is reserved now
+                await asyncio.wait(self._reapers)
             await self._loads.reserve(self.key)
             if self._pin is None:
                 self._pin = await self._cache.pin(self._parts())
@@ -494,7 +496,7 @@ class ModelHost:
         """End the idle processes, and give back memory and files."""
         idle, self._idle = self._idle, []
         for runner in idle:
-            await self._bury(runner, crashed=False)
+            await self._reap(runner, crashed=False)
         self._loads.release(self.key, self)
         self._release_files()
 
@@ -518,7 +520,7 @@ class ModelHost:
             except ModelDied:
                 if self.signature is not None:
                     raise
-                # Made-up queries may have killed the process: real ones may not.
+                # Synthetic rows may have killed the process; real ones might not.
                 await runner.close()
                 runner = await self._runners.take(self._environment)
                 await self._load_into(runner, prove=False)
@@ -545,40 +547,40 @@ class ModelHost:
             ended=lambda was_useful: self._process_ended(runner, was_useful),
         )
         if loaded.signature is not None and self._stored is not None:
-            self._told[runner] = self._stored.signed(loaded.signature)
+            self._signatures[runner] = self._stored.signed(loaded.signature)
 
-    async def _learn(self) -> None:
-        """Ask whether another worker has settled by now how queries run. Raises NotReady."""
+    async def _refresh_signature(self) -> None:
+        """Check whether another worker has decided on batching meanwhile. Raises NotReady."""
         if self._stored is None or self.signature is None or self.signature.batched is not None:
             return
         try:
-            self.signature = await self._stored.read(LEARN_S) or self.signature
-        except IdunnoError as error:  # the queries of this task settle it, too
-            log.info("contract not read", extra={"model": self.assignment.model, "error": str(error)})
+            self.signature = await self._stored.read(REFRESH_S) or self.signature
+        except IdunnoError as error:  # this task's rows can decide it too
+            log.info("signature not read", extra={"model": self.assignment.model, "error": str(error)})
         if self.state != "ready":
             raise NotReady(f"model {self.assignment.model} is {self.state} here")
 
-    async def _tell(self, runner: Runner) -> None:
-        """Tell the process the present contract."""
-        if self.signature is not None and self._told.get(runner) != self.signature:
+    async def _send_signature(self, runner: Runner) -> None:
+        """Send the current signature to the process."""
+        if self.signature is not None and self._signatures.get(runner) != self.signature:
             await runner.settle(self.signature, timeout_s=LOAD_S)
-            self._told[runner] = self.signature
+            self._signatures[runner] = self.signature
 
     def _process_ended(self, runner: Runner, was_useful: bool) -> None:
-        """A process may die of a request that is no task. Then no task would notice it."""
+        """A process may die of an online request, which no task would notice."""
         if was_useful:
             self._crashes = 0
         if runner in self._idle:
             self._idle.remove(runner)
-            self._ending(self._bury(runner, crashed=True))
+            self._ending(self._reap(runner, crashed=True))
 
     def _ending(self, end: Coroutine[None, None, None]) -> asyncio.Task[None]:
         """End processes in a task of its own, for which `close` waits."""
-        burial = asyncio.create_task(end, name=f"end of {self.assignment.model}")
-        self._burials.add(burial)
-        burial.add_done_callback(self._burials.discard)
-        burial.add_done_callback(self._ended)
-        return burial
+        reaper = asyncio.create_task(end, name=f"end of {self.assignment.model}")
+        self._reapers.add(reaper)
+        reaper.add_done_callback(self._reapers.discard)
+        reaper.add_done_callback(self._task_ended)
+        return reaper
 
     def _one_less(self) -> None:
         """A process has ended, or did not come up."""
@@ -587,11 +589,11 @@ class ModelHost:
         elif self.state == "ready":
             self._loads.give_up(self.key)
 
-    async def _bury(self, runner: Runner, *, crashed: bool) -> None:
+    async def _reap(self, runner: Runner, *, crashed: bool) -> None:
         self._count -= 1
         self._crashes += crashed
         self._one_less()
-        self._told.pop(runner, None)
+        self._signatures.pop(runner, None)
         await runner.close()
 
 

@@ -18,23 +18,23 @@ from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import ModelLoads
 
-LOOK_S: Final = 1.0
-IDLE_LOOK_S: Final = 10.0
+CHECK_S: Final = 1.0
+IDLE_CHECK_S: Final = 10.0
 SPARE_MS: Final = 30_000
 """Jobs often follow each other, and a process takes half a second to start."""
 
 
 class Keeper:
-    """`hosts`: those of the agent, as they are at any time."""
+    """`hosts`: the agent's live mapping."""
 
     def __init__(self, hosts: Mapping[Key, ModelHost], loads: ModelLoads) -> None:
         self._hosts, self._loads = hosts, loads
         self.kept: list[Kept] = []
         self._tasks = Tasks()
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
 
     def start(self) -> None:
-        self._tasks.begin(self._look_for_ever(), "keeper of models")
+        self._tasks.begin(self._check_for_ever(), "keeper of models")
 
     async def close(self) -> None:
         await self._tasks.end()
@@ -42,17 +42,17 @@ class Keeper:
     def keep(self, kept: list[Kept]) -> None:
         if kept != self.kept:
             self.kept = kept
-            self._news.set()
+            self._changed.set()
 
-    async def _look_for_ever(self) -> None:
+    async def _check_for_ever(self) -> None:
         while True:
-            self._news.clear()
-            await self._look()
+            self._changed.clear()
+            await self._check()
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S if self.kept else IDLE_LOOK_S):
-                    await self._news.wait()
+                async with asyncio.timeout(CHECK_S if self.kept else IDLE_CHECK_S):
+                    await self._changed.wait()
 
-    async def _look(self) -> None:
+    async def _check(self) -> None:
         wanted = {(one.model, one.version): one.processes for one in self.kept}
         memory = self._loads.memory
         for key in memory.models:

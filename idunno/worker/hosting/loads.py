@@ -1,5 +1,5 @@
-# Lets the models of a worker be loaded one after another, as far as
-# their memory allows. It is the shell around core/model_memory.py.
+# Loads a worker's models one at a time, as far as memory allows. It is the I/O shell around
+# core/model_memory.py.
 #
 # Rule 1: Models wait in the order in which they asked, for ROOM_S at most. Then the task that needs
 #         the model is given back, so that another worker can take it.
@@ -23,13 +23,12 @@ ROOM_S: Final = 30.0
 
 
 QUIET_MS: Final = 1_000
-"""Whoever deploys a model often asks it at once. The processor is for that then."""
+"""A new model often gets requests right after its deploy. Leave the CPU to those."""
 GAUGE_MS: Final = 1_000
-"""How old the free memory may be that a poll tells of: a busy worker polls a hundred times a
-second."""
+"""Maximum age of the free memory that a poll reports: a busy worker polls 100 times a second."""
 
 
-class Sleeper(Protocol):
+class Unloadable(Protocol):
     """A model that can be unloaded."""
 
     async def sleep(self) -> bool:
@@ -40,8 +39,8 @@ class Sleeper(Protocol):
         """End a process that has nothing to do. Returns False if there is none."""
         ...
 
-    def asked_ms(self) -> int:
-        """When a person last asked the model directly; 0: never."""
+    def last_request_ms(self) -> int:
+        """When the model last received an online request; 0: never."""
         ...
 
 
@@ -49,8 +48,8 @@ class ModelLoads:
     def __init__(self, memory: ModelMemory, available: Callable[[], int]) -> None:
         """`available`: the free memory of the machine in bytes."""
         self.memory, self._available = memory, available
-        self._asked_ms, self._free = -GAUGE_MS, 0  # when `available` was asked for a poll, and what it said
-        self._sleepers: dict[Key, Sleeper] = {}
+        self._gauged_ms, self._free = -GAUGE_MS, 0  # when `available` was last called for a poll, and its result
+        self._hosts: dict[Key, Unloadable] = {}
         self._task_ms = -QUIET_MS  # when a task began or ended to need a model
         self._shrinking: asyncio.Task[None] | None = None
         self._turn = asyncio.Lock()  # of the model that is loaded next
@@ -60,17 +59,17 @@ class ModelLoads:
     def now_ms(self) -> int:
         return int(asyncio.get_running_loop().time() * 1000)
 
-    async def hold(self, key: Key, file_bytes: int, sleeper: Sleeper) -> None:
+    async def hold(self, key: Key, file_bytes: int, host: Unloadable) -> None:
         """The worker may load the model from now on."""
-        while key in self._sleepers:  # it was taken away and assigned again, and the old processes still end
+        while key in self._hosts:  # it was taken away and assigned again, and the old processes still end
             await self.change()
-        self._sleepers[key] = sleeper
+        self._hosts[key] = host
         self.memory.hold(key, file_bytes)
 
-    def drop(self, key: Key, sleeper: Sleeper) -> None:
+    def drop(self, key: Key, host: Unloadable) -> None:
         """The worker does not hold the model any more, and its processes have ended."""
-        if self._sleepers.get(key) is sleeper:
-            del self._sleepers[key]
+        if self._hosts.get(key) is host:
+            del self._hosts[key]
             self.memory.drop(key)
             self.changed()
 
@@ -100,17 +99,17 @@ class ModelLoads:
         self.memory.give_up(key, 1)
         self.changed()
 
-    def release(self, key: Key, sleeper: Sleeper) -> None:
+    def release(self, key: Key, host: Unloadable) -> None:
         """The model has no process any more."""
-        if self._sleepers.get(key) is sleeper:
+        if self._hosts.get(key) is host:
             self.memory.give_up(key, self.memory.models[key].processes)
         self.changed()
 
     def room(self) -> int:
-        """As Poll.room says."""
+        """See Poll.room."""
         now_ms = self.now_ms()
-        if now_ms - self._asked_ms >= GAUGE_MS:
-            self._asked_ms, self._free = now_ms, self._available()
+        if now_ms - self._gauged_ms >= GAUGE_MS:
+            self._gauged_ms, self._free = now_ms, self._available()
             self._note_requests()
         return self.memory.room(self._free)
 
@@ -118,7 +117,7 @@ class ModelLoads:
         return self.memory.displaces(key, self._available())
 
     def changed(self) -> None:
-        """Let those that wait look again."""
+        """Wake all waiters."""
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -145,14 +144,14 @@ class ModelLoads:
             ) from None
 
     def _note_requests(self) -> None:
-        """People ask the processes past the agent. So the memory is told only when it matters."""
-        for key, sleeper in self._sleepers.items():
-            if asked_ms := sleeper.asked_ms():
-                self.memory.online(key, asked_ms)
+        """Online requests bypass the agent, so their times are collected only when needed."""
+        for key, host in self._hosts.items():
+            if at_ms := host.last_request_ms():
+                self.memory.online(key, at_ms)
 
     def measured(self, key: Key, size: int) -> None:
-        """A process of the model has so many bytes of its own. If that is more than was thought,
-        others are unloaded."""
+        """Record the private memory of one of the model's processes, in bytes. If it exceeds the
+        estimate, other models are unloaded."""
         self.memory.measured(key, size)
         if self._shrinking is None and self.memory.is_over:
             self._shrinking = asyncio.create_task(self._shrink(key), name=f"room for model {key[0]}")
@@ -169,7 +168,7 @@ class ModelLoads:
     def _shrunk(self, task: asyncio.Task[None]) -> None:
         self._shrinking = None
         if not task.cancelled() and (error := task.exception()) is not None:
-            log.critical("memory of models not kept", exc_info=error)
+            log.critical("unloading models to free memory failed", exc_info=error)
 
     async def close(self) -> None:
         if self._shrinking is not None:
@@ -183,8 +182,8 @@ class ModelLoads:
             step = next_step()
             if step is None or step.loads:
                 return
-            ended = [await self._sleepers[other].end_spare() for other in step.spare]
-            ended += await asyncio.gather(*(self._sleepers[other].sleep() for other in step.unload))
+            ended = [await self._hosts[other].end_spare() for other in step.spare]
+            ended += await asyncio.gather(*(self._hosts[other].sleep() for other in step.unload))
             if any(ended):
                 continue
             left_s = None if step.again_ms is None else max(0.0, (step.again_ms - self.now_ms()) / 1000)
@@ -209,7 +208,7 @@ class ModelLoads:
         self._note_requests()
         async with self._turn:
             in_the_way = self.memory.in_the_way(key, self.now_ms(), self._available())
-            await asyncio.gather(*(self._sleepers[other].sleep() for other in in_the_way))
+            await asyncio.gather(*(self._hosts[other].sleep() for other in in_the_way))
         return self.memory.fits(key, self._available())
 
     async def in_spare_time(self, key: Key, load: Callable[[], Awaitable[None]]) -> None:

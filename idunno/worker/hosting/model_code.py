@@ -16,7 +16,7 @@ class Unresolvable(ModelFailed):
 
 
 class ModelCode:
-    """As it is, this lets all models run with the node's own packages."""
+    """The default: all models run with the node's own packages."""
 
     unconfined = ""
     """Why this worker has no sandbox; "": it has one."""
@@ -24,9 +24,8 @@ class ModelCode:
     def environment(
         self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event
     ) -> AbstractAsyncContextManager[str]:
-        """The folder with the model's packages, which stays for as long as the context does; "": it
-        has the node's. `is_first` is set when this worker need not wait for another to resolve
-        them.
+        """The folder with the model's packages, kept until the context exits; "": the model uses
+        the node's. `is_first` is set when this worker need not wait for another to resolve them.
 
         Raises IdunnoError if the model must not or cannot run here."""
         return nullcontext("")

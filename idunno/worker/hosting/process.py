@@ -7,8 +7,8 @@
 # Rule 2: the process leads its own process group, so the processes that it forked die with it.
 # Rule 3: the error after the death of a process says how it ended (signal or exit status), and has
 #         its last lines.
-# Rule 4: the process is confined (sandboxes.py). Callers name files by their own paths, and the
-#         process gets them in its folder (given_files.py).
+# Rule 4: the process is sandboxed (sandbox/host/). Callers name files by their own paths, and the
+#         process gets them in its folder (shared_files.py).
 from __future__ import annotations
 
 import asyncio
@@ -45,14 +45,14 @@ LAST_LINES_S: Final = 0.1
 """To read what a process has printed before its end."""
 STOP_S: Final = 5.0
 """For a task that is not wanted any more. Chunks take a quarter of a second; only one that is much
-slower costs the process, and with it seconds without answers."""
-LOOK_S: Final = 5.0
-"""How often the process is looked at for a request that hangs in it."""
+slower costs the process, and with it seconds without responses."""
+CHECK_S: Final = 5.0
+"""How often the process is checked for a hung request."""
 GIVEN_BACK_S: Final = 0.01
-"""A task that is late only because of requests gets the time that they took, if it is worth it."""
+"""A task delayed by online requests gets their time added, if it is at least this much."""
 GIVEN_BACK_MAX: Final = 10
-"""Times its limit, because a task is owed a tenth of the time, and the process says itself what
-requests took."""
+"""The cap, as a multiple of the task's timeout: a task is owed a tenth of the time, and the time
+spent on requests is self-reported by the process."""
 
 LOAD: Final = "load"
 
@@ -65,8 +65,8 @@ counted.
 
 RUNNER: Final[dict[str, dict[str, str]]] = {
     "starting": {"ready": "idle", "died": "dead"},
-    "idle": {"asked": "busy", "died": "dead"},
-    "busy": {"answered": "idle", "died": "dead"},
+    "idle": {"called": "busy", "died": "dead"},
+    "busy": {"responded": "idle", "died": "dead"},
     "dead": {"died": "dead"},
 }
 
@@ -104,7 +104,7 @@ class Runner(Protocol):
 
     @property
     def asked_s(self) -> float:
-        """When a person last asked the process directly, by the loop's clock; 0: never."""
+        """When the process last received an online request, by the loop's clock; 0: never."""
         ...
 
     async def load(
@@ -120,18 +120,18 @@ class Runner(Protocol):
         version: int = 0,
         ended: Callable[[bool], None] = lambda was_useful: None,
     ) -> Loaded:
-        """Load the model from the absolute `folder`. Without a contract the process makes it, and
-        tries made-up queries for it if `prove`. `timeout_s` holds unless model.toml has another.
-        `ended` is called when the process has ended, for whatever reason, and hears whether it had
-        taken requests of people."""
+        """Load the model from the absolute `folder`. Without a signature the process derives one,
+        and checks batch invariance on synthetic rows if `prove`. model.toml may override
+        `timeout_s`. `ended` is called when the process ends, for any reason, with whether it had
+        served online requests."""
         ...
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
-        """Give the process the contract that was settled elsewhere."""
+        """Give the process the signature that was decided elsewhere."""
         ...
 
     async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
-        """How many queries the input has."""
+        """Count the rows of the input."""
         ...
 
     async def run(
@@ -149,9 +149,9 @@ class Runner(Protocol):
         more: Sequence[tuple[int, int]] = (),
         only_timed: bool = False,
     ) -> Ran:
-        """Answer queries [first, last), as JSON lines in `out_path`; those of `bad` with the errors
-        given there. An output of at most `inline` bytes comes back instead. `more`, `only_timed`:
-        as in protocol.Run."""
+        """Run the model on rows [first, last) and write JSON lines to `out_path`; rows in `bad` get
+        the errors given there. An output of at most `inline` bytes is returned instead. For `more`
+        and `only_timed`, see control.Run."""
         ...
 
     async def close(self) -> None:
@@ -167,8 +167,7 @@ class RunnerFactory(Protocol):
 
 
 class ChildFactory:
-    """Starts real child processes. `doors`: by which the gateway reaches them; None: there is no
-    gateway."""
+    """Starts real child processes. The gateway reaches them by `channels`; None: no gateway."""
 
     def __init__(self, sandboxes: Sandboxes, channels: ProcessChannels | None = None) -> None:
         self._sandboxes, self._channels = sandboxes, channels
@@ -186,7 +185,7 @@ class ChildFactory:
                 channel.inherited()
                 channel.close()
             if isinstance(error, OSError):
-                raise ModelFailed(f"no process for a model can be started: {reason(error)}") from error
+                raise ModelFailed(f"cannot start a model process: {reason(error)}") from error
             raise
         if channel is not None:
             channel.inherited()
@@ -200,7 +199,7 @@ class ChildFactory:
 
 
 class ChildRunner:
-    """Implements Runner over a child process (child.py)."""
+    """Implements Runner over a child process (runner/main.py)."""
 
     def __init__(
         self, sandbox: Sandbox, channel: ProcessChannel | None = None, channels: ProcessChannels | None = None
@@ -211,13 +210,13 @@ class ChildRunner:
         if pipes.stdin is None or pipes.stdout is None or pipes.stderr is None:
             raise AssertionError("a model's process has three pipes")
         self._stdin, self._stdout, self._stderr = pipes.stdin, pipes.stdout, pipes.stderr
-        self._in_request = False  # whether the process died while it answered a request
+        self._in_request = False  # whether the process died while it served an online request
         self._state = "starting"
         self._model = ""
         self._ended: Callable[[bool], None] = lambda was_useful: None
         self._call_s = CALL_S
         self._hung: asyncio.TimerHandle | None = None
-        self._head = b""  # of an answer whose rest has not been read yet
+        self._header = b""  # of a response whose body has not been read yet
         self._lines = LastLines()
         self._use: CpuUse | None = None
         self._tasks = [asyncio.create_task(self._lines.read(self._stderr)), asyncio.create_task(self._end_group())]
@@ -257,9 +256,9 @@ class ChildRunner:
 
     async def started(self) -> None:
         """Raises ModelFailed when the process does not come up within START_S."""
-        answer = await self._answer("start", START_S)
-        if not isinstance(answer, Ready):
-            await self._broken(f"its first word is {type(answer).__name__}")
+        response = await self._response("start", START_S)
+        if not isinstance(response, Ready):
+            await self._broken(f"its first message was {type(response).__name__}")
         self._step("ready")
 
     async def load(
@@ -278,22 +277,22 @@ class ChildRunner:
         self._model, self._ended = model, ended
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
         folder = await self._files.model(folder) if self.alive else folder
-        loaded = await self._ask(Load(folder, runtime, threads, signature, prove), Loaded, LOAD, timeout_s)
+        loaded = await self._call(Load(folder, runtime, threads, signature, prove), Loaded, LOAD, timeout_s)
         self._use, self._call_s = CpuUse(self.pid), call_timeout_s(loaded.signature)
         if self._channel is not None:
             self._channel.model, self._channel.version = model, version
-            self._hung = asyncio.get_running_loop().call_later(min(LOOK_S, self._call_s), self._look)
+            self._hung = asyncio.get_running_loop().call_later(min(CHECK_S, self._call_s), self._check_hung)
         self._opened(loaded.signature)
         return loaded
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
-        loaded = await self._ask(Settle(signature), Loaded, "take a contract", timeout_s)
+        loaded = await self._call(Settle(signature), Loaded, "accept its signature", timeout_s)
         self._opened(loaded.signature)
         return loaded
 
     async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
         path = await self._files.input(path) if self.alive else path
-        return await self._ask(Count(path, kind, rules), Counted, "count the queries", timeout_s)
+        return await self._call(Count(path, kind, rules), Counted, "count the rows", timeout_s)
 
     async def run(
         self,
@@ -312,9 +311,9 @@ class ChildRunner:
     ) -> Ran:
         path = await self._files.input(path) if self.alive else path
         request = Run(path, kind, first, last, self._files.output, rules, bad or {}, inline, list(more), only_timed)
-        ran = await self._ask(request, Ran, "finish a task", timeout_s)
+        ran = await self._call(request, Ran, "finish a task", timeout_s)
         if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
-            await self._broken(f"it left no output of the {ran.size} bytes that it named")
+            await self._broken(f"it reported an output of {ran.size} bytes, but did not write it")
         if ran.signature is not None:
             self._opened(ran.signature)
         return ran
@@ -325,8 +324,8 @@ class ChildRunner:
         if self._state == "idle":
             self._stdin.close()
             if not await self._ends(END_S):
-                log.info("model process killed at its end", extra={"model": self._model, "pid": self.pid})
-        await self._bury()
+                log.info("model process killed: it did not exit in time", extra={"model": self._model, "pid": self.pid})
+        await self._reap()
 
     # -- inside ------------------------------------------------------------------------------------
 
@@ -336,44 +335,44 @@ class ChildRunner:
             raise AssertionError(f"runner of {self._model!r}: no {event!r} in {self._state!r}")
         self._state = new
 
-    async def _ask(self, request: Request, kind: type[A], what: str, timeout_s: float) -> A:
+    async def _call(self, request: Request, kind: type[A], what: str, timeout_s: float) -> A:
         if not self.alive:
-            await self._bury()
+            await self._reap()
             raise self._died()
-        self._step("asked")
+        self._step("called")
         try:
             self._stdin.write(control.encode(request))
         except (BrokenPipeError, ConnectionResetError):
-            await self._bury()
+            await self._reap()
             raise self._died() from None
         began_s = asyncio.get_running_loop().time()
-        answer = await self._answer(what, timeout_s, stoppable=isinstance(request, Run))
+        response = await self._response(what, timeout_s, stoppable=isinstance(request, Run))
         if self._use is not None:
             self._use.tasks_s += asyncio.get_running_loop().time() - began_s
-        self._step("answered")
-        if isinstance(answer, Refused):
-            code = answer.code if answer.code in REFUSALS else ModelFailed.code
-            raise from_code(code, one_line(answer.text, characters_max=1000))
-        if not isinstance(answer, kind):
-            await self._broken(f"answered {type(answer).__name__} to {type(request).__name__}")
-        return answer
+        self._step("responded")
+        if isinstance(response, Refused):
+            code = response.code if response.code in REFUSALS else ModelFailed.code
+            raise from_code(code, one_line(response.text, characters_max=1000))
+        if not isinstance(response, kind):
+            await self._broken(f"it sent {type(response).__name__} in response to {type(request).__name__}")
+        return response
 
-    async def _answer(self, what: str, timeout_s: float, *, stoppable: bool = False) -> Response:
-        """Return the next answer. If this raises an error instead, the process is gone, or has
-        stopped what it did and is idle."""
+    async def _response(self, what: str, timeout_s: float, *, stoppable: bool = False) -> Response:
+        """Return the next response. If this raises, the process is gone, or has stopped its work
+        and is idle."""
         try:
             return await self._within(timeout_s)
         except TimeoutError:
             slow = f"model {self._name} did not {what} within {timeout_s:g} s and was "
             if stoppable and await self._stops():
                 raise ModelFailed(f"{slow}stopped") from None
-            await self._bury()
+            await self._reap()
             hint = f"; {how_to_raise('load_timeout')}" if what == LOAD else ""
             raise ModelFailed(f"{slow}killed{hint}{self._last()}") from None
         except DecodeError as error:
             await self._broken(str(error))
         except (asyncio.IncompleteReadError, ConnectionError):
-            await self._bury()
+            await self._reap()
             raise self._died() from None
         except asyncio.CancelledError:
             if not stoppable or not await self._stops():
@@ -384,8 +383,7 @@ class ChildRunner:
             raise
 
     async def _within(self, timeout_s: float) -> Response:
-        """The next answer. Time that the process spends on people's requests does not count. Raises
-        TimeoutError."""
+        """The next response. Time spent on online requests does not count. Raises TimeoutError."""
         now_s, activity = asyncio.get_running_loop().time, None if self._channel is None else self._channel.activity
         ends_s, others_s = now_s() + timeout_s, 0.0 if activity is None else activity.requests_s
         latest_s = now_s() + GIVEN_BACK_MAX * timeout_s
@@ -401,11 +399,11 @@ class ChildRunner:
                 ends_s, others_s = now_s() + activity.requests_s - others_s, activity.requests_s
 
     async def _next(self) -> Response:
-        """Read an answer. After a cancellation the next call goes on with the same one."""
-        if not self._head:
-            self._head = await self._stdout.readexactly(control.LENGTH.size)
-        payload = await self._stdout.readexactly(control.frame_length(self._head))
-        self._head = b""
+        """Read a response. After a cancellation, the next call resumes the same one."""
+        if not self._header:
+            self._header = await self._stdout.readexactly(control.LENGTH.size)
+        payload = await self._stdout.readexactly(control.frame_length(self._header))
+        self._header = b""
         return control.decode_response(payload)
 
     async def _stops(self) -> bool:
@@ -420,7 +418,7 @@ class ChildRunner:
         except BaseException:
             self._give_up()
             raise
-        self._step("answered")
+        self._step("responded")
         return True
 
     def _give_up(self) -> None:
@@ -428,7 +426,7 @@ class ChildRunner:
         self._state = "dead"
 
     async def _broken(self, how: str) -> NoReturn:
-        await self._bury()
+        await self._reap()
         raise ModelFailed(f"the process of model {self._name} broke the protocol and was killed: {how}")
 
     def _kill(self) -> None:
@@ -453,16 +451,15 @@ class ChildRunner:
             self._hung.cancel()
         channel, was_useful = self._channel, False
         self._in_request = channel is not None and channel.activity.request_since() is not None
-        if self._sandbox.passed or self._in_request:  # perhaps no task will tell of it
+        if self._sandbox.passed or self._in_request:  # there may be no task to report it
             await asyncio.wait(self._tasks[:1], timeout=LAST_LINES_S)
-            # The last lines may hold a user's data, which does not belong into the log.
+            # The last lines may hold a user's data, which does not belong in the log.
             log.warning("model's process ended", extra={"model": self._model, "error": self._how()})
         if channel is not None:
-            # Otherwise a few deadly requests in a row would keep all others waiting for half a
-            # minute.
+            # Otherwise a few poison requests in a row would block all others for half a minute.
             was_useful = channel.activity.requests_s > 0 or self._in_request
             if self._in_request:
-                channel.tell_death(self._how() + self._last())
+                channel.report_death(self._how() + self._last())
             self._channels.ended(channel)
             channel.close()
             self._channel = None
@@ -472,7 +469,7 @@ class ChildRunner:
         if self._channel is not None:
             self._channels.opened(self._channel, signature)
 
-    def _look(self) -> None:
+    def _check_hung(self) -> None:
         """Kill the process if a request hangs in it. The gateway cannot tell that from a task."""
         loop, channel = asyncio.get_running_loop(), self._channel
         since_s, is_idle = None, self._state == "idle"
@@ -484,9 +481,9 @@ class ChildRunner:
             self._sandbox.passed = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout')}"
             self._kill()
         else:
-            self._hung = loop.call_later(min(LOOK_S, left_s), self._look)
+            self._hung = loop.call_later(min(CHECK_S, left_s), self._check_hung)
 
-    async def _bury(self) -> None:
+    async def _reap(self) -> None:
         """Kill what is left of the group and wait until the process is reaped and its last lines
         are read."""
         if self._stdout.at_eof():
@@ -507,7 +504,7 @@ class ChildRunner:
         return self._model or "(none loaded)"
 
     def _last(self) -> str:
-        return LAST_LINES + said if (said := self._lines.last()) else ""
+        return LAST_LINES + lines if (lines := self._lines.last()) else ""
 
     def _how(self) -> str:
         return self._sandbox.passed or ending(self.returncode)

@@ -11,8 +11,8 @@ from idunno.worker.hosting.process import Runner, RunnerFactory
 log = logging.getLogger("idunno.worker")
 
 REPLACED_S: Final = 1.0
-"""After a process was taken for a model, the next one is started so much later: that takes half a
-second of a core, which the model's first answers need."""
+"""The delay before a taken process is replaced: starting one costs half a second of a core, which
+the model's first requests need."""
 
 
 class WarmRunners:
@@ -54,17 +54,17 @@ class WarmRunners:
                 await warm.result().close()
 
     async def _start_soon(self, needed: asyncio.Event, after_s: float) -> Runner:
-        """Start a process when it is needed, or after so long."""
+        """Start a process when it is needed, or after `after_s`."""
         try:
             async with asyncio.timeout(after_s):
                 await needed.wait()
         except TimeoutError:
-            log.debug("next process for models is started")
+            log.debug("starting a spare model process")
         return await self._start()
 
     async def _start(self) -> Runner:
         try:
             return await self._spawn()
         except ModelFailed as error:
-            log.error("process for models did not start", extra={"error": str(error)})
+            log.error("model process did not start", extra={"error": str(error)})
             raise

@@ -236,7 +236,7 @@ async def test_only_tasks_settle_whether_queries_run_together(tmp_path: Path) ->
 
 
 async def test_a_process_in_which_a_request_hangs_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(process, "LOOK_S", 0.05)
+    monkeypatch.setattr(process, "CHECK_S", 0.05)
     monkeypatch.setattr("idunno.models.signature.CALL_S", 0.1)
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
         with pytest.raises(Ended, match=r"it did not answer a request within 0\.1 s"):

@@ -17,7 +17,7 @@ from tests.unit.worker.support import Processes
 
 @pytest.fixture(autouse=True)
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keeper, "LOOK_S", 0.01)
+    monkeypatch.setattr(keeper, "CHECK_S", 0.01)
     monkeypatch.setattr(keeper, "SPARE_MS", 0)
     monkeypatch.setattr("idunno.worker.core.model_memory.ONLINE_MS", 1)
 

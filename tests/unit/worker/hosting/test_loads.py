@@ -270,7 +270,7 @@ async def test_requests_for_many_models_are_all_answered_and_told_what_they_wait
         processes.automatic = False
         w.scheduler.lend(w.lease(0, model="c"))
         await until(lambda: bool(processes.running))
-        with pytest.raises(NotReady, match=r"it waits for memory, which is in use: c \(1\d\d MB\)"):
+        with pytest.raises(NotReady, match=r"for memory, which is in use: c \(1\d\d MB\)"):
             await w.agent.wake("a", 1, 0.02)
 
         async def ask(name):
