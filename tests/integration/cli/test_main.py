@@ -105,7 +105,8 @@ def test_somebody_without_a_name_or_home_is_somebody(tmp_path: Path, monkeypatch
 def test_what_an_encoding_lacks_is_shown_by_its_number_and_json_is_utf_8(tmp_path: Path) -> None:
     program = (
         "import sys, click\n"
-        "from idunno.cli import main, root, running\n"
+        "from idunno.cli import main, root\n"
+        "from idunno.cli.common import running\n"
         "from idunno.cli.common.options import command\n"
         "@command('say', example='idunno say')\n"
         "def say():\n"

@@ -153,8 +153,8 @@ def test_onnx_is_the_only_built_in_kind_that_runs_no_code():
 
 
 def install_example(site: Path) -> Path:
-    """The plug-in of docs/plugins.md, as pip would leave it, beside one that is broken."""
-    module, project = blocks("plugins.md", "An example")
+    """The plug-in of docs/reference/plugins.md, as pip would leave it, beside one that is broken."""
+    module, project = blocks("reference/plugins.md", "An example")
     ((name, where),) = tomllib.loads(project)["project"]["entry-points"][kinds.GROUP].items()
     points = f"[{kinds.GROUP}]\n{name} = {where}\nbroken = absent:KIND\n"
     about = {

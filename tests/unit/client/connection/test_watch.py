@@ -68,10 +68,10 @@ async def test_a_slow_node_is_kept_and_nobody_else_is_asked_about_it(quick: pyte
     assert len(fake.dialled) == 1
 
 
-async def test_a_endpoint_where_nobody_greets_does_not_keep_the_next_one_waiting(
+async def test_an_endpoint_where_nobody_greets_does_not_keep_the_next_one_waiting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(session, "NEXT_DOOR_S", 0.02)
+    monkeypatch.setattr(session, "NEXT_ENDPOINT_S", 0.02)
 
     fake = FakeCluster(3)
     dial, given_up = fake.dial(), list[str]()
