@@ -1,12 +1,12 @@
-# What users hear of the columns that a model gets.
+# Warnings about the columns that a model receives.
 from __future__ import annotations
 
 from collections.abc import Sequence, Set
 from typing import Final
 
 
-def by_place(names: Sequence[str]) -> str:
-    """The note about columns without names in the model. 0, 1, 2 ... name nothing."""
+def by_position(names: Sequence[str]) -> str:
+    """The warning for a model without column names. Headers 0, 1, 2 ... are not names."""
     if list(names) == [str(at) for at in range(len(names))]:
         return ""
     return (
@@ -16,17 +16,17 @@ def by_place(names: Sequence[str]) -> str:
 
 
 def new_categories(name: str, cells: Sequence[object], known: Set[object], advice: str = "") -> str:
-    """The note about cells of a column that are none of its categories; "" if all are."""
+    """The warning about cells that are not among a column's categories; "" if all are."""
     new = [cell for cell in cells if cell not in known]
     if not new:
         return ""
-    what = "texts" if isinstance(new[0], str) else "numbers"
+    what = "strings" if isinstance(new[0], str) else "numbers"
     advice = advice or f"it knows {listed(sorted(repr(one) for one in known if one not in MISSING_MARKERS), 3)}"
     return f"{len(new)} of {len(cells)} {what} for {name} are new to the model, such as {new[0]!r}: {advice}"
 
 
 def listed(names: Sequence[str], most: int = 5) -> str:
-    """Names in a message, however many there are."""
+    """Names for a message, abbreviated if there are many."""
     short = [name if len(name) <= 24 else f"{name[:21]}..." for name in names]
     return ", ".join(short if len(short) <= most else [*short[: most - 1], "...", short[-1]])
 
@@ -34,6 +34,6 @@ def listed(names: Sequence[str], most: int = 5) -> str:
 MISSING_MARKERS: Final = frozenset(
     ("", "#N/A", "#N/A N/A", "#NA", "-NaN", "-nan", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null")
 )
-"""What pandas reads as a missing text in a text table."""
+"""The strings that pandas reads as missing values in a CSV file."""
 IMPUTED_MARKERS: Final = frozenset(("missing", "Missing", "MISSING", "missing_value"))
-"""What people write into gaps before they train a model, and scikit-learn's SimpleImputer."""
+"""Common fill values for missing strings in training data, including SimpleImputer's."""

@@ -1,9 +1,9 @@
-# What the config files beside a model say about its pictures and labels.
+# Reads image preprocessing and labels from the config files beside a model.
 #
-# Rule 1: understood are Hugging Face's preprocessor_config.json and config.json, and timm's
-#         config.json. What such a file leaves out is what its image processor does by default.
-# Rule 2: whatever changes pixels and cannot be said by a PictureRule is a refusal that names it. A
-#         model that gets other pixels than it was trained on answers wrongly without a word.
+# Rule 1: Hugging Face's preprocessor_config.json and config.json are supported, and timm's
+#         config.json. Omitted settings take the defaults of the image processor.
+# Rule 2: a setting that changes pixels and that ImagePreprocessing cannot express is refused by
+#         name. A model that gets other pixels than it was trained on is silently wrong.
 from __future__ import annotations
 
 import math
@@ -14,29 +14,29 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from idunno.models.signature import RESAMPLES
+from idunno.models.signature import IMAGE, RESAMPLES, STD
 
 PREPROCESSOR: Final = "preprocessor_config.json"
-PROCESSOR: Final = "processor_config.json"
+NESTED_PREPROCESSOR: Final = "processor_config.json"
 CONFIG: Final = "config.json"
-FILES: Final = (PREPROCESSOR, PROCESSOR, CONFIG)
+FILES: Final = (PREPROCESSOR, NESTED_PREPROCESSOR, CONFIG)
 """The files that `read_configs` understands."""
 
 _Json: TypeAlias = dict[str, Any]
 
 
 class Configs(msgspec.Struct, frozen=True):
-    """What the files say. `picture` holds fields of PictureRule; `sources` names the file of
-    "picture" and of "labels"."""
+    """The files' settings. `image` holds fields of ImagePreprocessing; `sources` names the file
+    that specifies it, and the one with the labels."""
 
     image: dict[str, Any] = {}
     labels: tuple[str, ...] = ()
     sources: dict[str, str] = {}
-    refusal: str = ""  # why pictures cannot be prepared as the files say; a model.toml may say how
+    refusal: str = ""  # why the files' preprocessing is not supported; model.toml may replace it
 
 
 class _Refused(Exception):
-    """The file asks for something that a PictureRule cannot say."""
+    """The file specifies a step that ImagePreprocessing cannot express."""
 
 
 _IMAGENET: Final[_Json] = {"image_mean": (0.485, 0.456, 0.406), "image_std": (0.229, 0.224, 0.225)}
@@ -83,8 +83,8 @@ _DEFAULTS: Final[Mapping[str, _Json]] = {
     "segformer": _IMAGENET | {"resample": 2, "size": {"height": 512, "width": 512}},
     "siglip": _HALF | {"resample": 3, "size": {"height": 224, "width": 224}},
 }
-"""What each of Hugging Face's image processors does unless its file says otherwise."""
-_PROCESSORS: Final[Mapping[str, str]] = {
+"""The defaults of each Hugging Face image processor."""
+_FAMILIES: Final[Mapping[str, str]] = {
     "cvt": "convnext",
     "data2vecvision": "beit",
     "dinat": "vit",
@@ -106,25 +106,25 @@ _PROCESSORS: Final[Mapping[str, str]] = {
     "vitmae": "vit",
     "vitmsn": "vit",
 }
-"""The processors of models (`model_type`) whose files do not name one."""
-_SAID: Final = re.compile(
+"""The image processor of each `model_type`, for files that do not name one."""
+_SUPPORTED: Final = re.compile(
     "do_resize|size|max_size|resample|do_center_crop|crop_size|crop_pct|do_rescale|rescale_factor|rescale_offset"
     "|include_top|do_normalize|image_mean|image_std|do_flip_channel_order"
 )
-"""The keys that become part of a PictureRule."""
+"""The keys that become part of an ImagePreprocessing."""
 _HARMLESS: Final = re.compile(
     "image_processor_type|feature_extractor_type|processor_class|auto_map|model_input_names|format|return_tensors"
     "|data_format|input_data_format|default_to_square|disable_grouping|device|do_convert_rgb|do_convert_annotations"
     "|do_reduce_labels|reduce_labels|ignore_index|num_labels|do_pad|transformers_version|_.*"
 )
-"""Keys that change no pixel of a single picture. `do_pad` makes pictures of a batch equally large,
-and here those of one size run together."""
+"""Keys that change no pixel of a single image. `do_pad` gives the images of a batch one size, but
+here only images of equal size are batched."""
 
 
 def read_configs(files: Mapping[str, bytes]) -> Configs:
-    """What the known files among `files` (by name, perhaps with folders) say."""
+    """Read the known files among `files`, whose names may include folders."""
     found: dict[str, _Json] = {}
-    for name in sorted(files, key=lambda name: (name.count("/"), name)):  # the outermost counts
+    for name in sorted(files, key=lambda name: (name.count("/"), name)):  # the outermost wins
         base = posixpath.basename(name)
         if base in FILES and base not in found:
             try:
@@ -141,21 +141,21 @@ def read_configs(files: Mapping[str, bytes]) -> Configs:
     try:
         if PREPROCESSOR in found:
             source, image = PREPROCESSOR, _hugging_face(found[PREPROCESSOR], config)
-        elif isinstance(nested := found.get(PROCESSOR, {}).get("image_processor"), dict):
-            source, image = PROCESSOR, _hugging_face(nested, config)
+        elif isinstance(nested := found.get(NESTED_PREPROCESSOR, {}).get("image_processor"), dict):
+            source, image = NESTED_PREPROCESSOR, _hugging_face(nested, config)
         elif isinstance(config.get("pretrained_cfg"), dict):
             source, image = CONFIG, _timm(config["pretrained_cfg"])
     except _Refused as error:
-        refusal = f"{source or PREPROCESSOR} asks for {error}: say in [picture] of a model.toml what is done instead"
+        refusal = f"{source or PREPROCESSOR} specifies {error}: set the preprocessing in [image] of a model.toml"
     except (TypeError, ValueError, KeyError, IndexError, ZeroDivisionError, OverflowError) as error:
-        refusal = f"{source or PREPROCESSOR} holds a value that makes no sense: {error!r}"
+        refusal = f"{source or PREPROCESSOR} has an invalid value: {error!r}"
     if image:
-        sources["picture"] = source
+        sources[IMAGE] = source
     return Configs(image, labels, sources, refusal)
 
 
 def _labels(config: _Json) -> tuple[str, ...]:
-    """`id2label` in the order of its numbers; () if it has gaps, or names nothing (LABEL_0)."""
+    """`id2label` in order of id; () if ids are missing, or all names are defaults (LABEL_0)."""
     names = config.get("id2label")
     if not isinstance(names, dict) or not names:
         return ()
@@ -167,62 +167,64 @@ def _labels(config: _Json) -> tuple[str, ...]:
 
 
 def _hugging_face(own: _Json, config: _Json) -> _Json:
-    """The rule of a preprocessor_config.json. {}: it is about sound or text."""
+    """The preprocessing in a preprocessor_config.json. {}: it is for audio or text."""
     kind = own.get("image_processor_type") or own.get("feature_extractor_type") or ""
     family = re.sub("(ImageProcessor|FeatureExtractor)(Fast|Pil)?$", "", str(kind)).lower()
     if not kind:
         model = re.sub("[-_]", "", str(config.get("model_type", "")))
-        family = _PROCESSORS.get(model, model if model in _DEFAULTS else "")
+        family = _FAMILIES.get(model, model if model in _DEFAULTS else "")
     elif family not in _DEFAULTS:
         if "sampling_rate" in own or not {"size", "image_mean", "do_resize", "do_rescale"} & own.keys():
             return {}
         raise _Refused(f"{str(kind)[:60]}, which is not known")
     unknown = [
-        key for key, value in own.items() if not (_SAID.fullmatch(key) or _HARMLESS.fullmatch(key) or _idle(value))
+        key
+        for key, value in own.items()
+        if not (_SUPPORTED.fullmatch(key) or _HARMLESS.fullmatch(key) or _has_no_effect(value))
     ]
     if unknown:
         raise _Refused(", ".join(f"{key} = {str(own[key])[:40]}" for key in sorted(unknown)[:5]))
-    said = _BASE | {"resample": 2} | _DEFAULTS.get(family, {}) | {k: v for k, v in own.items() if v is not None}
-    return _rule(said, family, own)
+    settings = _BASE | {"resample": 2} | _DEFAULTS.get(family, {}) | {k: v for k, v in own.items() if v is not None}
+    return _rule(settings, family, own)
 
 
-def _idle(value: object) -> bool:
-    """Whether a key with this value asks for nothing: false, null, {} or a multiple of 1."""
+def _has_no_effect(value: object) -> bool:
+    """Whether a key with this value has no effect: false, null, {} or a multiple of 1."""
     return value is None or value is False or value in ((), [], {}, "") or (value is not True and value == 1)
 
 
-def _rule(said: _Json, family: str, own: _Json) -> _Json:
-    crop = _pair(said.get("crop_size")) if said.get("do_center_crop") else None
+def _rule(settings: _Json, family: str, own: _Json) -> _Json:
+    crop = _pair(settings.get("crop_size")) if settings.get("do_center_crop") else None
     resized: _Json = {}
-    if said["do_resize"]:
-        resized = _resized(said, family, own)
+    if settings["do_resize"]:
+        resized = _resized(settings, family, own)
         crop = resized.pop("crop", crop)
-    scale = said["rescale_factor"] if said["do_rescale"] else 1.0
+    scale = settings["rescale_factor"] if settings["do_rescale"] else 1.0
     mean: tuple[float, ...] = (0.0,) * 3
-    deviation: tuple[float, ...] = (1.0,) * 3
-    if said["do_normalize"]:
-        if "image_mean" not in said or "image_std" not in said:
+    stds: tuple[float, ...] = (1.0,) * 3
+    if settings["do_normalize"]:
+        if "image_mean" not in settings or "image_std" not in settings:
             raise _Refused("do_normalize without image_mean and image_std")
-        mean, deviation = _triple(said["image_mean"]), _triple(said["image_std"])
-    if said.get("rescale_offset"):
+        mean, stds = _triple(settings["image_mean"]), _triple(settings["image_std"])
+    if settings.get("rescale_offset"):
         mean = tuple(value + 1 for value in mean)
-    if said.get("include_top"):  # EfficientNet's processor divides once more
-        deviation = tuple(value * std for value, std in zip(deviation, _triple(said["image_std"]), strict=True))
+    if settings.get("include_top"):  # EfficientNet's image processor divides twice
+        stds = tuple(value * std for value, std in zip(stds, _triple(settings["image_std"]), strict=True))
     if crop is not None:
         resized |= {"crop": crop, "crop_down": True}
-    if said.get("do_flip_channel_order"):
+    if settings.get("do_flip_channel_order"):
         resized["channels"] = "BGR"
     return resized | {
-        "resample": RESAMPLES[said["resample"]],
+        "resample": RESAMPLES[settings["resample"]],
         "scale": scale,
         "mean": mean if any(mean) else (),
-        "deviation": deviation if set(deviation) != {1.0} else (),
+        STD: stds if set(stds) != {1.0} else (),
     }
 
 
-def _resized(said: _Json, family: str, own: _Json) -> _Json:
-    """The fields of a PictureRule that say how large a picture becomes."""
-    size = said["size"]
+def _resized(settings: _Json, family: str, own: _Json) -> _Json:
+    """The fields of ImagePreprocessing that set an image's size."""
+    size = settings["size"]
     if isinstance(size, int):
         edge = "shortest_edge" in _DEFAULTS.get(family, {}).get("size", {})
         if edge or (not family and own.get("do_center_crop")):
@@ -235,41 +237,41 @@ def _resized(said: _Json, family: str, own: _Json) -> _Json:
         size = dict(zip(("height", "width"), size, strict=True))
     match size:
         case {"height": int(height), "width": int(width)}:
-            if family == "poolformer" and said.get("crop_pct"):
-                return {"shortest_edge": int(height / said["crop_pct"])}
+            if family == "poolformer" and settings.get("crop_pct"):
+                return {"shortest_edge": int(height / settings["crop_pct"])}
             return {"size": (height, width)}
         case {"shortest_edge": int(short), "longest_edge": int(long)}:
             return {"shortest_edge": short, "longest_edge": long}
         case {"shortest_edge": int(short)} if family == "convnext":
             if short >= 384:
                 return {"size": (short, short)}
-            return {"shortest_edge": int(short / said["crop_pct"]), "crop": (short, short)}
-        case {"shortest_edge": int(short)} if family == "poolformer" and said.get("crop_pct"):
-            return {"shortest_edge": int(short / said["crop_pct"])}
+            return {"shortest_edge": int(short / settings["crop_pct"]), "crop": (short, short)}
+        case {"shortest_edge": int(short)} if family == "poolformer" and settings.get("crop_pct"):
+            return {"shortest_edge": int(short / settings["crop_pct"])}
         case {"shortest_edge": int(short)}:
             return {"shortest_edge": int(256 / 224 * short) if family == "levit" else short}
         case _:
             raise _Refused(f"size = {str(size)[:60]}")
 
 
-def _timm(said: _Json) -> _Json:
-    """The rule of timm's `pretrained_cfg`."""
-    _, height, width = said.get("input_size") or (3, 224, 224)
-    part, mode = said.get("crop_pct") or 0.875, said.get("crop_mode") or "center"
+def _timm(settings: _Json) -> _Json:
+    """The preprocessing in timm's `pretrained_cfg`."""
+    _, height, width = settings.get("input_size") or (3, 224, 224)
+    part, mode = settings.get("crop_pct") or 0.875, settings.get("crop_mode") or "center"
     resized: _Json = {"size": (math.floor(height / part), math.floor(width / part))}
     if mode == "center" and height == width:
         resized = {"shortest_edge": math.floor(height / part)}
     elif mode != "squash":
-        raise _Refused(f"crop_mode = {str(mode)[:20]} for pictures of {height} x {width}")
-    resample = said.get("interpolation") or "bicubic"
+        raise _Refused(f"crop_mode = {str(mode)[:20]} for images of {height} x {width}")
+    resample = settings.get("interpolation") or "bicubic"
     if resample not in RESAMPLES:
         raise _Refused(f"interpolation = {str(resample)[:20]}")
     return resized | {
         "crop": (height, width),
         "resample": resample,
         "scale": 1 / 255,
-        "mean": _triple(said.get("mean") or _IMAGENET["image_mean"]),
-        "deviation": _triple(said.get("std") or _IMAGENET["image_std"]),
+        "mean": _triple(settings.get("mean") or _IMAGENET["image_mean"]),
+        STD: _triple(settings.get("std") or _IMAGENET["image_std"]),
     }
 
 

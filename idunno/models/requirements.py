@@ -1,8 +1,7 @@
 # Reads the requirements.txt of a model.
 #
-# Rule 1: a line names a package, and perhaps extras, versions, a marker and hashes. Options, paths
-#         and addresses are refused, because only the operator of a worker says where packages come
-#         from.
+# Rule 1: a line names a package, and optionally extras, versions, a marker and hashes. Options,
+#         paths and URLs are refused: only a worker's operator decides where packages come from.
 from __future__ import annotations
 
 import codecs
@@ -14,7 +13,7 @@ from idunno.base.errors import InvalidArgument
 NAME: Final = "requirements.txt"
 WHEELS: Final = "wheels/"
 BYTES_MAX: Final = 1_000_000
-"""A file with all hashes of 200 packages has a third of this."""
+"""A file with all hashes of 200 packages is a third of this size."""
 _HASH: Final = re.compile(r"\s--hash[= ]\s*(sha\d+:[0-9a-fA-F]+)")
 _ARCHIVES: Final = (".whl", ".zip", ".tar", ".tar.gz", ".tgz", ".tar.bz2", ".tbz", ".tar.xz", ".txz", ".txt")
 _INSTEAD: Final = f"`pip wheel -w wheels ...` puts such packages into {WHEELS} beside it; then name them here"
@@ -38,8 +37,7 @@ def read_requirements(content: bytes) -> list[str]:
 def _text(content: bytes) -> str:
     if len(content) > BYTES_MAX:
         raise InvalidArgument(f"{NAME} has more than {BYTES_MAX:,} bytes")
-    # PowerShell writes UTF-16. Bytes that are no UTF-8 do no harm in a comment, and are refused
-    # elsewhere.
+    # PowerShell writes UTF-16. Invalid UTF-8 is harmless in a comment, and refused elsewhere.
     is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return content.decode("utf-16" if is_wide else "utf-8-sig", "replace")
 
@@ -51,15 +49,15 @@ def _requirement(line: str, number: int) -> str:
     if line.startswith("-"):  # only the option is quoted, because an address may hold a password
         option = re.split(r"[\s=]", line)[0][:40]
         if option in ("-r", "--requirement", "-c", "--constraint"):
-            raise InvalidArgument(f"{where}: {option} is not followed: put the lines of that file here")
-        raise InvalidArgument(f"{where}: {option} is not taken, because workers use their own index; {_INSTEAD}")
+            raise InvalidArgument(f"{where}: {option} is not supported: put the lines of that file here")
+        raise InvalidArgument(f"{where}: {option} is not supported, because workers use their own index; {_INSTEAD}")
     bare = _HASH.sub("", line)
     package = bare.partition(";")[0].strip()
     if re.search(r"[@/\\]|^\.", package) or package.partition("[")[0].lower().endswith(_ARCHIVES):
-        raise InvalidArgument(f"{where}: a path or address is not taken; {_INSTEAD}")
+        raise InvalidArgument(f"{where}: a path or URL is not supported; {_INSTEAD}")
     try:
-        if len(bare) > 1000 or "${" in bare:  # pip would put variables of the worker there
+        if len(bare) > 1000 or "${" in bare:  # pip would expand the worker's environment variables
             raise InvalidRequirement
         return " ".join([str(Requirement(bare)), *(f"--hash={one}" for one in _HASH.findall(line))])
     except (InvalidRequirement, RecursionError):
-        raise InvalidArgument(f"{where}: {bare[:80]!r} is no requirement: write it as in numpy==2.1.3") from None
+        raise InvalidArgument(f"{where}: {bare[:80]!r} is not a requirement: write it as in numpy==2.1.3") from None

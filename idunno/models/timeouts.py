@@ -9,7 +9,7 @@ LOAD_S: Final = 120.0
 TIMEOUT_MAX_S: Final = 3_600.0
 """For both, in model.toml."""
 TIMED_OUT: Final = "it did not answer a request within"
-"""How the reason begins for which a process was killed after the call timeout."""
+"""The prefix of the reason for a process that was killed at the call timeout. Nodes match it."""
 
 
 class Timeouts(NamedTuple):

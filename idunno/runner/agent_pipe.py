@@ -1,6 +1,6 @@
-# The child's end of the pipe on which the agent's requests come.
+# The model process's end of the pipe that carries the agent's requests.
 #
-# Rule 1: nothing is read ahead, so that `select` tells whether there is something to read.
+# Rule 1: reads are unbuffered, so that `select` reports whether a message is waiting.
 from __future__ import annotations
 
 import os
@@ -24,17 +24,17 @@ class AgentPipe:
         return control.decode_request(payload) if payload else None
 
     def stopped(self) -> bool:
-        """Whether the agent no longer wants the answer to its last request. It sends nothing else
-        before it has that answer."""
+        """Whether the agent has cancelled its last request. It sends nothing else before it has the
+        response."""
         if not select.select([self.descriptor], [], [], 0)[0]:
             return False
         message = self.read()
         if not isinstance(message, Stop | None):
-            raise AssertionError(f"{type(message).__name__} came before the last request was answered")
+            raise AssertionError(f"{type(message).__name__} came before the response to the last request")
         return True
 
     def _exactly(self, size: int) -> bytes:
-        """So many bytes, or none if the pipe ends before."""
+        """Exactly `size` bytes, or none if the pipe ends first."""
         found = os.read(self.descriptor, size)
         if len(found) == size:
             return found

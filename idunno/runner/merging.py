@@ -1,9 +1,9 @@
 # Which requests share a call of the model.
 #
 # Rule 1: requests share a call only if the model's rows are known to be independent
-#         (Contract.merged), and only if their shapes, columns and types are equal.
-# Rule 2: pandas types a column by all its values: beside a null, 7 becomes 7.0. So a request whose
-#         own rows differ in their types stays by itself, and in one piece.
+#         (Signature.merged), and only if their shapes, columns and types are equal.
+# Rule 2: pandas infers a column's type from all its values: beside a null, 7 becomes 7.0. So a
+#         request whose own rows differ in type is neither merged nor split.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
@@ -15,11 +15,11 @@ from idunno.inputs.tensors.feeds import Group
 from idunno.models.signature import Signature
 
 Groups: TypeAlias = list[tuple[Group, Sequence[int]]]
-"""Rows that can run together, with the place of each among all rows of the question."""
+"""Rows that can be batched, with the position of each among all rows of the message."""
 
 
 def calls(requests: Sequence[Groups], signature: Signature) -> Groups:
-    """The rows of these requests in as few groups as the contract allows."""
+    """The rows of these requests in as few groups as the signature allows."""
     alike: dict[Hashable, Groups] = {}
     may_merge = signature.merged and len(requests) > 1
     for request, groups in enumerate(requests):

@@ -326,7 +326,7 @@ class RequestHandler:
 
 def _answers(model: Model, batch: Batch, group: Group, places: Sequence[int]) -> Sequence[RowOutput | Bad]:
     try:
-        return model.answer(group)
+        return model.predict_group(group)
     except ModelFailed as error:  # it seems to reject all rows, but these may be mostly one request's
         each = list(merging.apart(group, places, list(map(batch.request, places))))
         if len(each) == 1:

@@ -1,7 +1,7 @@
-# Counts the answers of a task.
+# Counts the outputs and errors of a task.
 #
-# Rule 1: an error is a query's own only if the model answers others. So a task whose queries the
-#         model rejects all fails as a whole.
+# Rule 1: an error is a row error only if the model succeeds on other rows. So a task fails as a
+#         whole if the model rejects all its rows.
 from __future__ import annotations
 
 from collections.abc import Sequence
@@ -10,31 +10,31 @@ from idunno.inputs.common.rows import Bad
 from idunno.runner.interface.model import BatchRejected, Rejected, RowOutput
 
 
-def are_good(answers: Sequence[RowOutput | Bad]) -> bool:
-    """Whether no query has an error. This looks at the types in C, because there are millions."""
-    return set(map(type, answers)) <= {RowOutput}
+def are_good(results: Sequence[RowOutput | Bad]) -> bool:
+    """Whether no row has an error. The loop runs in C, because there are millions of rows."""
+    return set(map(type, results)) <= {RowOutput}
 
 
 class Tally:
     def __init__(self) -> None:
         self.done = self.errors = 0
-        self.short: list[int] = []  # queries for which there was no memory
+        self.short: list[int] = []  # rows that ran out of memory
         self._rejected, self._reason = 0, ""
 
-    def add(self, first: int, answers: Sequence[RowOutput | Bad]) -> None:
-        """`first`: the number of the first query."""
-        if are_good(answers):
-            self.done += len(answers)
+    def add(self, first: int, results: Sequence[RowOutput | Bad]) -> None:
+        """`first`: the number of the first row."""
+        if are_good(results):
+            self.done += len(results)
             return
-        bad = [(at, answer) for at, answer in enumerate(answers, first) if isinstance(answer, Bad)]
-        self.done, self.errors = self.done + len(answers) - len(bad), self.errors + len(bad)
-        for at, answer in bad:
-            if isinstance(answer, Rejected):
-                self._rejected, self._reason = self._rejected + 1, self._reason or answer.reason
-                if answer.lacks_memory:
+        bad = [(at, result) for at, result in enumerate(results, first) if isinstance(result, Bad)]
+        self.done, self.errors = self.done + len(results) - len(bad), self.errors + len(bad)
+        for at, result in bad:
+            if isinstance(result, Rejected):
+                self._rejected, self._reason = self._rejected + 1, self._reason or result.reason
+                if result.lacks_memory:
                     self.short.append(at)
 
     def check(self) -> None:
-        """Raises BatchRejected if the model rejected queries, and answered none."""
+        """Raises BatchRejected if the model rejected rows, and succeeded on none."""
         if self._rejected and not self.done:
             raise BatchRejected(self._rejected, self._reason)

@@ -1,7 +1,7 @@
-# The child's side of a task's output.
+# Writes a task's output in the model process.
 #
-# Rule 1: a small output rides in the answer to the agent, and no file is made: that would take as
-#         long as a short task does.
+# Rule 1: a small output is sent inline in the response to the agent. Creating a file would take as
+#         long as a short task.
 from __future__ import annotations
 
 from types import TracebackType
@@ -36,7 +36,7 @@ class TaskOutput:
         """Raises ModelFailed for too much output, OSError."""
         self.size += len(block)
         if self.size > OUTPUT_BYTES_MAX:
-            raise ModelFailed(f"the output of one task passes {OUTPUT_BYTES_MAX} bytes: use a smaller batch")
+            raise ModelFailed(f"the output of one task exceeds {OUTPUT_BYTES_MAX} bytes: use a smaller batch")
         if self._file is None:
             self.content += block
             if self.size <= self._inline:

@@ -16,7 +16,7 @@ _lines = msgspec.json.Encoder().encode_lines
 
 
 def _kind(part: Any) -> object:
-    """Parts of one kind make an array. None: this one is in none."""
+    """Parts of one kind form an array. None: this part fits in no array."""
     if isinstance(part, str):
         return str
     return (part.shape, part.dtype) if isinstance(part, np.ndarray | np.generic) else None
@@ -39,7 +39,7 @@ def depends_on_all_rows(column: Array | list[Any]) -> bool:
 
 
 def written(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
-    """An output from its part for each row. What has no one shape and type becomes JSON."""
+    """Encode an output from its rows. Without a uniform shape and type it becomes JSON."""
     if not isinstance(column, np.ndarray) and _is_uniform(column):
         column = np.array(list(map(str, column)), object) if isinstance(column[0], str) else np.stack(column)
     column = as_tensor(column) if len(column) else column

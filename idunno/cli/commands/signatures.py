@@ -10,7 +10,7 @@ import click
 from idunno.cli.common import render
 from idunno.cli.common.running import result, work
 from idunno.features.drift import cli as quality
-from idunno.models.signature import DEFAULT, UNTRIED, batching_note, call_timeout_s
+from idunno.models.signature import DEFAULT, UNTRIED, batching_note, batching_reason, call_timeout_s
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -81,7 +81,7 @@ def _page(found: ModelSignature, days: Quality | None) -> Iterator[str]:
         False: "run one at a time",
         None: "the first real ones decide if they run together",
     }
-    why = "" if found.batched and found.why.startswith(UNTRIED) else found.why
+    why = "" if found.batched and found.why.startswith(UNTRIED) else batching_reason(found)
     yield f"  {together[found.batched]}{why and f': {why}'}"
     if found.missing_apart:
         yield f"  {batching_note(found)}"

@@ -31,7 +31,7 @@ from idunno.client.serving.tables import (
 )
 from idunno.inputs.common.archive_names import NUMBERED
 from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
-from idunno.models.columns import by_place
+from idunno.models.columns import by_position
 from idunno.models.signature import JSON, TEXT, TOKENS, Signature, row_size, takes_files
 
 ITEMS_MAX: Final = 1_000_000
@@ -181,7 +181,7 @@ def _pack_table(table: MemoryTable, signature: Signature | None) -> tuple[IO[byt
     if numbers is None and signature is not None and any(spec.meaning == "picture" for spec in signature.inputs):
         raise InvalidArgument("the model takes pictures: give the column with their paths, such as table['path']")
     if numbers is not None:
-        if signature is not None and len(table.names or ()) > 1 and (note := by_place(table.names or ())):
+        if signature is not None and len(table.names or ()) > 1 and (note := by_position(table.names or ())):
             log.warning("%s", note)
         return pack_array(numbers), "npy"
     return _packed(lambda file: table.write(file, for_text=for_text)), "jsonl"

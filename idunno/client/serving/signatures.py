@@ -18,6 +18,8 @@ from idunno.models.signature import (
     DEFAULT,
     Signature,
     batching_note,
+    batching_reason,
+    declares_tensors,
     decode,
     fits_labels,
     signature_name,
@@ -88,7 +90,7 @@ class Signatures(Folders):
 
     async def _takes_files(self, info: ModelInfo, deadline: Deadline) -> bool:
         """Whether a file of any kind is one query of the model."""
-        return info.runtime != "onnx" and takes_files(await self._stored_signature(info, deadline))
+        return not declares_tensors(info.runtime) and takes_files(await self._stored_signature(info, deadline))
 
 
 def could_merge(signature: Signature) -> bool:
@@ -101,7 +103,7 @@ def to_know(model: str, signature: Signature) -> Iterator[str]:
     """What the user of a new model must know, in one line each."""
     if signature.batched is False and signature.batch != 1:
         where = " in jobs, and each request whole" if signature.whole else ""
-        yield f"{model} answers one query at a time{where}{signature.why and f': {signature.why}'}"
+        yield f"{model} answers one query at a time{where}{signature.why and f': {batching_reason(signature)}'}"
     if signature.missing_apart:
         yield f"{model}: {batching_note(signature)}"
     if could_merge(signature):

@@ -1,11 +1,11 @@
-# Draws a sample of the day's rows and their answers, in a model's
-# process.
+# Samples the day's inputs and outputs, in the model process.
 #
-# Rule 1: each row of the day has the same chance, whether a request or a job brought it. Otherwise
-#         a sorted table would look like another distribution.
-# Rule 2: it is known beforehand which row is drawn next (Li's algorithm L), so most batches cost a
-#         comparison. Of a million rows about 4,400 are looked at.
-# Rule 3: pictures, long vectors and texts are reduced to a few figures.
+# Rule 1: each row of the day is equally likely, whether it came in a request or a job. Otherwise a
+#         sorted table would look like another distribution.
+# Rule 2: the next row to draw is known in advance (Li's algorithm L), so most batches cost one
+#         comparison. Of a million rows about 4,400 are read.
+# Rule 3: images, long vectors and strings are reduced to a few statistics. Their names are stored
+#         and compared across days, so they never change.
 from __future__ import annotations
 
 import math
@@ -19,13 +19,13 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.sample_page import ROWS, Cell, SampledRow, SamplePage
-from idunno.models.signature import Signature, TensorSpec, row_size
+from idunno.models.signature import IMAGE, STD, Signature, TensorSpec, row_size
 
 DAY_S: Final = 86_400
 COLUMNS_MAX: Final = 200
-ANSWERS_MAX: Final = 16
+OUTPUTS_MAX: Final = 16
 VALUES_MAX: Final = 1024
-"""The mean and deviation of a picture are taken from about so many of its values."""
+"""An image's mean and std are computed from about this many of its values."""
 LABEL_CHARACTERS_MAX: Final = 40
 LONG_TEXT: Final = "(a long text)"
 
@@ -39,7 +39,7 @@ class Sampler:
         self._share = 1.0  # about the share of the day's rows that is in the sample
 
     def saw(self, signature: Signature, group: Group, outputs: Callable[[int], Mapping[str, Any]]) -> None:
-        """Implements runtimes.Watcher."""
+        """Implements the Watcher callback."""
         day = int(self._wall_time() // DAY_S)
         if day != self._day:
             self._day, self._rows, self._next, self._share = day, 0, 0, 1.0
@@ -49,7 +49,7 @@ class Sampler:
             drawn = self._draw()
             places = [row - first for row in drawn.values()]
             for slot, place, inputs in zip(drawn, places, _inputs(signature, group, places), strict=True):
-                self._page.put(slot, SampledRow(inputs, _answers(outputs(place), signature.labels)))
+                self._page.put(slot, SampledRow(inputs, _output_cells(outputs(place), signature.labels)))
         self._page.count(day, self._rows)
 
     def _draw(self) -> dict[int, int]:
@@ -84,11 +84,11 @@ def _inputs(signature: Signature, group: Group, places: list[int]) -> list[dict[
 
 
 def _columns(spec: TensorSpec, table: Array, places: list[int], room: int, *, is_alone: bool) -> dict[str, list[Any]]:
-    """For each name what it has in the rows at `places`. `room`: for how many more columns."""
+    """Each column's values in the rows at `places`. `room`: how many more columns fit."""
     width, name = table.shape[1], spec.name
     if table.dtype.kind not in "biuf":
         rows = table[places, :room].tolist()
-        if width == 1 and all(isinstance(one, dict) for (one,) in rows):  # objects of JSON
+        if width == 1 and all(isinstance(one, dict) for (one,) in rows):  # JSON objects
             keys = list(dict.fromkeys(key for (one,) in rows for key in islice(one, room)))[:room]
             return {_name(key): [_cell(one.get(key)) for (one,) in rows] for key in keys}
         columns: dict[str, list[Any]] = {name: [[_cell(value, spec.missing) for value in row] for row in rows]}
@@ -96,11 +96,11 @@ def _columns(spec: TensorSpec, table: Array, places: list[int], room: int, *, is
             columns[f"length of {name}"] = [len(one) if isinstance(one, str | bytes) else None for (one,) in rows]
         return columns
     is_open = row_size(spec) is None
-    if spec.columns or (spec.meaning != "picture" and not is_open and width <= room):
+    if spec.columns or (spec.meaning != IMAGE and not is_open and width <= room):
         return {name: table[places, :room].astype(np.float64).tolist()}
     values = table[places, :: width // VALUES_MAX | 1].astype(np.float64)
     with np.errstate(all="ignore"):  # what is not finite counts as missing
-        columns = {f"mean of {name}": values.mean(1).tolist(), f"deviation of {name}": values.std(1).tolist()}
+        columns = {f"mean of {name}": values.mean(1).tolist(), f"{STD} of {name}": values.std(1).tolist()}
     return columns | {f"length of {name}": [width] * len(places)} if is_open else columns
 
 
@@ -118,10 +118,10 @@ def _cell(value: object, missing: str | None = None) -> Cell:
     return None if value is None else f"({type(value).__name__})"
 
 
-def _answers(outputs: Mapping[str, Any], labels: Sequence[str]) -> dict[str, Cell]:
-    """The same cells, whether the outputs are tensors or were made JSON values."""
+def _output_cells(outputs: Mapping[str, Any], labels: Sequence[str]) -> dict[str, Cell]:
+    """The same cells, whether the outputs are tensors or JSON values."""
     cells: dict[str, Cell] = {}
-    for name, value in islice(_parts(outputs), ANSWERS_MAX):
+    for name, value in islice(_parts(outputs), OUTPUTS_MAX):
         if isinstance(value, np.ndarray | np.generic):
             value = np.squeeze(value)
             value = value.tolist() if value.ndim < 2 else [None] * len(value)
@@ -131,13 +131,13 @@ def _answers(outputs: Mapping[str, Any], labels: Sequence[str]) -> dict[str, Cel
             cells[name], cells[f"highest of {name}"] = _cell(best[0]), _cell(best[1])
         elif isinstance(value, list | dict):
             cells[f"length of {name}"] = len(value)
-        else:  # a whole number is mostly a class
+        else:  # an integer is usually a class
             cells[name] = _cell(str(value) if isinstance(value, int) and abs(value) < 1e18 else value)
     return cells
 
 
 def _parts(outputs: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
-    """An object is taken apart, unless it has the probabilities of classes."""
+    """An object is split into its fields, unless it holds class probabilities."""
     for name, value in outputs.items():
         if isinstance(value, dict) and not _are_shares(value.values()):
             yield from ((_name(key if len(outputs) == 1 else f"{name}.{key}"), part) for key, part in value.items())

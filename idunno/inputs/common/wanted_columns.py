@@ -10,7 +10,7 @@ from unicodedata import normalize
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.cells import is_number
-from idunno.models.columns import by_place, listed
+from idunno.models.columns import by_position, listed
 from idunno.models.signature import TEXT, TOKENS, Signature, row_size
 
 USUAL: Final = frozenset(
@@ -95,13 +95,13 @@ def find(header: Sequence[str], want: Wanted) -> Found:
         places = places[1:]
         if want.width is None:
             note = "the first column has no name and was passed by"
-            return Found(places, "; ".join(filter(None, (note, by_place(header[1:])))))
+            return Found(places, "; ".join(filter(None, (note, by_position(header[1:])))))
     if want.width not in (None, len(places)):
         raise InvalidArgument(
             f"the input has {len(places)} columns ({listed(header)}), the model wants {want.width}: {want.model}. "
             "Leave the others out, or name the wanted ones in the model's .toml: columns = [...]"
         )
-    return Found(places, by_place([header[place] for place in places]) if len(places) > 1 else "")
+    return Found(places, by_position([header[place] for place in places]) if len(places) > 1 else "")
 
 
 def check_tokens(names: Sequence[str], inputs: Sequence[str]) -> None:

@@ -1,5 +1,4 @@
-# Small models that come with idunno. examples/manuals/train.py
-# makes the two files of ONNX.
+# Small bundled models. examples/manuals/train.py generates the two ONNX files.
 from __future__ import annotations
 
 import os
@@ -18,5 +17,5 @@ def example_or_path(path: str | os.PathLike[str]) -> Path:
         return Path(path)
     name = path.removeprefix(PREFIX)
     if name not in FILES:
-        raise InvalidArgument(f"there is no example {name[:80]!r}; there are: {', '.join(FILES)}")
+        raise InvalidArgument(f"unknown example {name[:80]!r}; available: {', '.join(FILES)}")
     return Path(__file__).with_name(FILES[name])

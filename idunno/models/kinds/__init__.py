@@ -1,10 +1,10 @@
-# The kinds of models that this machine knows, and which of them a path is.
+# The registry of model kinds, and the detection of a path's kind.
 #
-# Rule 1: a kind is an entry point of the group `idunno.kinds`. The built-in ones are listed here as
-#         well: their order counts, and a node need not search its packages to know them.
-# Rule 2: a plug-in is asked before the built-in kinds, and cannot take the name of one.
-# Rule 3: a model brings what a worker must know in its own files: its packages in requirements.txt,
-#         and what to open in ENTRY. Both are made here.
+# Rule 1: a kind is an entry point of the group `idunno.kinds`. Built-in kinds are also listed here:
+#         their order matters, and a node need not scan its packages to find them.
+# Rule 2: plug-ins are tried before the built-in kinds, and cannot reuse their names.
+# Rule 3: everything a worker needs is in the model's files: its packages in requirements.txt, and
+#         what to open in ENTRY. Both are generated here.
 from __future__ import annotations
 
 import json
@@ -38,7 +38,7 @@ BUILT_IN: Final = {
     "lightgbm": "idunno.runtimes.boosters.find:LIGHTGBM",
     "sklearn": "idunno.runtimes.sklearn.find:KIND",
 }
-"""The first that recognises a path has it. Those whose folders hold other models come first."""
+"""The first kind that recognises a path wins. Kinds that wrap other models come first."""
 ENTRY: Final = "idunno-entry.json"
 FILES_SHOWN: Final = 8
 
@@ -48,11 +48,11 @@ class FoundModel:
     runtime: str
     files: list[ModelFile]
     notes: list[str] = field(default_factory=list)
-    """What the user should know before it is served."""
+    """Warnings to show the user at deploy."""
 
     @property
     def local(self) -> list[ModelFile]:
-        """The files that are the user's."""
+        """The user's own files, without generated ones."""
         return [file for file in self.files if file.path is not None]
 
     def listed(self) -> str:
@@ -63,31 +63,31 @@ class FoundModel:
 
 
 def kind(name: str) -> Kind:
-    """Raises InvalidArgument if this machine does not know it."""
+    """Raises InvalidArgument if the kind is not installed on this machine."""
     where = BUILT_IN.get(name) or plugins().get(name)
     if where is None:
         raise InvalidArgument(
-            f"idunno {VERSION} cannot serve models of kind {name[:40]!r}: it knows "
+            f"idunno {VERSION} cannot serve models of kind {name[:40]!r}: known kinds are "
             f"{', '.join(sorted([*BUILT_IN, *plugins()]))}. A plug-in must be installed on every node"
         )
     try:
         found = named(where)
     except Exception as error:
-        raise InvalidArgument(f"the plug-in {where} cannot be imported: {error!r}; mend it or remove it") from error
+        raise InvalidArgument(f"the plug-in {where} cannot be imported: {error!r}; fix it or remove it") from error
     if not isinstance(found, Kind) or found.name != name:
-        raise InvalidArgument(f"the plug-in {where} is not a Kind with the name {name}: mend it or remove it")
+        raise InvalidArgument(f"the plug-in {where} is not a Kind with the name {name}: fix it or remove it")
     return found
 
 
 def named(where: str) -> Any:
-    """What "module:name" names."""
+    """Import the object at "module:name"."""
     module, _, name = where.partition(":")
     return getattr(import_module(module), name)
 
 
 @cache
 def plugins() -> dict[str, str]:
-    """The kinds that other packages add, with the place of each."""
+    """The "module:name" of each kind that another package adds."""
     from importlib.metadata import entry_points
 
     return {one.name: one.value for one in entry_points(group=GROUP) if one.name not in BUILT_IN}
@@ -103,12 +103,12 @@ def find_model(path: Path, api: str = "") -> FoundModel:
         if found is None:
             continue
         if api and not found.api:
-            raise InvalidArgument(f"{path} is a model of kind {one.name}, which has one entry point: leave --api out")
+            raise InvalidArgument(f"{path} is a model of kind {one.name}, which has one entry point: omit --api")
         files = {file.name: file for file in found.files}
         if (toml := files.get(model_toml.NAME)) is not None and toml.path is not None:
-            toml_files(toml.path)  # a mistake is told before anything is sent
+            toml_files(toml.path)  # report errors before anything is uploaded
         if path.is_dir() and one.runs_code and (links := _links_out(path, found.files)):
-            notes.append(f"links lead out of {path}, and what they lead to is sent: {listed(links)}")
+            notes.append(f"symbolic links point outside {path}, and their targets are uploaded: {listed(links)}")
         if one.runs_code:
             files[ENTRY] = made_file(ENTRY, json.dumps({"entry": found.entry, "api": found.api}).encode())
             if found.requirements and REQUIREMENTS not in files:
@@ -122,11 +122,11 @@ def entry_of(folder: Path, of: Kind) -> tuple[Path, str]:
     if not of.runs_code:
         return folder, ""
     if (folder / ENTRY).is_file():
-        said = json.loads((folder / ENTRY).read_bytes())
-        return folder / said["entry"], said["api"]
+        entry = json.loads((folder / ENTRY).read_bytes())
+        return folder / entry["entry"], entry["api"]
     found = of.find(folder, "")  # its files were deployed one by one
     if found is None:
-        raise InvalidArgument(f"the model's files are not a model of kind {of.name}: see docs/models.md")
+        raise InvalidArgument(f"the model's files are not a model of kind {of.name}: see `idunno docs models`")
     return folder / found.entry, found.api
 
 
@@ -136,7 +136,7 @@ def _links_out(folder: Path, files: Iterable[ModelFile]) -> list[str]:
 
 
 def _kinds(notes: list[str]) -> Iterator[Kind]:
-    """All that can be used. A broken plug-in is told in `notes`, and keeps no other model out."""
+    """All usable kinds. A broken plug-in is reported in `notes` and blocks no other kind."""
     for name in sorted(plugins()):
         try:
             yield kind(name)

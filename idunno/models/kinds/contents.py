@@ -1,4 +1,4 @@
-# Looks into a model's files without their libraries.
+# Inspects model files without importing their libraries.
 from __future__ import annotations
 
 import bz2
@@ -16,11 +16,15 @@ from idunno.base.errors import InvalidArgument
 
 PIECE: Final = 1024 * 1024
 OVERLAP: Final = 256
-"""Of two pieces, so that a short text is whole in one of them."""
+"""Between two chunks, so that a short string is complete in one of them."""
 MEMBER_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of a description in an archive. No more of it is read."""
+"""The most that is read of a metadata file in an archive."""
 DAMAGED: Final = (zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, lzma.LZMAError, EOFError)
-_PACKED: Final[dict[bytes, Callable[[Path], Any]]] = {b"\x1f\x8b": gzip.open, b"BZh": bz2.open, b"\xfd7zXZ": lzma.open}
+_COMPRESSED: Final[dict[bytes, Callable[[Path], Any]]] = {
+    b"\x1f\x8b": gzip.open,
+    b"BZh": bz2.open,
+    b"\xfd7zXZ": lzma.open,
+}
 
 
 def head(path: Path, size: int = 4096) -> bytes:
@@ -35,10 +39,9 @@ def tail(path: Path, size: int = 4096) -> bytes:
 
 
 def pieces(path: Path) -> Iterator[bytes]:
-    """A file that may be packed as joblib does it, in pieces that overlap. Raises
-    InvalidArgument."""
+    """Overlapping chunks of a file that joblib may have compressed. Raises InvalidArgument."""
     start, last = head(path, 8), b""
-    opened = next((how for magic, how in _PACKED.items() if start.startswith(magic)), None)
+    opened = next((how for magic, how in _COMPRESSED.items() if start.startswith(magic)), None)
     with readable(path), opened(path) if opened else open(path, "rb") as file:
         for piece in _inflated(file) if start[:1] == b"\x78" else iter(lambda: file.read(PIECE), b""):
             yield last + piece
@@ -47,17 +50,17 @@ def pieces(path: Path) -> Iterator[bytes]:
 
 def _inflated(file: IO[bytes]) -> Iterator[bytes]:
     stream = zlib.decompressobj()
-    while not stream.eof and (packed := stream.unconsumed_tail or file.read(PIECE)):
-        yield stream.decompress(packed, PIECE)
+    while not stream.eof and (compressed := stream.unconsumed_tail or file.read(PIECE)):
+        yield stream.decompress(compressed, PIECE)
 
 
 @contextmanager
 def readable(path: Path) -> Iterator[None]:
-    """What is raised for a damaged archive becomes an InvalidArgument."""
+    """Turn the errors of a damaged archive into InvalidArgument."""
     try:
         yield
     except DAMAGED as error:
-        raise InvalidArgument(f"{path} is cut off or damaged ({error}): save or copy it again") from error
+        raise InvalidArgument(f"{path} is truncated or damaged ({error}): save or copy it again") from error
 
 
 def members(path: Path, pattern: str) -> dict[str, bytes]:

@@ -1,8 +1,7 @@
 # Which local files go with a model.
 #
-# Rule 1: beside a single dog.pkl count only the files that carry its name, and those that they
-#         name.
-# Rule 2: of a folder counts all but hidden files, caches and virtual environments.
+# Rule 1: a single dog.pkl takes along only files with its stem, and the files that those name.
+# Rule 2: a folder is taken whole, except for hidden files, caches and virtual environments.
 from __future__ import annotations
 
 import os
@@ -19,7 +18,7 @@ from idunno.models.kinds.interface import Found, ModelFile
 
 REQUIREMENTS: Final = "requirements.txt"
 FILES_MAX: Final = 998
-"""A model may have 1,000 files, and two may be made for it."""
+"""A model may have 1,000 files, and two may be generated."""
 
 
 def model_file(path: Path, name: str) -> ModelFile:
@@ -31,34 +30,33 @@ def made_file(name: str, content: bytes) -> ModelFile:
 
 
 def files_in(folder: Path, below: str = "") -> list[ModelFile]:
-    """The files of a folder. `below`: what their names begin with. Raises InvalidArgument,
-    OSError."""
+    """The files of a folder, with names prefixed by `below`. Raises InvalidArgument, OSError."""
     paths = list(islice(walk(folder), FILES_MAX + 1))
     if len(paths) > FILES_MAX:
         raise InvalidArgument(
-            f"{folder} has more than {FILES_MAX} files: move those that the model does not need, or pack them"
+            f"{folder} has more than {FILES_MAX} files: move those that the model does not need, or archive them"
         )
     return [model_file(path, below + path.relative_to(folder).as_posix()) for path in paths]
 
 
 def walk(folder: Path) -> Iterator[Path]:
-    """The files that count below a folder, and broken links. Raises OSError."""
+    """The files to deploy below a folder, including broken links. Raises OSError."""
 
     def fail(error: OSError) -> None:
         raise error
 
     for top, folders, names in os.walk(folder, onerror=fail, followlinks=True):
         here = Path(top)
-        folders[:] = sorted(name for name in folders if _is_meant(here / name))
+        folders[:] = sorted(name for name in folders if _is_included(here / name))
         for path in (here / name for name in sorted(names)):
-            if _is_meant(path) and (path.is_file() or not path.exists()):
+            if _is_included(path) and (path.is_file() or not path.exists()):
                 yield path
 
 
-def _is_meant(path: Path) -> bool:
+def _is_included(path: Path) -> bool:
     if path.name.startswith(".") or path.name in ("__pycache__", "__MACOSX") or (path / "pyvenv.cfg").exists():
         return False
-    return not (path.is_symlink() and path.parent.resolve().is_relative_to(path.resolve()))  # a circle
+    return not (path.is_symlink() and path.parent.resolve().is_relative_to(path.resolve()))  # a cycle
 
 
 def files_beside(model: Path) -> list[ModelFile]:
@@ -75,21 +73,21 @@ def toml_files(toml: Path) -> list[ModelFile]:
     if not toml.is_file():
         return []
     try:
-        said = model_toml.read(toml.read_bytes())
+        settings = model_toml.read(toml.read_bytes())
     except InvalidArgument as error:
         raise InvalidArgument(f"{toml}: {str(error).removeprefix(f'{model_toml.NAME}: ')}") from None
-    if said.labels_file and not (toml.parent / said.labels_file).is_file():
-        raise InvalidArgument(f"{toml} names the labels {said.labels_file}, which are not in {toml.parent}")
-    if said.example and not (toml.parent / said.example).is_file():
-        raise InvalidArgument(f"{toml} names the example {said.example}, which is not in {toml.parent}")
-    names = filter(None, (said.labels_file, said.example))
+    if settings.labels_file and not (toml.parent / settings.labels_file).is_file():
+        raise InvalidArgument(f"{toml} names the labels {settings.labels_file}, which are not in {toml.parent}")
+    if settings.example and not (toml.parent / settings.example).is_file():
+        raise InvalidArgument(f"{toml} names the example {settings.example}, which is not in {toml.parent}")
+    names = filter(None, (settings.labels_file, settings.example))
     return [model_file(toml, model_toml.NAME), *(model_file(toml.parent / name, name) for name in names)]
 
 
 def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:
-    """`path` if it fits. In a folder the only file that does, or the one that is called model.
+    """`path` if it fits. For a folder, the only file that fits, or the one with the stem "model".
 
-    Raises InvalidArgument if that leaves several.
+    Raises InvalidArgument if several remain.
     """
     if not path.is_dir():
         return path if fits(path) else None
@@ -103,7 +101,7 @@ def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:
 
 
 def found_file(path: Path, model: Path, requirements: Iterable[str] = (), api: str = "") -> Found:
-    """The model that is one file. `path` is what is deployed: that file, or its folder."""
+    """A single-file model. `path` is what the user deploys: that file, or its folder."""
     if path != model:
         return Found(files_in(path), model.name, api, list(requirements))
     files, beside = files_beside(model), model.parent / REQUIREMENTS

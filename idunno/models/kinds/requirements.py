@@ -1,9 +1,8 @@
-# The packages that a model needs, as its own files say them.
+# The packages that a model needs, according to its own files.
 #
-# Rule 1: a library is taken in the version that saved the model, if the file says it. Others may
-#         load the model and answer otherwise.
-# Rule 2: a requirements.txt without lines means the nodes' own packages, and nothing is added to
-#         it.
+# Rule 1: a library is pinned to the version that saved the model, if the file records it. Another
+#         version may load the model and predict differently.
+# Rule 2: an empty requirements.txt selects the nodes' own packages, and nothing is added to it.
 from __future__ import annotations
 
 import re
@@ -18,15 +17,13 @@ _OTHER: Final = 'platform_machine != "x86_64" or sys_platform != "linux"'
 
 
 def pinned(name: str, version: str) -> str:
-    """`version`: "" if it is not known. One of a build that no index has counts without its
-    mark."""
+    """`version`: "" if unknown. A local suffix such as +cpu is dropped: no index has it."""
     release = re.match(r"\d+(\.\d+)+(rc\d+|\.post\d+)?(?=$|\+)", version)
     return f"{name}=={release[0]}" if release else name
 
 
 def without_gpu(requirement: str) -> list[str]:
-    """XGBoost or TensorFlow without some 100 MB for GPUs, on the machines that have such a
-    build."""
+    """XGBoost or TensorFlow without some 100 MB of GPU code, where such a build exists."""
     name = name_of(requirement)
     return [f"{requirement.replace(name, f'{name}-cpu', 1)} ; {_PLAIN_PC}", f"{requirement} ; {_OTHER}"]
 
@@ -49,8 +46,8 @@ def merged(own: Sequence[str], needed: Iterable[str]) -> list[str]:
 
 
 def with_packages(files: Sequence[ModelFile], needed: Sequence[str], without: str = "") -> list[ModelFile]:
-    """The files, whose requirements.txt names also what the model's former server brought along,
-    and not the package `without`."""
+    """The files, with `needed` (what the model's former server provided) added to requirements.txt,
+    and the package `without` removed."""
     own = next((file.path for file in files if file.name == REQUIREMENTS), None)
     lines = [] if own is None else lines_of(own.read_bytes())
     if own is not None and not lines:

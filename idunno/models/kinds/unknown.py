@@ -1,13 +1,13 @@
-# What a user can do with a file that no kind recognises.
+# Workarounds for a file that no kind recognises.
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Final
 
 BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it, and deploy the folder"
-_WEIGHTS: Final = f"it holds weights without a program: {BY_CODE}"
+_WEIGHTS: Final = f"it holds weights but no model code: {BY_CODE}"
 _HUGGING_FACE: Final = f"{_WEIGHTS}; or export it with `optimum-cli export onnx --model FOLDER OUTPUT`"
-WAYS_OUT: Final = {
+WORKAROUNDS: Final = {
     ".py": "a model's module is called model.py, and has a function predict(batch)",
     ".safetensors": _HUGGING_FACE,
     ".bin": _HUGGING_FACE,
@@ -16,17 +16,17 @@ WAYS_OUT: Final = {
     ".cbm": "export it with model.save_model('model.onnx', format='onnx')",
     ".gguf": "language models in this format are not served yet",
     ".ipynb": "save the model in the notebook, and deploy that file",
-    **dict.fromkeys((".zip", ".tar", ".gz", ".tgz"), "unpack it, and deploy the folder"),
+    **dict.fromkeys((".zip", ".tar", ".gz", ".tgz"), "extract it, and deploy the folder"),
 }
-"""By a file's suffix."""
+"""By file suffix."""
 
 
 def refusal(path: Path) -> str:
     if not path.is_dir():
-        how = WAYS_OUT.get(path.suffix.lower(), f"give a model that docs/models.md names, or {BY_CODE}")
+        how = WORKAROUNDS.get(path.suffix.lower(), f"use a format that `idunno docs models` lists, or {BY_CODE}")
         return f"{path} is not a model of a known kind: {how}"
     names = sorted(one.name for one in path.iterdir() if not one.name.startswith("."))
-    for suffix, how in WAYS_OUT.items():
+    for suffix, how in WORKAROUNDS.items():
         for name in names:
             if name.lower().endswith(suffix):
                 return f"{path} has no model of a known kind, only {name}: {how}"

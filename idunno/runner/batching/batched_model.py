@@ -1,13 +1,13 @@
-# What models of all kinds do with their queries.
+# Batching, for models of all kinds.
 #
-# Rule 1: the model's contract says which axis of each input and output is the queries, and whether
-#         they may run together. While that is open, they run one at a time. As soon as two have
-#         different outputs, the batch-invariance check decides. Before that it could show nothing.
-# Rule 2: a model with a fixed number of queries gets exactly that many in each run. If there are
-#         too few, the last one is repeated.
-# Rule 3: code that takes a table gets each request whole, so that its response is what the model's
-#         own library gives, and does not depend on what earlier rows have shown. Only outputs that
-#         come back in another order make an exception.
+# Rule 1: the signature specifies each batch axis, and whether rows may be batched. While that is
+#         undecided, rows run one at a time. As soon as two have different outputs, the
+#         batch-invariance check decides. Before that it could show nothing.
+# Rule 2: a model with a fixed batch size gets exactly that many rows in each call. A short batch is
+#         padded by repeating its last row.
+# Rule 3: code that takes a table gets each request whole, so that its response matches the model's
+#         own library, and does not depend on what earlier rows have shown. The only exception is a
+#         model that returns its outputs in another order.
 from __future__ import annotations
 
 import math
@@ -31,8 +31,8 @@ from idunno.runner.batching import invariance, missing_values, rejections
 from idunno.runner.batching.comparison import Baseline
 from idunno.runner.interface import outputs
 from idunno.runner.interface.model import (
+    CHECK_ROWS,
     CHUNK_BYTES,
-    DECIDING,
     BatchRejected,
     RowOutput,
     Watcher,
@@ -41,11 +41,11 @@ from idunno.runner.interface.model import (
 )
 
 ROWS_MAX: Final = 4_096
-"""In one run, however small the rows are: their answers are Python values for a moment, about 1 KB
-each. More of them leave the processor's cache, and take a quarter longer."""
+"""In one call, however small the rows are: their outputs are briefly Python values of about 1 KB
+each. More of them overflow the CPU cache, and take a quarter longer."""
 FILES: Final = (".toml", ".json", ".txt", ".yaml", ".yml")
 INCONCLUSIVE_MAX: Final = 3
-"""After so many checks without a verdict, a process stays at one row a call."""
+"""After this many checks without a verdict, a process stays at one row a call."""
 SLOW_S: Final = 3.0
 """A model that takes longer for one call is not checked: a check costs at least six rows."""
 
@@ -57,7 +57,7 @@ Output: TypeAlias = Callable[[T, int], list[Any]]
 
 
 class BatchedModel(ABC):
-    """The part of runtimes.Model that is the same for every library."""
+    """The part of the Model protocol that is the same for every library."""
 
     signature: Signature
     watcher: Watcher | None = None
@@ -65,21 +65,21 @@ class BatchedModel(ABC):
     _rows_max: int
     _inconclusive = 0
     _measured: frozenset[str] = frozenset()
-    """The outputs whose batch axis the model's signature does not show."""
+    """The outputs whose batch axis the model does not declare."""
 
     @abstractmethod
     def _run(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
-        """The outputs of a run, in the contract's order. Raises BatchRejected."""
+        """The outputs of a run, in the signature's order. Raises BatchRejected."""
 
     @abstractmethod
-    def _answers(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
-        """The same as a JSON value for each query."""
+    def _json_outputs(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
+        """The same as a JSON value for each row."""
 
     def settle(self, signature: Signature) -> None:
         self.signature = signature if signature.merged is not None else self._with_merging(signature)
 
     def _with_merging(self, signature: Signature) -> Signature:
-        """The contract with whether requests may share a call. As it is, this is for a graph."""
+        """Set whether requests may share a call. This default is for graphs."""
         return replace(signature, merged=signature.batched is not False)
 
     @property
@@ -93,22 +93,22 @@ class BatchedModel(ABC):
         names = ", ".join(spec.name for spec in self.signature.outputs)
         return f"{', '.join(map(str, self.signature.inputs))} -> {names}{rows}"
 
-    def answer(self, group: Group, *, is_request: bool = True) -> list[RowOutput | Bad]:
-        """The answers to a group's queries."""
+    def predict_group(self, group: Group, *, is_request: bool = True) -> list[RowOutput | Bad]:
+        """The outputs for a group's rows."""
 
-        def answer(first: int, last: int) -> list[object]:
+        def predict(first: int, last: int) -> list[object]:
             rows = {name: array[first:last] for name, array in group.rows.items()}
-            return self._answers(rows, group.whole, last - first)
+            return self._json_outputs(rows, group.whole, last - first)
 
-        def output(answers: list[RowOutput | Bad], at: int) -> list[object]:
-            return [one.output] if isinstance(one := answers[at], RowOutput) else []
+        def output(results: list[RowOutput | Bad], at: int) -> list[object]:
+            return [one.output] if isinstance(one := results[at], RowOutput) else []
 
         in_calls = self._whole if is_request and self.signature.whole else self._in_calls
-        calls = in_calls(group, lambda first, last: rejections.each(answer, first, last), output)
-        answers = calls[0] if len(calls) == 1 else [one for call in calls for one in call]
+        calls = in_calls(group, lambda first, last: rejections.each(predict, first, last), output)
+        results = calls[0] if len(calls) == 1 else [one for call in calls for one in call]
         if self.watcher is not None:
-            self.watcher(self.signature, group, lambda row: named_outputs(self.signature, answers[row]))
-        return answers
+            self.watcher(self.signature, group, lambda row: named_outputs(self.signature, results[row]))
+        return results
 
     def tensors(self, group: Group) -> list[Array | list[Any]]:
         count = len(group.places)
@@ -135,19 +135,19 @@ class BatchedModel(ABC):
         return columns
 
     def _in_places(self, groups: Sequence[Group], bad: Mapping[int, Bad], count: int) -> list[RowOutput | Bad]:
-        """The answers to a chunk of `count` queries, in its order."""
+        """The outputs for a chunk of `count` rows, in its order."""
         if groups and groups[0].places == range(count):  # the usual case, in less time
-            return self.answer(groups[0], is_request=False)
-        answers: list[RowOutput | Bad] = [Bad("was not answered")] * count
+            return self.predict_group(groups[0], is_request=False)
+        results: list[RowOutput | Bad] = [Bad("has no output")] * count
         for place, error in bad.items():
-            answers[place] = Bad(one_line(error.error))
+            results[place] = Bad(one_line(error.error))
         for group in groups:
-            for place, answer in zip(group.places, self.answer(group, is_request=False), strict=True):
-                answers[place] = answer
-        return answers
+            for place, result in zip(group.places, self.predict_group(group, is_request=False), strict=True):
+                results[place] = result
+        return results
 
     def _given(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> dict[str, Array]:
-        """The inputs of a run, as the model wants them. Raises what `before_call` raises."""
+        """The inputs of a call, in the model's layout. Raises what `before_call` raises."""
         if self.before_call is not None:
             self.before_call()
         given = {}
@@ -163,14 +163,14 @@ class BatchedModel(ABC):
             given[spec.name] = np.ascontiguousarray(array)
         return given
 
-    # -- whether queries may run together ----------------------------------------------------------
+    # -- whether rows may be batched ---------------------------------------------------------------
 
     def check(self, group: Group, *, add_missing: bool = False) -> None:
         if self.signature.batched is not None:
             return
-        rows = invariance.take(group.rows, range(min(len(group.places), DECIDING)))
+        rows = invariance.take(group.rows, range(min(len(group.places), CHECK_ROWS)))
         add_missing = add_missing and self.signature.why != invariance.DIED
-        with suppress(BatchRejected):  # rows that the model rejects alone have no say
+        with suppress(BatchRejected):  # rows that the model rejects alone are ignored
             self.signature = invariance.check(
                 self.signature,
                 self._run,
@@ -201,14 +201,14 @@ class BatchedModel(ABC):
         return [result] if self.signature.whole else self._in_calls(group, call, output)
 
     def _in_calls(self, group: Group, call: Call[T], output: Output[T]) -> list[T]:
-        """The results for all rows, in as few calls as the contract allows."""
+        """The results for all rows, in as few calls as the signature allows."""
         count, was_merged = len(group.places), self.signature.merged
         done: list[T] = []
         if self.signature.batched is None:
             if self._measured and not self.signature.why.startswith(invariance.INCONCLUSIVE):
                 self.check(group)  # no output can be read before its axes are known
             done = self._until_checked(group, call, output)
-        # A check may just have shown that these rows, perhaps of several requests, must not meet.
+        # A check may just have shown that these rows, perhaps of several requests, interact.
         is_batched = self.signature.batched and self.signature.merged == was_merged
         if is_batched and self.signature.missing_apart:
             return done + [call(first, last) for first, last in missing_values.runs(group.rows, len(done))]
@@ -233,12 +233,12 @@ class BatchedModel(ABC):
         return self.signature.batched is None and self._inconclusive < INCONCLUSIVE_MAX
 
     def _check_if_apart(self, group: Group, outputs: Mapping[int, list[Any]]) -> None:
-        """Check if two of these rows have different outputs. They go first, and others follow."""
+        """Run the check if two of these rows have different outputs, with those two first."""
         good = [at for at, found in outputs.items() if found]
         other = next((at for at in good[1:] if _differ(outputs[good[0]], outputs[at])), None)
         if other is not None:
             places = list(dict.fromkeys([good[0], other, *spread(len(group.places))]))
-            self._inconclusive += 1  # also if the request's time ends meanwhile
+            self._inconclusive += 1  # also if the request times out meanwhile
             self.check(Group(places, invariance.take(group.rows, places), group.whole))
             self._inconclusive -= self.signature.batched is not None
 
@@ -251,18 +251,18 @@ def _differ(one: list[Any], other: list[Any]) -> bool:
 
 
 def rows_max(signature: Signature) -> int:
-    """How many queries a run may have."""
+    """How many rows a run may have."""
     batch = signature.batch or 1
     return max(1, min(ROWS_MAX, CHUNK_BYTES // sum(map(_row_bytes, signature.inputs))) // batch) * batch
 
 
 def _row_bytes(spec: TensorSpec) -> int:
-    """The size of one query's part. An open axis counts as 224, the side of a common image."""
+    """The size of one row. A dynamic axis counts as 224, the side of a common image."""
     return type_of(spec).itemsize * math.prod(224 if n is None else max(1, n) for n in spec.row_shape)
 
 
 def small_files(folder: str) -> dict[str, bytes]:
-    """The files beside the model that may say something about it."""
+    """The metadata files beside the model."""
     found = {}
     for entry in os.scandir(folder):
         if entry.name.endswith(FILES) and entry.is_file() and entry.stat().st_size <= FILE_BYTES_MAX:

@@ -13,14 +13,14 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 
 TOLERANCE: Final = 1e-3
-"""Of a field's largest value. Rows of one matrix are summed in another order than a single one."""
+"""Relative to a field's largest value. A batch is summed in another order than a single row."""
 TOLERANCE_HALF: Final = 1e-2
 """For float16."""
 EXACT: Final = 1e-5
-"""Of the largest value, too. Outputs that differ by less are the same."""
+"""Also relative to the largest value. Outputs that differ by less are equal."""
 ROUNDING: Final = 1e-7
-"""Of the largest value of all fields, since a field may hold nothing but their rounding errors. But
-of 1 at most, or a timestamp would hide every other field."""
+"""Relative to the largest value of all fields, since a field may hold only their rounding errors.
+That value is capped at 1, or a timestamp would hide every other field."""
 
 Path: TypeAlias = tuple[object, ...]
 Fields: TypeAlias = dict[Path, Array]

@@ -1,15 +1,15 @@
-# The batch-invariance check. It finds out whether the other
-# rows of a call change a row's outputs, and which axis of the outputs is the rows.
+# The batch-invariance check. It finds out whether the other rows of a call change a row's outputs,
+# and which axis of each output is the batch axis.
 #
 # Rule 1: each row is run alone, then with the others, then in reverse order beside much larger
-#         ones. Only fields that are not random are compared, and they must tell the rows apart.
+#         values. Only fields that are not random are compared, and they must tell the rows apart.
 # Rule 2: synthetic rows are tried when a model is loaded. If they cannot be run, or all have the
 #         same outputs, real rows decide later (batched_model.py).
-# Rule 3: where a run takes a fixed number of rows, they are queries unless they hang together.
+# Rule 3: with a fixed batch size, the first axis is the batch axis unless its rows interact.
 # Rule 4: the check never fails a deployment, and never interrupts a model. With synthetic rows it
-#         starts no call after PROOF_S.
-# Rule 5: it can show that rows interact, but not that they never do. So it only ever takes away the
-#         permission to merge requests (Contract.merged).
+#         starts no call after CHECK_S.
+# Rule 5: it can show that rows interact, but not that they never do. So it can only withdraw the
+#         permission to merge requests (Signature.merged).
 from __future__ import annotations
 
 import math
@@ -24,34 +24,44 @@ import numpy as np
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.common.rows import Array
 from idunno.inputs.common.values import type_of
-from idunno.models.signature import ALL_RANDOM, FAILS_TOGETHER, INTERACT, TEXT, UNTRIED, Signature, TensorSpec
+from idunno.models.signature import (
+    ALL_RANDOM,
+    FAILS_TOGETHER,
+    IMAGE,
+    INTERACT,
+    OF_A_ROW,
+    TEXT,
+    UNTRIED,
+    Signature,
+    TensorSpec,
+)
 from idunno.runner.batching.comparison import TOLERANCE, TOLERANCE_HALF, Baseline
 from idunno.runner.batching.missing_values import incomplete, with_missing_values
 from idunno.runner.batching.rejections import lacks_memory
 from idunno.runner.interface.model import CHUNK_BYTES
 from idunno.runner.interface.outputs import parts
 
-PROOF_S: Final = 2.0
+CHECK_S: Final = 2.0
 SOLO_SHARE: Final = 0.25
-"""Of PROOF_S, for running rows alone. They are run up to three times more."""
-QUERIES: Final = 8
+"""Of CHECK_S, for running rows alone. They are run up to three times more."""
+ROWS: Final = 8
 BUT_RANDOM: Final = ", apart from random fields"
 DIED: Final = f"{UNTRIED}: the first process that loaded the model died"
 INCONCLUSIVE: Final = "the check was inconclusive"
-"""How `why` begins if rows were compared without a verdict. The outputs' axes are known then."""
-TRIALS: Final = 6
-"""Of fixed numbers of rows with other neighbours. Whole numbers are often alike by chance."""
+"""The prefix of `why` if rows were compared without a verdict. The outputs' axes are then known."""
+ATTEMPTS: Final = 6
+"""Fixed-size batches to try with other neighbours. Integers are often equal by chance."""
 LENGTHS: Final = (4, 32, 224, 1)
-"""For open axes, until the model takes one: small sequences, small pictures, usual pictures."""
+"""Tried for dynamic axes until one works: short sequences, small images, typical images."""
 
 Arrays: TypeAlias = Mapping[str, Array]
 Run: TypeAlias = Callable[[Arrays, Arrays, int], list[Any]]
-"""Runs queries: rows by input, values without a batch axis, and their number. Raises
+"""Makes one call. Takes rows by input, values without a batch axis, and the row count. Raises
 ModelFailed."""
 
 
 class OutOfTime(Exception):
-    """The time for synthetic rows is over."""
+    """The time budget for synthetic rows is used up."""
 
 
 def check(
@@ -69,7 +79,7 @@ def check(
     those change outputs, the other rows may still run together.
 
     `add_missing`: also try missing values that the rows do not have. A model may hang on them, so
-    that is not for where a request waits.
+    do not use it while a request waits.
     """
     lacking = incomplete(rows)
     complete = np.flatnonzero(~lacking).tolist()
@@ -113,10 +123,10 @@ def _compare(
     crowd: Arrays | None = None,
     measured: Collection[str] = (),
 ) -> Signature:
-    """The contract with what some rows decide.
+    """The signature with the verdict on these rows.
 
-    `rows`: two or more; `crowd`: larger ones; `measured`: the outputs whose batch axis the model's
-    signature does not show. Raises ModelFailed if the model takes none of the rows alone.
+    `rows`: two or more; `crowd`: rows with larger values; `measured`: the outputs whose batch axis
+    is not declared. Raises ModelFailed if the model rejects each of the rows alone.
     """
     rows, alone = _alone(run, rows, whole, clock)
     count = len(alone)
@@ -144,7 +154,7 @@ def _compare(
     if lacks_memory(failure):
         return _decided(signature, None, f"{INCONCLUSIVE}: there was no memory for a batch")
     if failure:
-        # Every user can read the verdict, and only rows with a crowd are sure to be synthetic.
+        # Every user can read the verdict, and only with `crowd` are the rows sure to be synthetic.
         return _decided(signature, False, failure if crowd else FAILS_TOGETHER)
     baselines = [_baseline(spec, _ones(alone, at, spec)) for at, spec in enumerate(specs)]
     again: list[list[Any]] = []
@@ -154,23 +164,23 @@ def _compare(
         if not (baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1])):
             continue
         if spec.batch_axis is None:
-            return _decided(signature, False, f"{spec.name} belongs to the whole run, not to a query")
+            return _decided(signature, False, f"{spec.name} belongs to the whole batch, not to a row")
         again = again or [run(take(rows, [row]), whole, 1) for row in range(count)]
         baseline.ignore_random(_ones(again, at, spec))
         if baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1]):
             changed = changed or spec.name
             keeps_order = keeps_order and not any(map(baseline.is_reordered_in, (forwards, reverse[::-1])))
     if changed:
-        decided = _decided(signature, False, f"{changed} of a query {INTERACT}")
+        decided = _decided(signature, False, f"{changed} {OF_A_ROW} {INTERACT}")
         return msgspec.structs.replace(decided, whole=signature.whole and keeps_order)
     if all(baseline.is_all_random for baseline in baselines):
         return _decided(signature, False, ALL_RANDOM)
     if again:
         signature = msgspec.structs.replace(signature, merged=False)
     if not any(baseline.tells_rows_apart for baseline in baselines):
-        return _decided(signature, None, f"{INCONCLUSIVE}: all answers so far are alike")
+        return _decided(signature, None, f"{INCONCLUSIVE}: all outputs so far are equal")
     but = BUT_RANDOM if again else ""
-    return _decided(signature, True, f"queries have the same answers alone and together{but}")
+    return _decided(signature, True, f"rows have the same outputs alone and together{but}")
 
 
 def take(rows: Arrays, places: Sequence[int]) -> dict[str, Array]:
@@ -180,7 +190,7 @@ def take(rows: Arrays, places: Sequence[int]) -> dict[str, Array]:
 def _alone(run: Run, rows: Arrays, whole: Arrays, clock: Callable[[], float]) -> tuple[Arrays, list[list[Any]]]:
     """The rows that the model takes alone, as many as there is time for, and their outputs. Raises
     ModelFailed if there is none."""
-    ends_s = clock() + SOLO_SHARE * PROOF_S
+    ends_s = clock() + SOLO_SHARE * CHECK_S
     found: dict[int, list[Any]] = {}
     failures: list[ModelFailed] = []
     for at in range(len(next(iter(rows.values())))):
@@ -192,7 +202,7 @@ def _alone(run: Run, rows: Arrays, whole: Arrays, clock: Callable[[], float]) ->
             failures.append(error)
     if not found:
         raise failures[0]
-    places = list(found) * (2 if len(found) == 1 else 1)  # a second one of the same shows the outputs' axes
+    places = list(found) * (2 if len(found) == 1 else 1)  # a duplicate reveals the outputs' axes
     return take(rows, places), [found[at] for at in places]
 
 
@@ -212,7 +222,7 @@ def _decided(signature: Signature, batched: bool | None, why: str) -> Signature:
 
 
 def _axis(spec: TensorSpec, results: Sequence[tuple[Any, int]], *, measure: bool) -> int | None:
-    """The axis that has the number of queries in every run: the declared one, if it does."""
+    """The axis that has the number of rows in every run: the declared one, if it does."""
     dimensions = min(len(_shape(result)) for result, _ in results)
     places = range(dimensions) if measure else (() if spec.batch_axis is None else (spec.batch_axis,))
     for axis in places:
@@ -225,96 +235,100 @@ def _shape(result: Any) -> tuple[int, ...]:
     return np.shape(result) if isinstance(result, np.ndarray) else (len(result),) if isinstance(result, list) else ()
 
 
-# -- made-up queries -------------------------------------------------------------------------------
+# -- synthetic rows --------------------------------------------------------------------------------
 
 
-def prove(signature: Signature, run: Run, measured: Collection[str], clock: Callable[[], float]) -> Signature:
-    """The contract with what made-up queries decide. Raises nothing that they may cause."""
+def check_synthetic(signature: Signature, run: Run, measured: Collection[str], clock: Callable[[], float]) -> Signature:
+    """The signature with the verdict on synthetic rows. Their failures are not raised."""
     if all(spec.batch_axis is None for spec in signature.inputs):
-        return unproved(signature)
-    ends_s, failure, has_answered = clock() + PROOF_S, "", False
+        return without_check(signature)
+    ends_s, failure, has_succeeded = clock() + CHECK_S, "", False
 
     def in_time(rows: Arrays, whole: Arrays, count: int) -> list[Any]:
-        nonlocal has_answered
+        nonlocal has_succeeded
         if clock() >= ends_s:
             raise OutOfTime
         results = run(rows, whole, count)
-        has_answered = True
+        has_succeeded = True
         return results
 
-    for made in _guesses(signature):
+    for generator in _guesses(signature):
         try:
-            in_time(made.queries(1), made.shared(), 1)
+            in_time(generator.rows(1), generator.shared(), 1)
             started_s = clock()  # the first run of a session takes longer
-            in_time(made.queries(1), made.shared(), 1)
-            return _proved(
-                signature, in_time, made, measured, clock, (ends_s - clock()) / max(clock() - started_s, 1e-6)
+            in_time(generator.rows(1), generator.shared(), 1)
+            return _check_with(
+                signature, in_time, generator, measured, clock, (ends_s - clock()) / max(clock() - started_s, 1e-6)
             )
         except OutOfTime:
-            if has_answered:
-                return unproved(signature, "it is too slow to be checked while it is loaded")
+            if has_succeeded:
+                return without_check(signature, "it is too slow to be checked while it is loaded")
             failure = failure or "they take too long"
             break
         except ModelFailed as error:
             failure = failure or str(error)
-    return unproved(signature, f"{UNTRIED}: {failure}"[:300])
+    return without_check(signature, f"{UNTRIED}: {failure}"[:300])
 
 
-def after_a_death(signature: Signature) -> Signature:
-    """The contract of a load without made-up queries, because these may have killed a process."""
-    return as_said(signature, unproved(signature, DIED))
+def after_crash(signature: Signature) -> Signature:
+    """The signature of a load that skips synthetic rows, because they may have killed a process."""
+    return with_overrides(signature, without_check(signature, DIED))
 
 
-def unproved(signature: Signature, why: str = "no queries were made up") -> Signature:
-    """The contract if nothing was tried. A fixed number of queries is taken at its word."""
+def without_check(signature: Signature, why: str = "no synthetic rows were tried") -> Signature:
+    """The signature if nothing was tried. A fixed batch size is trusted."""
     if all(spec.batch_axis is None for spec in signature.inputs):
-        return _decided(signature, False, "the inputs have no axis for queries: a run answers one")
+        return _decided(signature, False, "the inputs have no batch axis: a call takes one row")
     if signature.batch:
         unchecked = msgspec.structs.replace(signature, merged=signature.merged and signature.batch == 1)
-        return _decided(unchecked, True, f"a run takes exactly {signature.batch}")
+        return _decided(unchecked, True, f"a call takes exactly {signature.batch}")
     return _decided(signature, None, why)
 
 
-def as_said(made: Signature, proved: Signature) -> Signature:
-    """`proved`, unless `made` knows whether queries run together, from model.toml or the library.
-    Raises InvalidArgument if model.toml says what cannot be."""
-    if made.batched is None:
-        return proved
-    if made.batched and (lost := [spec.name for spec in proved.outputs if spec.batch_axis is None]):
+def with_overrides(declared: Signature, checked: Signature) -> Signature:
+    """`checked`, unless model.toml or the library decided in `declared` whether rows are batched. Raises
+    InvalidArgument if model.toml contradicts the model."""
+    if declared.batched is None:
+        return checked
+    if declared.batched and (lost := [spec.name for spec in checked.outputs if spec.batch_axis is None]):
         raise InvalidArgument(
-            f"model.toml: batch is true, but {', '.join(lost)} has no axis for queries: name it (batch_axis), or "
-            "leave batch out"
+            f"model.toml: batch is true, but {', '.join(lost)} has no batch axis: specify it (batch_axis), or "
+            "omit batch"
         )
-    is_untried = proved.why.startswith(UNTRIED) and "batch" not in made.sources  # its deployer hears of that
-    why = proved.why if is_untried else made.why
-    return msgspec.structs.replace(proved, batched=made.batched, merged=made.merged, whole=made.whole, why=why)
+    is_untried = checked.why.startswith(UNTRIED) and "batch" not in declared.sources  # the deployer is warned
+    why = checked.why if is_untried else declared.why
+    return msgspec.structs.replace(
+        checked, batched=declared.batched, merged=declared.merged, whole=declared.whole, why=why
+    )
 
 
-def _proved(
+def _check_with(
     signature: Signature,
     run: Run,
-    made: _Made,
+    generator: _Generator,
     measured: Collection[str],
     clock: Callable[[], float],
     affordable: float,
 ) -> Signature:
-    """`affordable`: so many runs of one query are possible in the time left."""
+    """`affordable`: how many single-row calls fit in the remaining time."""
     if signature.batch:
-        return _fixed(signature, run, made, measured)
-    size = sum(array.nbytes for array in made.queries(1).values())
-    for count, crowded, cost in ((QUERIES, True, 5), (QUERIES // 2, True, 5), (2, True, 5), (2, False, 3)):
+        return _fixed(signature, run, generator, measured)
+    size = sum(array.nbytes for array in generator.rows(1).values())
+    for count, crowded, cost in ((ROWS, True, 5), (ROWS // 2, True, 5), (2, True, 5), (2, False, 3)):
         if count * cost < affordable and 2 * count * size <= CHUNK_BYTES:
-            rows, whole = made.queries(count), made.shared()
-            crowd = made.queries(count, scale=100) if crowded else None
+            rows, whole = generator.rows(count), generator.shared()
+            crowd = generator.rows(count, scale=100) if crowded else None
             return check(signature, run, rows, whole, clock, crowd, measured, add_missing=signature.batched is None)
-    return _decided(signature, None, "a run is too large to be tried")
+    return _decided(signature, None, "a batch is too large to be tried")
 
 
-def _fixed(signature: Signature, run: Run, made: _Made, measured: Collection[str]) -> Signature:
-    """A run takes a fixed number of queries, so none can be run alone."""
+def _fixed(signature: Signature, run: Run, generator: _Generator, measured: Collection[str]) -> Signature:
+    """The batch size is fixed, so no row can be run alone."""
     specs = signature.outputs
     if measured:
-        runs = [run(made.queries(signature.batch, scale), made.shared(), signature.batch) for scale in (0, 1, 100)]
+        runs = [
+            run(generator.rows(signature.batch, scale), generator.shared(), signature.batch) for scale in (0, 1, 100)
+        ]
         specs = tuple(
             msgspec.structs.replace(
                 spec,
@@ -323,18 +337,18 @@ def _fixed(signature: Signature, run: Run, made: _Made, measured: Collection[str
             for at, spec in enumerate(specs)
         )
     signature = msgspec.structs.replace(signature, outputs=specs)
-    return _moved(signature, run, made) if signature.batch > 1 else unproved(signature)
+    return _moved(signature, run, generator) if signature.batch > 1 else without_check(signature)
 
 
-def _moved(signature: Signature, run: Run, made: _Made) -> Signature:
-    """The contract with whether a row changes if it gets other neighbours and another place."""
-    count, whole = signature.batch, made.shared()
-    trials = TRIALS if made.size * count * TRIALS <= CHUNK_BYTES else 2
-    rows, others = made.queries(count), made.queries(count * trials, scale=100)
+def _moved(signature: Signature, run: Run, generator: _Generator) -> Signature:
+    """The signature with the verdict on whether other neighbours or positions change a row."""
+    count, whole = signature.batch, generator.shared()
+    attempts = ATTEMPTS if generator.size * count * ATTEMPTS <= CHUNK_BYTES else 2
+    rows, others = generator.rows(count), generator.rows(count * attempts, scale=100)
     first = run(rows, whole, count)
-    for trial in range(trials):
-        kept = range(trial % 2, count, 2)  # the others are replaced, and all move on by one place
-        mixed = {name: array[trial * count : (trial + 1) * count].copy() for name, array in others.items()}
+    for attempt in range(attempts):
+        kept = range(attempt % 2, count, 2)  # the others are replaced, and all move on by one place
+        mixed = {name: array[attempt * count : (attempt + 1) * count].copy() for name, array in others.items()}
         for name, array in mixed.items():
             array[kept] = rows[name][kept]
         moved = run({name: np.roll(array, 1, axis=0) for name, array in mixed.items()}, whole, count)
@@ -347,27 +361,27 @@ def _moved(signature: Signature, run: Run, made: _Made) -> Signature:
             again = parts(run(rows, whole, count)[at], spec, count)
             baseline.ignore_random([again[place] for place in kept])
             if baseline.differs_from(outputs):
-                why = f"{spec.name} of a row changes with the other rows of a run, or with its place"
+                why = f"{spec.name} of a row changes with the other rows of a batch, or with its position"
                 return _decided(signature, False, why)
             signature = msgspec.structs.replace(signature, merged=False)
-    return _decided(signature, True, f"a run takes exactly {count}")
+    return _decided(signature, True, f"a call takes exactly {count}")
 
 
 @dataclass(frozen=True, slots=True)
-class _Made:
-    """Makes up queries, always the same ones."""
+class _Generator:
+    """Generates deterministic synthetic rows."""
 
     signature: Signature
-    length: int  # of open axes
-    digits: bool  # texts are numbers
+    length: int  # of dynamic axes
+    digits: bool  # strings are numbers
 
     @property
     def size(self) -> int:
-        """The bytes of one query."""
+        """The bytes of one row."""
         return sum(math.prod(self._lengths(spec)) * type_of(spec).itemsize for spec in self.signature.inputs)
 
-    def queries(self, count: int, scale: float = 1) -> dict[str, Array]:
-        """`count` queries. The first of several is all zeros: a detector finds nothing there."""
+    def rows(self, count: int, scale: float = 1) -> dict[str, Array]:
+        """`count` rows. The first of several is all zeros: a detector finds nothing there."""
         rng = np.random.default_rng(0)
         rows = {}
         for spec in self.signature.inputs:
@@ -387,7 +401,7 @@ class _Made:
     def _lengths(self, spec: TensorSpec) -> tuple[int, ...]:
         lengths = [self.length if length is None else length for length in spec.row_shape]
         rule = self.signature.image
-        if spec.meaning == "picture" and rule is not None and rule.layout in ("CHW", "HWC"):
+        if spec.meaning == IMAGE and rule is not None and rule.layout in ("CHW", "HWC"):
             channel = -3 if rule.layout == "CHW" else -1
             if spec.row_shape[channel] is None:
                 lengths[channel] = 3
@@ -398,19 +412,19 @@ class _Made:
         if dtype.kind == "O":
             numbers = rng.integers(0, 99, shape)
             texts = numbers.astype(str) if self.digits else np.char.add("w", numbers.astype(str))
-            if scale > 1 and not self.digits:  # shorter texts may be padded to these
+            if scale > 1 and not self.digits:  # shorter strings may be padded to these
                 texts = np.char.add(texts, " and more" * 8)
             return texts.astype(object)
         if dtype.kind == "f":
             return (scale * rng.normal(size=shape)).astype(dtype)
-        return rng.integers(0, 256 if spec.meaning == "picture" and spec.type == "uint8" else 2, shape).astype(dtype)
+        return rng.integers(0, 256 if spec.meaning == IMAGE and spec.type == "uint8" else 2, shape).astype(dtype)
 
 
-def _guesses(signature: Signature) -> Iterator[_Made]:
-    """Ways to make up queries, until the model takes one."""
+def _guesses(signature: Signature) -> Iterator[_Generator]:
+    """Generators to try, until the model accepts the rows of one."""
     specs = signature.inputs
     for digits in (False, True) if any(spec.type == TEXT for spec in specs) else (False,):
         for length in LENGTHS if any(None in spec.row_shape for spec in specs) else LENGTHS[:1]:
-            made = _Made(signature, length, digits)
-            if length == LENGTHS[0] or made.size <= CHUNK_BYTES:  # with four open axes 224 would be 10 GB
-                yield made
+            generator = _Generator(signature, length, digits)
+            if length == LENGTHS[0] or generator.size <= CHUNK_BYTES:  # with four dynamic axes 224 would be 10 GB
+                yield generator

@@ -1,5 +1,4 @@
-# Finds rows with missing values, and makes some for the
-# batch-invariance check.
+# Finds rows with missing values, and generates some for the batch-invariance check.
 #
 # Why: code that imputes from its batch, or whose integers become floats beside a null, passes the
 #      check on complete rows.
@@ -16,7 +15,7 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 
 COPIES_MAX: Final = 16
-"""The columns of wider tables are left out in groups."""
+"""In wider tables, each copy lacks a group of columns."""
 
 
 def incomplete(rows: Mapping[str, Array]) -> Array:
@@ -53,7 +52,7 @@ def with_missing_values(rows: Mapping[str, Array]) -> dict[str, Array]:
         for place, blank in enumerate(list(_cells(made, count + copy))):
             if copy == 0 or (copies > 1 and place % (copies - 1) == copy - 1):
                 blank()
-    # In turns with the real rows, because a slow model is checked on the first few only.
+    # Interleaved with the real rows, because a slow model is checked on the first few only.
     order = np.argsort([*range(count), *np.arange(copies) + 1.5], kind="stable")
     return {name: array[order] for name, array in made.items()}
 

@@ -1,13 +1,12 @@
-# Finds the queries for which a model rejects a whole batch,
-# so that the others get their answers.
+# Finds the rows for which a model rejects a whole batch, so that the others get their outputs.
 #
-# Rule 1: a rejected batch is halved until the model takes the parts. What it rejects alone gets an
-#         error of its own.
-# Rule 2: an error is a query's own only if the model answers others. So a task whose queries are
-#         all rejected fails (runner/tally.py), and a large batch of which ALONE_MAX queries are
+# Rule 1: a rejected batch is bisected until the model accepts the parts. A row that it rejects
+#         alone gets a row error.
+# Rule 2: an error is a row error only if the model succeeds on other rows. So a task whose rows are
+#         all rejected fails (runner/tally.py), and a large batch of which ALONE_MAX rows are
 #         rejected alone is not searched further.
-# Rule 3: a lack of memory may be the machine's fault. Such a query is named to the agent, and gets
-#         its error only if another process lacks the memory too.
+# Rule 3: running out of memory may be the machine's fault. Such a row is reported to the agent, and
+#         gets its error only if another process runs out of memory too.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
@@ -18,34 +17,34 @@ from idunno.inputs.common.rows import Bad
 from idunno.runner.interface.model import BatchRejected, Rejected, RowOutput
 
 ALONE_MAX: Final = 256
-"""If fewer than one query in a hundred is good, these miss it once in ten batches."""
+"""If one row in a hundred is valid, a sample of this size misses them once in ten batches."""
 MEMORY: Final = ("Failed to allocate memory", "bad_alloc", "out of memory")
-"""What onnxruntime and others say when there is no memory left."""
+"""The out-of-memory messages of onnxruntime and others."""
 
 
-def each(answer: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
-    """The answers to the queries [first, last), whatever the model makes of some of them.
+def each(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
+    """The outputs or row errors of the rows [first, last).
 
-    `answer` runs a part of them as one batch. Raises BatchRejected if no query seems good.
+    `predict` runs a part of them as one batch. Raises BatchRejected if no row seems good.
     """
     try:
-        return list(map(RowOutput, answer(first, last)))
+        return list(map(RowOutput, predict(first, last)))
     except BatchRejected as error:
         count = last - first
         if count == 1:
             return [_alone(error)]
-        if count > ALONE_MAX and all(_is_rejected(answer, first + at * count // ALONE_MAX) for at in range(ALONE_MAX)):
+        if count > ALONE_MAX and all(_is_rejected(predict, first + at * count // ALONE_MAX) for at in range(ALONE_MAX)):
             raise
-    return _halves(answer, first, last)
+    return _halves(predict, first, last)
 
 
-def _halves(answer: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
+def _halves(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
     found: list[RowOutput | Bad] = []
     parts = [(first, last)]  # the next one is last
     while parts:
         first, last = parts.pop()
         try:
-            found += map(RowOutput, answer(first, last))
+            found += map(RowOutput, predict(first, last))
         except BatchRejected as error:
             if last - first == 1:
                 found.append(_alone(error))
@@ -55,9 +54,9 @@ def _halves(answer: Callable[[int, int], Sequence[object]], first: int, last: in
     return found
 
 
-def _is_rejected(answer: Callable[[int, int], Sequence[object]], at: int) -> bool:
+def _is_rejected(predict: Callable[[int, int], Sequence[object]], at: int) -> bool:
     try:
-        answer(at, at + 1)
+        predict(at, at + 1)
     except BatchRejected:
         return True
     return False
@@ -68,4 +67,4 @@ def lacks_memory(reason: str) -> bool:
 
 
 def _alone(error: BatchRejected) -> Rejected:
-    return Rejected(one_line(f"the model rejects this query: {error.reason}"), error.reason, lacks_memory(error.reason))
+    return Rejected(one_line(f"the model rejects this row: {error.reason}"), error.reason, lacks_memory(error.reason))

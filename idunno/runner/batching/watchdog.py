@@ -1,5 +1,5 @@
-# Ends the process if a call with synthetic inputs takes too
-# long. The agent then loads the model again, without them.
+# Ends the process if a call with synthetic inputs takes too long. The agent then loads the model
+# again, without them.
 #
 # Why: an exception raised into a model's code may leave it half initialized, and silently wrong.
 from __future__ import annotations
@@ -17,7 +17,7 @@ LOAD_SHARE: Final = 0.9
 
 
 class Watchdog:
-    """Make it when the load begins."""
+    """Create it when the load begins."""
 
     def __init__(self, timeouts: Timeouts) -> None:
         self._call_s, self._ends_s = timeouts.call_s, time.monotonic() + LOAD_SHARE * timeouts.load_s

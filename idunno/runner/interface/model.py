@@ -1,7 +1,7 @@
-# The runtimes that run each kind of model, in the child process.
+# The interface of a loaded model of any kind, in the model process.
 #
-# Rule 1: a runtime is imported only in the child. The agent knows only its name.
-# Rule 2: a row that cannot be used, or that the model rejects, gets an error of its own.
+# Rule 1: a runtime is imported only in the model process. The agent knows only its name.
+# Rule 2: a row that is invalid, or that the model rejects, gets a row error.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
@@ -17,13 +17,13 @@ from idunno.models.signature import Signature
 
 
 class RowOutput(msgspec.Struct, frozen=True, gc=False):
-    """A model's answer to one query: a JSON value (numbers, text, lists, dicts)."""
+    """A model's output for one row: a JSON value (numbers, strings, lists, dicts)."""
 
     output: object
 
 
 class BatchRejected(ModelFailed):
-    """The model rejected a batch of `count` queries, for `reason`."""
+    """The model rejected a batch of `count` rows, for `reason`."""
 
     def __init__(self, count: int, reason: str) -> None:
         super().__init__(f"the model rejected a batch of {count}: {reason}")
@@ -32,41 +32,40 @@ class BatchRejected(ModelFailed):
 
 @dataclass(frozen=True, slots=True)
 class Rejected(Bad):
-    """A query that the model rejects alone."""
+    """A row that the model rejects alone."""
 
     reason: str = ""
     lacks_memory: bool = False
 
 
 Watcher: TypeAlias = Callable[[Signature, Group, Callable[[int], Mapping[str, Any]]], None]
-"""Hears of each group that a model has answered. The function gives a row's outputs by their
-names."""
+"""Called for each group that a model has run. The function returns a row's outputs by name."""
 
 
-def named_outputs(signature: Signature, answer: RowOutput | Bad) -> Mapping[str, Any]:
-    if isinstance(answer, Bad):
+def named_outputs(signature: Signature, result: RowOutput | Bad) -> Mapping[str, Any]:
+    if isinstance(result, Bad):
         return {}
-    if len(signature.outputs) > 1 and isinstance(answer.output, dict):
-        return answer.output
-    return {signature.outputs[0].name if signature.outputs else "output": answer.output}
+    if len(signature.outputs) > 1 and isinstance(result.output, dict):
+        return result.output
+    return {signature.outputs[0].name if signature.outputs else "output": result.output}
 
 
 class Model(Protocol):
     """A loaded model."""
 
     signature: Signature
-    """What the model takes and gives. Real queries may settle whether they run together."""
+    """Real rows may still decide whether rows are batched."""
     watcher: Watcher | None
     before_call: Callable[[], None] | None
     """Called before each call of the model. It may raise to end the work."""
 
     def settle(self, signature: Signature) -> None:
-        """Go on with a stored contract."""
+        """Adopt a stored signature."""
         ...
 
     def check(self, group: Group, *, add_missing: bool = False) -> None:
-        """Let these rows decide whether queries run together, if that is still open.
-        `add_missing`: and copies of them with missing values."""
+        """Run the batch-invariance check on these rows, if there is no verdict yet. `add_missing`:
+        also on copies with missing values."""
         ...
 
     def keeps_apart(self, group: Group) -> bool:
@@ -80,41 +79,37 @@ class Model(Protocol):
 
     @property
     def rows_max(self) -> int:
-        """How many queries to hand over at once, so that their tensors stay within CHUNK_BYTES."""
+        """How many rows to pass at once, so that their tensors stay within CHUNK_BYTES."""
         ...
 
     def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
-        """One answer for each query, in order. `rules`: those of the job; "" are the first
-        release's. Raises BatchRejected when the model seems to reject all queries."""
+        """One output for each row, in order. `rules`: the job's parsing rules; "" for the first
+        release's. Raises BatchRejected if the model seems to reject all rows."""
         ...
 
-    def answer(self, group: Group) -> list[RowOutput | Bad]:
-        """The same for queries whose inputs are made already."""
+    def predict_group(self, group: Group) -> list[RowOutput | Bad]:
+        """The same for rows that are already converted to inputs."""
         ...
 
     def tensors(self, group: Group) -> list[Array | list[Any]]:
-        """For each output its part for each query. Raises ModelFailed when the model rejects
-        any."""
+        """Each output, split by row. Raises ModelFailed if the model rejects any row."""
         ...
 
     def note(self, read: Callable[[], Chunk]) -> str:
-        """What the user must hear of the queries of a request, or the first of a job, which
-        `read` reads; "": nothing."""
+        """A warning about the rows that `read` returns, a request's or a job's first; or ""."""
         ...
 
     def free_memory(self) -> None:
-        """Give back what earlier runs left allocated for later ones."""
+        """Release the memory that earlier calls kept for reuse."""
         ...
 
 
 CHUNK_BYTES: Final = 128 * 1024 * 1024
-"""Of input tensors in one run of the model: 200 images of 3x224x224; larger batches are run in
-parts."""
-DECIDING: Final = 16
+"""Input tensor bytes in one call: 200 images of 3x224x224. Larger batches are split."""
+CHECK_ROWS: Final = 16
 """The most real rows in one batch-invariance check."""
 
 
 def spread(count: int) -> range:
-    """The rows for a check, from across so many. Neighbours often share the key that a model sorts
-    by."""
-    return range(0, count, -(-count // DECIDING))
+    """Evenly spaced rows for a check. Adjacent rows often share the key that a model sorts by."""
+    return range(0, count, -(-count // CHECK_ROWS))

@@ -1,7 +1,7 @@
-# The part of a run's outputs that belongs to each query.
+# Splits a call's outputs by row.
 #
-# Rule 1: an output is a tensor, or a sequence or map of such. The contract says which axis of it is
-#         the queries; an output without one belongs to the whole run.
+# Rule 1: an output is a tensor, or a sequence or map of tensors. The signature specifies its batch
+#         axis; an output without one belongs to the whole call.
 from __future__ import annotations
 
 from collections.abc import Sequence
@@ -15,8 +15,7 @@ from idunno.models.signature import Signature, TensorSpec, row_size
 
 
 def parts(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
-    """The part of each of the `rows` queries of a run. Raises ModelFailed if the output has another
-    number of them."""
+    """An output split into `rows` parts. Raises ModelFailed if it has another number of rows."""
     if spec.batch_axis is None:
         return [result] * rows
     if isinstance(result, np.ndarray):
@@ -28,10 +27,10 @@ def parts(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
             return result
         shown = f"is a sequence of {len(result)} items"
     else:
-        shown = "is no tensor and no sequence"
+        shown = "is neither a tensor nor a sequence"
     raise ModelFailed(
-        f"output {spec.name} {shown} for {rows} queries, but its axis {spec.batch_axis} should be the queries: say which "
-        "one it is in the model's .toml, below [[outputs]]: batch_axis = 1, or false if a run has one answer"
+        f"output {spec.name} {shown} for {rows} rows, but axis {spec.batch_axis} should be its batch axis: specify the "
+        "axis in the model's .toml, below [[outputs]]: batch_axis = 1, or false if a call has one output"
     )
 
 
@@ -52,8 +51,7 @@ def values(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
 
 
 def best(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> list[Any]:
-    """The labels with the highest values, for outputs that have a value for each label: of the
-    whole query, or of each of its tokens."""
+    """The top labels of an output that has a value for each label, per row or per token."""
     labels, count = signature.labels, signature.top_k
 
     def named(values: Array) -> list[Any]:
@@ -62,17 +60,17 @@ def best(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> list[A
         first = np.argsort(-values, kind="stable")[:count]
         return [{"label": labels[at], "score": values[at].item()} for at in first]
 
-    answers = []
+    results = []
     for part in parts:
         if isinstance(part, dict) and len(part) == len(labels):
-            # Classes that have the labels for names are taken by these. Others are in sorted order,
+            # Classes that are named by the labels are matched by name. Others are in sorted order,
             # as in scikit-learn's classes_.
             part = np.array([part[name] for name in (labels if part.keys() == set(labels) else sorted(part))])
         if isinstance(part, np.ndarray) and row_size(spec) == part.size == len(labels):
             part = part.reshape(-1)
         fits = isinstance(part, np.ndarray) and part.shape[-1:] == (len(labels),)
-        answers.append(named(part) if fits else plain(part))
-    return answers
+        results.append(named(part) if fits else plain(part))
+    return results
 
 
 def plain(value: Any) -> Any:

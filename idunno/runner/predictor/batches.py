@@ -1,10 +1,8 @@
-# The batch that a Python function gets, and the answer
-# to each query in what it returns.
+# Builds the batch that a Python function receives, and splits its result by row.
 #
-# Rule 1: the function gets a copy: it may change its batch, and the same queries may be run again.
-# Rule 2: it must return as many answers as it got queries. Nothing is guessed if it does not.
-# Rule 3: pandas, torch and TensorFlow are known by their methods, and imported only if they are
-#         asked for.
+# Rule 1: the function gets a copy: it may modify its batch, and the same rows may be run again.
+# Rule 2: it must return one output for each row. Nothing is guessed if it does not.
+# Rule 3: pandas, torch and TensorFlow objects are duck-typed. A library is imported only on demand.
 from __future__ import annotations
 
 import base64
@@ -19,18 +17,20 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array
 from idunno.inputs.images.decoding import decode
+from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form
 from idunno.models.signature import JSON, TEXT, TensorSpec
 
 Column: TypeAlias = Array | list[Any]
-"""An output, with a part for each query."""
+"""An output, with a part for each row."""
 Columns: TypeAlias = dict[str, Column]
-"""By their names. An only one without a name is called ""."""
+"""By output name. A sole unnamed output is called ""."""
+_QUOTED: Final = re.compile(r"""(?<!\w)(['"])(.{1,1000}?)\1(?!\w)""")
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 class InvalidOutput(Exception):
-    """What the function returned is not an answer for each query."""
+    """The function did not return an output for each row."""
 
 
 class MissingOutput(InvalidOutput):
@@ -46,12 +46,35 @@ def batch_of(form: Form, specs: Sequence[TensorSpec], given: Mapping[str, Array]
             return {name: array.copy() for name, array in given.items()}
         case "frame":
             return _frame(specs, given)
-        case "pictures":
-            return [decode(one, "RGB") if isinstance(one, bytes) else one.copy() for one in first]
         case "values":
             return deepcopy(first.tolist())
         case "texts" | "bytes":
             return first.tolist()
+        case _:  # IMAGE_FORMS
+            return [decode(one, "RGB") if isinstance(one, bytes) else one.copy() for one in first]
+
+
+def column_quoted_in(message: str, specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> str:
+    """The column with a string that an error message quotes; "" unless exactly one of several
+    has."""
+    quoted = {text for _, text in _QUOTED.findall(message)}
+    cells = list(_named_cells(specs, given)) if quoted else []
+    found = {name for name, cell in cells if isinstance(cell, str) and cell in quoted}
+    return listed([str(found.pop())]) if len(found) == 1 and len(dict(cells)) > 1 else ""
+
+
+def _named_cells(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> Iterator[tuple[str, object]]:
+    for spec in specs:
+        if spec.type not in (JSON, TEXT) or spec.batch_axis != 0:
+            yield spec.name, None
+            continue
+        for row in given[spec.name].tolist():
+            if isinstance(row, dict):
+                yield from row.items()
+            elif isinstance(row, list):
+                yield from zip(spec.columns, row, strict=False)
+            else:
+                yield spec.name, row
 
 
 def _frame(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> object:
@@ -59,8 +82,8 @@ def _frame(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> object:
 
     if specs[0].type == JSON:
         frame = pandas.DataFrame(deepcopy(given[specs[0].name].tolist()))
-        # A gap is NaN, as read_csv has it, also where no neighbour shows that the column has
-        # numbers.
+        # A missing value is NaN, as in read_csv, even if no other row shows that the column is
+        # numeric.
         return frame.astype(dict.fromkeys(frame.columns[frame.isna().all()], float)).fillna(np.nan)
     columns: dict[str, Any] = {}
     for spec in specs:
@@ -75,9 +98,9 @@ def _frame(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> object:
 
 
 def columns_of(result: Any, count: int) -> Columns:
-    """What the function returned for `count` queries. Raises InvalidOutput."""
+    """What the function returned for `count` rows. Raises InvalidOutput."""
     if result is None:
-        raise MissingOutput("predict returned None: it must return an answer for each query")
+        raise MissingOutput("predict returned None: it must return an output for each row")
     if hasattr(result, "columns") and hasattr(result, "iloc"):
         result = dict(result.items())
     elif isinstance(result, tuple) and result and all(np.ndim(_unwrapped(part)) for part in result if part is not None):
@@ -94,14 +117,14 @@ def _column(part: Any, count: int, where: str) -> Column:
     if isinstance(part, tuple | Iterator):
         part = list(part)
     if not (isinstance(part, list) or (isinstance(part, np.ndarray) and part.ndim)):
-        if count == 1:  # squeeze() leaves this of one query
+        if count == 1:  # the result of squeeze() on one row
             return [_value(part)]
-        raise InvalidOutput(f"predict returned one {type(part).__name__}{where}, but got {count} queries")
+        raise InvalidOutput(f"predict returned one {type(part).__name__}{where}, but got {count} rows")
     if len(part) != count:
-        got = "1 query" if count == 1 else f"{count} queries"
-        raise InvalidOutput(f"predict returned {len(part)} answers{where}, but got {got}: it must return one for each")
+        got = "1 row" if count == 1 else f"{count} rows"
+        raise InvalidOutput(f"predict returned {len(part)} outputs{where}, but got {got}: it must return one for each")
     if isinstance(part, np.ndarray) and part.dtype.kind in "biuf":
-        return part.copy()  # the function may use its array again
+        return part.copy()  # the function may reuse its array
     return list(map(_value, part))
 
 
@@ -117,9 +140,9 @@ def _unwrapped(value: Any) -> Any:
 
 
 def _value(value: Any) -> Any:
-    """An answer as a JSON value, in which arrays of numbers may stay. Raises InvalidOutput."""
+    """An output as a JSON value, in which numeric arrays may remain. Raises InvalidOutput."""
     if type(value) is str and not value.isascii() and _SURROGATE.search(value):
-        raise InvalidOutput("predict returned a text with half a character (a surrogate), which JSON cannot hold")
+        raise InvalidOutput("predict returned a string with a lone surrogate, which JSON cannot hold")
     if value is None or type(value) in (str, int, float, bool):
         return value
     if isinstance(value, list | tuple):
@@ -132,7 +155,7 @@ def _value(value: Any) -> Any:
         return _value(value.model_dump())
     if dataclasses.is_dataclass(value):
         return {field.name: _value(getattr(value, field.name)) for field in dataclasses.fields(value)}
-    if type(value).__name__ in ("NAType", "NaTType"):  # the gaps of pandas
+    if type(value).__name__ in ("NAType", "NaTType"):  # pandas' missing values
         return None
     value = _unwrapped(value)
     if isinstance(value, np.ndarray | np.generic):
@@ -150,7 +173,7 @@ def as_tensor(column: Column) -> Column:
     if isinstance(column, np.ndarray) or isinstance(column[0], str | dict):
         return column
     try:
-        # As objects first: numpy would make texts of numbers beside a text.
+        # As objects first: numpy would convert numbers beside a string to strings.
         cells = np.asarray(column, object).reshape(-1)
         numbers = all(isinstance(cell, int | float | np.number | np.bool_) for cell in cells)
         array = np.asarray(column) if numbers else cells
@@ -159,9 +182,8 @@ def as_tensor(column: Column) -> Column:
     return array if array.dtype.kind in "biuf" else column
 
 
-def port_of(name: str, column: Column, *, fixed: bool) -> TensorSpec:
-    """The output that gives such a column. `fixed`: all queries have one shape, so answers may,
-    too."""
+def spec_of(name: str, column: Column, *, fixed: bool) -> TensorSpec:
+    """The spec of such an output. `fixed`: inputs have a fixed shape, so outputs may too."""
     tensor = as_tensor(column)
     if isinstance(tensor, np.ndarray):
         return TensorSpec(name, tensor.dtype.name, (None, *(n if fixed else None for n in tensor.shape[1:])), 0)

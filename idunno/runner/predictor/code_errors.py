@@ -1,9 +1,8 @@
-# Tells a mistake in a model's code from its dislike of a
-# made-up query. A version with a mistake must not replace one that serves, and a good model must
-# not be refused.
+# Distinguishes a bug in a model's code from its rejection of a synthetic row. A version with a bug
+# must not replace one that serves, and a good model must not be refused.
 #
-# Rule 1: an exception counts as a mistake only if no query could have caused it.
-# Rule 2: the example that model.toml names is a real input. Whatever fails it is a mistake.
+# Rule 1: an exception counts as a bug only if no input could have caused it.
+# Rule 2: the example in model.toml is a real input. Any failure on it counts as a bug.
 from __future__ import annotations
 
 import re
@@ -23,19 +22,19 @@ from idunno.models.signature import TEXT, UNTRIED, Signature, row_size, rules_of
 from idunno.runner.interface.model import Model
 from idunno.runner.predictor.batches import MissingOutput
 
-EXAMPLE_QUERIES: Final = 16
-"""So many of an example are tried."""
+EXAMPLE_ROWS: Final = 16
+"""How many rows of an example are tried."""
 _CALLS: Final = re.compile(r"unexpected keyword argument|(?<!'NoneType') object is not callable")
 _SHAPES: Final = re.compile(
     r"mismatch in its core dimension|not aligned|could not be broadcast|cannot be multiplied|is expecting \d+ features"
 )
-"""What numpy, PyTorch and scikit-learn say of weights that do not fit."""
+"""The messages of numpy, PyTorch and scikit-learn for weights of the wrong shape."""
 _PARSED: Final = (dict, list, str, bytes, int, float)
-"""What code may get when it reads a query."""
+"""The types that code may get when it parses a row."""
 
 
-def is_mistake(error: BaseException, signature: Signature) -> bool:
-    """`error`: what the model's code raised for a made-up query."""
+def is_bug(error: BaseException, signature: Signature) -> bool:
+    """`error`: what the model's code raised for a synthetic row."""
     if type(error) is NameError or isinstance(error, ImportError):
         return True
     if isinstance(error, AttributeError):
@@ -49,7 +48,7 @@ def is_mistake(error: BaseException, signature: Signature) -> bool:
 
 
 def _is_misspelt(error: AttributeError) -> bool:
-    if error.name is None or error.obj is None or hasattr(error.obj, "iloc"):  # nothing was found; a column
+    if error.name is None or error.obj is None or hasattr(error.obj, "iloc"):  # a failed lookup; a column
         return False
     if type(error.obj) in (*_PARSED, bytearray) and any(hasattr(one, error.name) for one in _PARSED):
         return False
@@ -57,29 +56,31 @@ def _is_misspelt(error: AttributeError) -> bool:
 
 
 def _is_written(name: str, error: BaseException) -> bool:
-    """Whether a function that the error has passed has this name in its code."""
+    """Whether a function in the error's traceback has this name in its code."""
     return any(name in frame.f_code.co_names for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
-def comes_unasked(error: BaseException, predict: Callable[[Any], Any]) -> bool:
-    """Whether `predict` raises `error` before it has looked at its batch."""
-    looks: list[None] = []
+def ignores_input(error: BaseException, predict: Callable[[Any], Any]) -> bool:
+    """Whether `predict` raises `error` before it accesses its batch."""
+    accesses: list[None] = []
     try:
-        predict(_sealed(looks))
+        predict(_sealed(accesses))
     except (Exception, SystemExit) as again:  # noqa: BLE001 - the model's own code
-        # type(batch) gets past the seal.
-        return not looks and repr(again) == repr(error) and again.__context__ is None and not _is_written("type", again)
+        # type(batch) bypasses the recording.
+        return (
+            not accesses and repr(again) == repr(error) and again.__context__ is None and not _is_written("type", again)
+        )
     return False
 
 
-def _sealed(looks: list[None]) -> object:
-    """A batch that records each look at it. The model gets an ordinary exception then, as for any
+def _sealed(accesses: list[None]) -> object:
+    """A batch that records each access. The model gets an ordinary exception then, as for any
     bad input: another kind would skip its `except Exception`, and might leave it half
     initialized."""
 
     class Sealed:
         def _open(self, *_: object) -> NoReturn:
-            looks.append(None)
+            accesses.append(None)
             raise TypeError("this batch cannot be read")
 
         __getattribute__ = __bool__ = __len__ = __iter__ = __getitem__ = __eq__ = __hash__ = __repr__ = _open
@@ -93,19 +94,19 @@ def example_of(folder: Path) -> Path | None:
 
 
 def try_example(model: Model, example: Path) -> None:
-    """Raises ModelFailed unless the model answers the first queries of this file."""
+    """Raises ModelFailed unless the model succeeds on the first rows of this file."""
     signature, rules = model.signature, rules_of(model.signature)
     try:
         source = open_source(str(example), kind_of_name(example.name) or "", rules=rules, signature=signature)
         try:
-            count = min(source.count(), EXAMPLE_QUERIES, model.rows_max)
-            answers = model.predict(source.read(0, count, Budget()), rules) if count else [Bad("it has no queries")]
+            count = min(source.count(), EXAMPLE_ROWS, model.rows_max)
+            results = model.predict(source.read(0, count, Budget()), rules) if count else [Bad("it has no rows")]
         finally:
             source.close()
     except (InvalidArgument, ModelFailed) as error:
-        answers = [Bad(str(error))]
-    if signature.why.startswith(UNTRIED):  # its deployer need not hear of that
-        signature = replace(signature, why="it takes no made-up queries, but has answered its example")
-    model.signature = signature  # tasks settle whether queries run together
-    if failed := next((answer for answer in answers if isinstance(answer, Bad)), None):
+        results = [Bad(str(error))]
+    if signature.why.startswith(UNTRIED):  # the deployer needs no warning
+        signature = replace(signature, why="it rejects synthetic rows, but succeeded on its example")
+    model.signature = signature  # tasks decide whether rows are batched
+    if failed := next((result for result in results if isinstance(result, Bad)), None):
         raise ModelFailed(f"it fails its example {example.name}: {failed.error}")

@@ -1,12 +1,12 @@
-# Loads a model by its kind, and serves one that is a Python
-# function (models/kinds/interface.py).
+# Loads a model by its kind, and serves a Predictor (models/kinds/interface.py). A loader may
+# instead return a Model, the low-level interface, as ONNX's does.
 #
-# Rule 1: what the model's code raises is told in one line, with the place in the model's own files.
-#         It ends neither the process nor the answers to other queries.
-# Rule 2: synthetic rows prove something only for inputs of numbers and text. A call is never
-#         interrupted: one that takes too long ends the process (watchdog.py).
-# Rule 3: a new model is refused if it fails its example. Without one, it is refused if it answers
-#         no made-up query, because of a mistake in its code (mistakes.py).
+# Rule 1: an exception in the model's code is reported in one line, with its location in the model's
+#         files. It affects neither the process nor other rows.
+# Rule 2: synthetic rows can check batch invariance only for numeric and text inputs. A call is
+#         never interrupted: one that takes too long ends the process (watchdog.py).
+# Rule 3: a new model is refused if it fails its example. Without one, it is refused if a bug in its
+#         code fails all synthetic rows (code_errors.py).
 from __future__ import annotations
 
 import dataclasses
@@ -26,8 +26,8 @@ from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models import model_toml
 from idunno.models.kinds import entry_of, kind, named
-from idunno.models.kinds.interface import Kind, Predictor, Setup
-from idunno.models.signature import JSON, UNTRIED, Signature, takes_whole
+from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
+from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_whole
 from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import BatchedModel, rows_max, small_files
 from idunno.runner.batching.watchdog import Watchdog
@@ -41,26 +41,27 @@ from idunno.runner.predictor.batches import (
     InvalidOutput,
     as_tensor,
     batch_of,
+    column_quoted_in,
     columns_of,
-    port_of,
+    spec_of,
 )
 from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for
 
 FILES_AT_ONCE: Final = 16
-"""Pictures or files in one batch. Nobody knows how large they are."""
+"""Images or files in one batch. Their size is unknown."""
 UNDECIDED: Final = 64
-"""Queries in one chunk while it is open whether they run together, and so what they cost."""
+"""Rows in one chunk while it is unknown whether they are batched, and so what they cost."""
 THREADS: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
 """Libraries read these when they are imported. Without them each model would take all cores."""
 HINTS: Final[dict[type, str]] = {
-    ModuleNotFoundError: ": name its package in requirements.txt in the model's folder, and deploy the folder",
-    FileNotFoundError: ": a model sees only its own files; put it into the model's folder, and deploy the folder",
-    PermissionError: ": the sandbox lets a model write only below TMPDIR, and gives it no network and no processes",
+    ModuleNotFoundError: "name its package in requirements.txt in the model's folder, and deploy the folder",
+    FileNotFoundError: "a model sees only its own files; put it into the model's folder, and deploy the folder",
+    PermissionError: "the sandbox lets a model write only below TMPDIR, and gives it no network and no processes",
 }
 
 
 def load(kind: Kind, setup: Setup) -> Model:
-    """Raises ModelFailed, and InvalidArgument for a mistake in model.toml."""
+    """Raises ModelFailed, and InvalidArgument for an error in model.toml."""
     if setup.signature is None:
         setup = dataclasses.replace(setup, watchdog=Watchdog(model_toml.timeouts(setup.folder)).call)
     if not kind.runs_code:
@@ -70,7 +71,7 @@ def load(kind: Kind, setup: Setup) -> Model:
         try:
             loaded = named(kind.load)(setup)
             if getattr(loaded, "form", "") == "frame":
-                import pandas  # noqa: F401 - a deploy fails without it, not the first query
+                import pandas  # noqa: F401 - a deploy fails without it, not the first row
         except IdunnoError:
             raise
         except (Exception, SystemExit) as error:
@@ -83,7 +84,7 @@ def load(kind: Kind, setup: Setup) -> Model:
 
 
 def reason(error: BaseException, folder: Path) -> str:
-    """An exception of a model's code, for its deployer."""
+    """An exception in a model's code, as a message for its deployer."""
     if isinstance(error, MemoryError):
         return "out of memory"
     if isinstance(error, InvalidOutput):
@@ -91,11 +92,12 @@ def reason(error: BaseException, folder: Path) -> str:
     text = f"{type(error).__name__}: {error}".removesuffix(": ").replace(f"{folder}/", "")
     places = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
     own = [f" ({path.relative_to(folder)} line {line})" for path, line in places if path.is_relative_to(folder)]
-    return f"{text}{own[-1] if own else ''}{HINTS.get(type(error), '')}"
+    hints = [*getattr(error, "__notes__", ()), *filter(None, [HINTS.get(type(error))])]
+    return f"{text}{own[-1] if own else ''}{''.join(f': {hint}' for hint in hints)}"
 
 
 class PredictorModel(BatchedModel):
-    """Implements runtimes.Model."""
+    """Implements the Model protocol."""
 
     def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
         self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
@@ -103,14 +105,14 @@ class PredictorModel(BatchedModel):
         if signature is None:
             signature = self._with_merging(signature_for(kind, predictor, small_files(str(setup.folder))))
             if setup.prove and not takes_whole(signature):
-                signature = self._proved(signature)
+                signature = self._checked(signature)
             elif signature.batched is None:
-                signature = invariance.unproved(signature) if setup.prove else invariance.after_a_death(signature)
-            if setup.prove and takes_whole(signature) and kind == "python":
+                signature = invariance.without_check(signature) if setup.prove else invariance.after_crash(signature)
+            if setup.prove and takes_whole(signature) and predictor.try_empty:
                 self._try_whole(signature)
             signature = with_right_labels(signature)
         self.settle(signature)
-        self._rows_max = FILES_AT_ONCE if predictor.form in ("pictures", "bytes") else rows_max(signature)
+        self._rows_max = FILES_AT_ONCE if predictor.form in (*IMAGE_FORMS, "bytes") else rows_max(signature)
 
     @property
     def rows_max(self) -> int:
@@ -127,7 +129,7 @@ class PredictorModel(BatchedModel):
         return next(filter(None, (note(batch_of(form, inputs, group.rows | group.whole)) for group in groups)), "")
 
     def free_memory(self) -> None:
-        """A function keeps what it wants."""
+        """A function manages its own memory."""
 
     def _with_merging(self, signature: Signature) -> Signature:
         known = self._predictor.independent
@@ -148,7 +150,9 @@ class PredictorModel(BatchedModel):
                 result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
             return columns_of(result, self.signature.batch or count)
         except (Exception, SystemExit) as error:
-            raise BatchRejected(count, reason(error, self._folder)) from error
+            text = reason(error, self._folder)
+            column = column_quoted_in(str(error), self.signature.inputs, given)
+            raise BatchRejected(count, f"column {column}: {text}" if column else text) from error
 
     def _run(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
         return self._as_outputs(self._call(rows, whole, count), count)
@@ -160,21 +164,21 @@ class PredictorModel(BatchedModel):
         if len(names) > 1:
             found = ", ".join(columns) or "one output"
             raise BatchRejected(count, f"predict returned {found}, but the model's outputs are {', '.join(names)}")
-        return [_by_query(columns)]
+        return [_by_row(columns)]
 
-    def _answers(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
+    def _json_outputs(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
         columns = self._call(rows, whole, count)
-        return list(_by_query({name: self._values(column[:count]) for name, column in columns.items()}))
+        return list(_by_row({name: self._values(column[:count]) for name, column in columns.items()}))
 
     def _values(self, column: Column) -> list[Any]:
         """As JSON values, with labels if they are wanted."""
         if self.signature.top_k:
             tensor = as_tensor(column)
-            return outputs.best(list(tensor), port_of("", tensor, fixed=True), self.signature)
+            return outputs.best(list(tensor), spec_of("", tensor, fixed=True), self.signature)
         return column.tolist() if isinstance(column, np.ndarray) else list(map(outputs.plain, column))
 
-    def _proved(self, made: Signature) -> Signature:
-        """The contract after made-up queries were tried, with the outputs that they showed."""
+    def _checked(self, made: Signature) -> Signature:
+        """The signature after the check on synthetic rows, with the outputs that they produced."""
         self.signature = made
         seen: Columns = {}
         failures: list[BatchRejected] = []
@@ -187,33 +191,33 @@ class PredictorModel(BatchedModel):
                 failures.append(error)
                 raise
             seen.update(columns)
-            return [_by_query(columns)]
+            return [_by_row(columns)]
 
-        proved = invariance.prove(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
+        checked = invariance.check_synthetic(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
         if not seen:
-            self._refuse_mistakes(failures)
-        if proved.why.startswith(UNTRIED) and any(spec.loose for spec in made.inputs):
-            proved = replace(proved, why="no queries can be made up, since model.toml says no shape")
+            self._refuse_bugs(failures)
+        if checked.why.startswith(UNTRIED) and any(spec.loose for spec in made.inputs):
+            checked = replace(checked, why="synthetic rows need a shape, and model.toml specifies none")
         fixed = all(None not in spec.row_shape for spec in made.inputs)
-        specs = tuple(port_of(name or made.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
-        return invariance.as_said(made, replace(proved, outputs=specs or made.outputs))
+        specs = tuple(spec_of(name or made.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
+        return invariance.with_overrides(made, replace(checked, outputs=specs or made.outputs))
 
     def _try_whole(self, signature: Signature) -> None:
-        """Look for mistakes with an empty object, an empty file or a grey picture."""
+        """Look for bugs by passing an empty object, an empty file or a grey image."""
         self.signature, spec = signature, signature.inputs[0]
-        query = {} if spec.type == JSON else _grey_image() if spec.meaning == "picture" else b""
-        failure = self._failure_with(query)
+        row = {} if spec.type == JSON else _grey_image() if spec.meaning == IMAGE else b""
+        failure = self._failure_with(row)
         if failure is None:
             return
         # The fields of a row may become attributes, as in `itertuples`. Then a row with that field
         # gets further.
         field = failure.__cause__.name if spec.type == JSON and isinstance(failure.__cause__, AttributeError) else None
         if field is None or str(self._failure_with({field: 0})) == str(failure):
-            self._refuse_mistakes([failure])
+            self._refuse_bugs([failure])
 
-    def _failure_with(self, query: object) -> BatchRejected | None:
+    def _failure_with(self, row: object) -> BatchRejected | None:
         rows = np.empty(1, object)
-        rows[0] = query
+        rows[0] = row
         try:
             with self._watchdog():
                 self._call({self.signature.inputs[0].name: rows}, {}, 1)
@@ -221,17 +225,17 @@ class PredictorModel(BatchedModel):
             return error
         return None
 
-    def _refuse_mistakes(self, failures: Sequence[BatchRejected]) -> None:
-        """`failures`: of all made-up queries. Raises ModelFailed."""
+    def _refuse_bugs(self, failures: Sequence[BatchRejected]) -> None:
+        """`failures`: of all synthetic rows. Raises ModelFailed."""
         causes = [error.__cause__ for error in failures if error.__cause__ is not None]
         if not causes or code_errors.example_of(self._folder) is not None:
             return
-        mistake = next((cause for cause in causes if code_errors.is_mistake(cause, self.signature)), None)
+        bug = next((cause for cause in causes if code_errors.is_bug(cause, self.signature)), None)
         with self._watchdog():
-            if mistake is None and code_errors.comes_unasked(causes[0], self._predictor.predict):
-                mistake = causes[0]
-        if mistake is not None:
-            raise ModelFailed(f"its code has a mistake: {reason(mistake, self._folder)}") from mistake
+            if bug is None and code_errors.ignores_input(causes[0], self._predictor.predict):
+                bug = causes[0]
+        if bug is not None:
+            raise ModelFailed(f"its code has a bug: {reason(bug, self._folder)}") from bug
 
 
 def _grey_image() -> bytes:
@@ -242,8 +246,8 @@ def _grey_image() -> bytes:
     return file.getvalue()
 
 
-def _by_query(columns: Columns) -> Column:
-    """The only output without a name, or an object for each query."""
+def _by_row(columns: Columns) -> Column:
+    """The only output without a name, or an object for each row."""
     if "" in columns and len(columns) == 1:
         return columns[""]
     return [dict(zip(columns, parts, strict=True)) for parts in zip(*columns.values(), strict=True)]
@@ -252,10 +256,9 @@ def _by_query(columns: Columns) -> Column:
 def load_model(
     runtime: str, folder: str, threads: int, signature: Signature | None = None, *, prove: bool = True
 ) -> Model:
-    """`contract`: the stored one; without it the model's is made. `prove`: try made-up queries for
-    it.
+    """`signature`: the stored one; None builds it. `prove`: check it with synthetic rows.
 
-    Raises InvalidArgument for an unknown kind and a mistake in model.toml, and ModelFailed when the
+    Raises InvalidArgument for an unknown kind or an error in model.toml, and ModelFailed if the
     model cannot be loaded.
     """
     of = kind(runtime)

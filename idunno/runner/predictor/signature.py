@@ -1,8 +1,8 @@
-# The contract of a model that is a Python function.
+# The signature of a Predictor.
 #
-# Rule 1: what the library knows of the inputs counts as the signature of an ONNX model does. Where
-#         it knows nothing, model.toml says types and shapes. Where nobody does, any rows are taken.
-# Rule 2: the outputs are what made-up queries have shown. Without them there is one, of any value,
+# Rule 1: inputs that the library declares are treated like those of an ONNX model. Otherwise
+#         model.toml specifies types and shapes. If neither does, any rows are accepted.
+# Rule 2: outputs are inferred from synthetic rows. Without them there is one output of any value,
 #         unless model.toml names several.
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
-from idunno.models.kinds.interface import Predictor
+from idunno.models.kinds.interface import IMAGE_FORMS, Predictor
 from idunno.models.parts import Parts, TensorSpecParts
-from idunno.models.signature import BYTES, DEFAULT, JSON, TEXT, Signature, TensorSpec
+from idunno.models.signature import BYTES, DEFAULT, IMAGE, JSON, TEXT, Signature, TensorSpec
 from idunno.runner.interface.axes import Length
 from idunno.runner.interface.signature import MODEL, TYPES, signature_of
 
 ANY_OUTPUT: Final = TensorSpec("output", JSON, (None,), 0)
-USUAL: Final = {
+DEFAULT_INPUTS: Final = {
     "array": TensorSpec("input", "float64", (None, None), 0, loose=True),
     "frame": TensorSpec("table", JSON, (None,), 0, "columns"),
     "texts": TensorSpec("text", TEXT, (None,), 0, "text"),
-    "pictures": TensorSpec("picture", BYTES, (None,), 0, "picture"),
+    **dict.fromkeys(IMAGE_FORMS, TensorSpec(IMAGE, BYTES, (None,), 0, IMAGE)),
     "bytes": TensorSpec("file", BYTES, (None,), 0, "file"),
     "values": TensorSpec("value", JSON, (None,), 0, "values"),
 }
@@ -41,69 +41,71 @@ class _Argument:
 
 
 def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -> Signature:
-    """The contract before its proof. `files`: the small ones of the model's folder. Raises
-    InvalidArgument for a mistake in model.toml."""
-    said = model_toml.read(files[model_toml.NAME]) if model_toml.NAME in files else Parts()
-    specs = _inputs(predictor, said)
+    """The signature before the batch-invariance check. `files`: the model's metadata files. Raises
+    InvalidArgument for an error in model.toml."""
+    settings = model_toml.read(files[model_toml.NAME]) if model_toml.NAME in files else Parts()
+    specs = _inputs(predictor, settings)
     whole = specs[0].type in (JSON, BYTES)
-    if whole and said.image:
-        raise InvalidArgument(f"{model_toml.NAME}: [picture] prepares arrays, and this model takes {predictor.form}")
-    if any(part.batch_axis is not None and str(part.batch_axis) != "0" for part in said.outputs):
-        raise InvalidArgument(f"{model_toml.NAME}: an answer has the queries on its first axis: leave batch_axis out")
-    parts = _parts(specs, said) if not whole else ()
-    labels = said.labels or (() if said.labels_file else tuple(predictor.labels))
-    told = replace(said, inputs=parts, outputs=(), labels=labels)
-    made, _ = signature_of(list(map(_argument, specs)), [_argument(ANY_OUTPUT)], files, said=told)
+    if whole and settings.image:
+        raise InvalidArgument(f"{model_toml.NAME}: [image] prepares arrays, and this model takes {predictor.form}")
+    if any(part.batch_axis is not None and str(part.batch_axis) != "0" for part in settings.outputs):
+        raise InvalidArgument(f"{model_toml.NAME}: an output's batch axis is always the first: omit batch_axis")
+    parts = _parts(specs, settings) if not whole else ()
+    labels = settings.labels or (() if settings.labels_file else tuple(predictor.labels))
+    merged = replace(settings, inputs=parts, outputs=(), labels=labels)
+    made, _ = signature_of(list(map(_argument, specs)), [_argument(ANY_OUTPUT)], files, kind=kind, settings=merged)
     inputs = [_merged(spec, settled) for spec, settled in zip(specs, made.inputs, strict=True)]
-    sources = made.sources | {"inputs": model_toml.NAME if said.inputs else MODEL if predictor.inputs else DEFAULT}
-    if labels and not said.labels:
+    sources = made.sources | {"inputs": model_toml.NAME if settings.inputs else MODEL if predictor.inputs else DEFAULT}
+    if labels and not settings.labels:
         sources["labels"] = MODEL
     if whole:
-        sources["picture"] = "the model gets them whole, upright and in RGB"
-    outputs = tuple(replace(ANY_OUTPUT, name=part.name) for part in said.outputs) or (ANY_OUTPUT,)
-    made = replace(made, kind=kind, inputs=tuple(specs if whole else inputs), outputs=outputs, sources=sources)
+        sources[IMAGE] = "the model gets them whole, upright and in RGB"
+    outputs = tuple(replace(ANY_OUTPUT, name=part.name) for part in settings.outputs) or (ANY_OUTPUT,)
+    made = replace(made, inputs=tuple(specs if whole else inputs), outputs=outputs, sources=sources)
     made = replace(made, stated_version=predictor.stated_version)
     if predictor.one_at_a_time:
         return replace(made, batched=False, why=predictor.one_at_a_time)
     return made
 
 
-def _inputs(predictor: Predictor, said: Parts) -> list[TensorSpec]:
+def _inputs(predictor: Predictor, settings: Parts) -> list[TensorSpec]:
     """Raises InvalidArgument."""
     form, known = predictor.form, list(predictor.inputs)
-    if not known and form in USUAL:
-        known = [USUAL[form]]
-    if form in ("pictures", "bytes", "values") or (known and known[0].type == JSON):
-        if form == "frame" and any(part.type or (part.name and len(said.inputs) > 1) for part in said.inputs):
-            return _columns(known[0], said)
-        if len(said.inputs) > 1 or any(part.type or part.shape is not None for part in said.inputs):
+    if not known and form in DEFAULT_INPUTS:
+        known = [DEFAULT_INPUTS[form]]
+    if form in (*IMAGE_FORMS, "bytes", "values") or (known and known[0].type == JSON):
+        if form == "frame" and any(part.type or (part.name and len(settings.inputs) > 1) for part in settings.inputs):
+            return _columns(known[0], settings)
+        if len(settings.inputs) > 1 or any(part.type or part.shape is not None for part in settings.inputs):
             raise InvalidArgument(f"{model_toml.NAME}: a model that takes {form} has one input, without type and shape")
-        part = said.inputs[0] if said.inputs else TensorSpecParts()
+        part = settings.inputs[0] if settings.inputs else TensorSpecParts()
         if part.columns and form != "frame":
             raise InvalidArgument(f"{model_toml.NAME}: columns are for arrays and DataFrames, the model takes {form}")
         return [replace(known[0], name=part.name or known[0].name, columns=part.columns or known[0].columns)]
     if not known:
-        if not said.inputs:
+        if not settings.inputs:
             raise InvalidArgument(
-                f"the model takes arrays by name: say each below a line [[inputs]] in {model_toml.NAME}, with name, type "
+                f"the model takes arrays by name: specify each below a line [[inputs]] in {model_toml.NAME}, with name, type "
                 "and shape"
             )
-        return [_amended(USUAL["array"], part) for part in said.inputs]
-    if len(known) == len(said.inputs) == 1:
-        return [_amended(known[0], said.inputs[0])]
-    by_name = {part.name: part for part in said.inputs}
+        return [_amended(DEFAULT_INPUTS["array"], part) for part in settings.inputs]
+    if len(known) == len(settings.inputs) == 1:
+        return [_amended(known[0], settings.inputs[0])]
+    by_name = {part.name: part for part in settings.inputs}
     return [_amended(spec, by_name[spec.name]) if spec.name in by_name else spec for spec in known]
 
 
-def _columns(table: TensorSpec, said: Parts) -> list[TensorSpec]:
+def _columns(table: TensorSpec, settings: Parts) -> list[TensorSpec]:
     """The inputs of a frame whose columns have their types in model.toml."""
-    if table.columns and set(table.columns) != {name for part in said.inputs for name in part.columns or [part.name]}:
-        raise InvalidArgument(f"{model_toml.NAME}: say the type of each column: {', '.join(table.columns)}")
-    return [_amended(TensorSpec("table", "float64", (None,), 0), part) for part in said.inputs]
+    if table.columns and set(table.columns) != {
+        name for part in settings.inputs for name in part.columns or [part.name]
+    }:
+        raise InvalidArgument(f"{model_toml.NAME}: specify the type of each column: {', '.join(table.columns)}")
+    return [_amended(TensorSpec("table", "float64", (None,), 0), part) for part in settings.inputs]
 
 
 def _amended(spec: TensorSpec, part: TensorSpecParts) -> TensorSpec:
-    """The port with the name, type and shape that model.toml gives it."""
+    """The spec with the name, type and shape from model.toml."""
     shape = part.shape
     if shape is None and part.columns and spec.row_shape in ((), (None,)):
         shape = (len(part.columns),)
@@ -119,9 +121,9 @@ def _amended(spec: TensorSpec, part: TensorSpecParts) -> TensorSpec:
     return replace(spec, shape=(*shape[:axis], None, *shape[axis:]), batch_axis=axis, loose=False)
 
 
-def _parts(specs: Sequence[TensorSpec], said: Parts) -> tuple[TensorSpecParts, ...]:
-    """What model.toml says of the inputs, and what the library says where it is silent."""
-    parts = {part.name or (specs[0].name if len(specs) == 1 else ""): part for part in said.inputs}
+def _parts(specs: Sequence[TensorSpec], settings: Parts) -> tuple[TensorSpecParts, ...]:
+    """The input settings of model.toml, completed by the library's."""
+    parts = {part.name or (specs[0].name if len(specs) == 1 else ""): part for part in settings.inputs}
     for spec in specs:
         part = parts.get(spec.name, TensorSpecParts())
         known = False if spec.batch_axis is None else spec.batch_axis

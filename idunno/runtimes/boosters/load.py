@@ -19,7 +19,7 @@ from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import TEXT, TensorSpec
 from idunno.runtimes.common.categories import Categories
 from idunno.runtimes.common.row_wise import why_independent
-from idunno.runtimes.common.tables import answers_of, labels_of, number_column, numbers
+from idunno.runtimes.common.tables import labels_of, number_column, numbers, predict_of
 
 
 def load_xgboost(setup: Setup) -> Predictor:
@@ -30,7 +30,7 @@ def load_xgboost(setup: Setup) -> Predictor:
         raise ModelFailed(
             f"{setup.entry.name} was saved by a Booster or ranker, which has only predict: leave --api out"
         )
-    return replace(with_inputs(booster, answers_of(model, setup.api)), labels=labels_of(model))
+    return replace(with_inputs(booster, predict_of(model, setup.api)), labels=labels_of(model))
 
 
 def xgboost_model(path: Path) -> Any:

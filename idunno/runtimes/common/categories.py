@@ -1,9 +1,8 @@
-# The categories that a model of tables was trained with.
+# The categories that a tabular model was trained with.
 #
-# Rule 1: a table does not say whether 10115 is a number or a text, and an encoder takes the wrong
-#         one for a new category without a word. So a cell gets the type that the model's categories
-#         have.
-# Rule 2: the user hears of a category that is new, and it is not changed: it may be meant so.
+# Rule 1: a table does not specify whether 10115 is a number or a string, and an encoder silently
+#         treats the wrong one as a new category. So a cell gets the type of the model's categories.
+# Rule 2: a new category causes a warning, and is not changed: it may be intended.
 from __future__ import annotations
 
 import math
@@ -15,7 +14,7 @@ from idunno.models.columns import MISSING_MARKERS, new_categories
 
 
 class Categories:
-    """`known`: by the names of columns."""
+    """`known`: by column name."""
 
     def __init__(self, known: Mapping[str, Collection[Any]]) -> None:
         self._columns = {name: _Column(one) for name, one in known.items()}
@@ -33,16 +32,16 @@ class Categories:
         notes = []
         for name, column in self._columns.items():
             cells = map(column.as_trained, frame[name].tolist())
-            given = [cell for cell in cells if not (_is_gap(cell) or isinstance(cell, list | dict))]
+            given = [cell for cell in cells if not (_is_missing(cell) or isinstance(cell, list | dict))]
             notes.append(new_categories(name, given, column.known))
         return "; ".join(filter(None, notes))
 
 
 class _Column:
     def __init__(self, known: Collection[Any]) -> None:
-        self.known = {one for one in known if not _is_gap(one)}
-        gaps = [one for one in known if _is_gap(one)] or [word for word in ("", "nan") if word in self.known]
-        self._gap = gaps[-1] if gaps else math.nan
+        self.known = {one for one in known if not _is_missing(one)}
+        markers = [one for one in known if _is_missing(one)] or [word for word in ("", "nan") if word in self.known]
+        self._marker = markers[-1] if markers else math.nan
         words = sorted((one for one in self.known if isinstance(one, str)), key=len, reverse=True)
         self.has_words = bool(words)
         self._by_number = {number(word): word for word in words}  # of "01" and "1" the shorter one
@@ -50,13 +49,13 @@ class _Column:
     def as_trained(self, cell: Any) -> Any:
         if isinstance(cell, list | dict) or cell in self.known:
             return cell
-        if _is_gap(cell) or cell in MISSING_MARKERS:
-            return self._gap
+        if _is_missing(cell) or cell in MISSING_MARKERS:
+            return self._marker
         if self.has_words:
             return cell if isinstance(cell, str) else self._by_number.get(cell, str(cell).removesuffix(".0"))
         found = number(cell) if isinstance(cell, str) else None
         return cell if found is None else found
 
 
-def _is_gap(cell: Any) -> bool:
+def _is_missing(cell: Any) -> bool:
     return cell is None or type(cell).__name__ == "NAType" or bool(cell != cell)

@@ -1,5 +1,5 @@
-# The library classes that are known to work row by row, so that
-# rows of different requests may share a call.
+# The library classes that are known to work row by row, so that rows of different requests may
+# share a call.
 #
 # Rule 1: a model counts only if every step in it is listed. A subclass is not its base class.
 # Rule 2: left out on purpose: what iterates until the whole batch converges (NMF, IterativeImputer,

@@ -1,4 +1,4 @@
-# What models of tables have in common, whatever their library.
+# Helpers for tabular models of any library.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
@@ -9,18 +9,18 @@ from idunno.models.kinds.interface import Predictor
 from idunno.models.signature import TensorSpec
 
 
-def numbers(answer: Callable[[Any], Any], width: int | None, names: Sequence[str] = ()) -> Predictor:
-    """A model of rows of numbers. It gets a DataFrame if it knows `names`."""
+def numbers(predict: Callable[[Any], Any], width: int | None, names: Sequence[str] = ()) -> Predictor:
+    """A model of numeric rows. It gets a DataFrame if it has column `names`."""
     spec = TensorSpec("input", "float64", (None, width), 0, columns=tuple(names), loose=width is None)
-    return Predictor(answer, "frame" if names else "array", [spec])
+    return Predictor(predict, "frame" if names else "array", [spec])
 
 
 def number_column(name: str) -> TensorSpec:
     return TensorSpec(name, "float64", (None,), 0)
 
 
-def answers_of(model: Any, api: str) -> Callable[[Any], Any]:
-    """The method `api` of an estimator, or its usual answers. Raises ModelFailed."""
+def predict_of(model: Any, api: str) -> Callable[[Any], Any]:
+    """The method `api` of an estimator, or its default outputs. Raises ModelFailed."""
     if not api and hasattr(model, "predict_proba") and labels_of(model):
         return lambda batch: {"label": model.predict(batch), "probabilities": model.predict_proba(batch)}
     method = getattr(model, api, None) if api else getattr(model, "predict", None) or getattr(model, "transform", None)

@@ -1,11 +1,11 @@
-# Finds the categories of text that an .onnx file knows.
+# Finds the string categories in an .onnx file.
 #
-# Encoders of scikit-learn are exported with their categories as text. There a gap of the training
-# data has become a category "nan", and an empty text would be an unknown one.
+# scikit-learn's encoders are exported with their categories as strings. A missing value in the
+# training data has become the category "nan", and an empty string would be an unknown one.
 #
-# Rule 1: the categories of an input are those of all encoders that its texts reach unchanged. What
-#         other operators make of them, such as the names of classes, is not theirs.
-# Rule 2: the file is not judged here. Where it is no valid protobuf, nothing is found.
+# Rule 1: an input's categories are those of all encoders that its strings reach unchanged. Strings
+#         that other operators derive from them, such as class names, do not count.
+# Rule 2: the file is not validated here. Invalid protobuf yields nothing.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -21,9 +21,9 @@ PASSING: Final = frozenset(
         *(b"Split", b"Squeeze", b"StringNormalizer", b"Transpose", b"Unsqueeze", b"Where"),
     )
 )
-"""Operators that put texts in another place or shape."""
+"""Operators that only move or reshape strings."""
 _CATEGORIES: Final = frozenset((b"cats_strings", b"keys_strings", b"keys_tensor"))
-"""The encoders' attributes with the texts that they know."""
+"""The encoders' attributes with the strings that they know."""
 
 # The numbers of the fields in onnx.proto.
 _NAME, _TENSOR, _STRINGS = 1, 5, 9  # of an attribute
@@ -33,9 +33,9 @@ _STRING_DATA: Final = 6  # of a tensor
 def categories_known(
     content: Buffer, inputs: Iterable[str], passing: Collection[bytes] = PASSING
 ) -> Mapping[str, frozenset[str]]:
-    """The categories of each of these inputs of text. `content` is the whole .onnx file."""
+    """The categories of each of these text inputs. `content` is the whole .onnx file."""
     known: dict[str, set[str]] = {name: set() for name in inputs}
-    reached = {name.encode(): frozenset((name,)) for name in known}  # value -> the inputs that it is made of
+    reached = {name.encode(): frozenset((name,)) for name in known}  # value -> the inputs that it derives from
     with memoryview(content) as view:
         for operator, takes, gives, attributes in nodes(view):
             made_of = frozenset[str]().union(*(reached.get(name, ()) for name in takes))
@@ -52,7 +52,7 @@ def categories_known(
 
 
 def _categories(view: memoryview, start: int, end: int) -> Iterator[str]:
-    """The texts of an attribute, if it has an encoder's categories."""
+    """The strings of an attribute, if it has an encoder's categories."""
     found = list(fields(view, start, end))
     if not any(number == _NAME and bytes(view[first:last]) in _CATEGORIES for number, _, first, last in found):
         return

@@ -1,9 +1,7 @@
-# Shortens the errors of onnxruntime, which name places in
-# its own source.
+# Shortens onnxruntime's errors, which cite its own source code.
 #
-# Rule 1: the reason comes first; then the node of the model where it happened, and the kind of
-#         error.
-# Rule 2: paths of this worker are left out: they differ on each node, and mean nothing to a user.
+# Rule 1: the reason comes first, then the graph node that failed, and the error type.
+# Rule 2: the worker's paths are removed: they differ on each node, and mean nothing to a user.
 from __future__ import annotations
 
 import re
@@ -15,7 +13,7 @@ _KIND: Final = re.compile(r"\[ONNXRuntimeError\] : \d+ : (\w+) : ")
 _LOADED: Final = re.compile(r"Load model from .*? failed:")
 _NODE: Final = re.compile(r"Non-zero status code returned while running (\S+) node\. Name:'([^']*)' Status Message: ")
 _SOURCE: Final = re.compile(
-    # A place in its source, with the function as the compiler writes it, and a condition ...
+    # A source location, with the function as the compiler writes it, and a condition ...
     r"/\S+\.\w+:\d+ [^(\n]*(?:\((?:[^()]|\([^()]*\))*\))+(?:::<lambda\([^()]*\)>)?(?: const)?"
     r"(?: \[with [^\]]*\])? (?:[^\n]{1,200}? was false\. (?=\S))?"
     # ... or with the function's name alone.
@@ -24,15 +22,14 @@ _SOURCE: Final = re.compile(
 
 
 def reason(error: Exception, folder: str) -> str:
-    """The reason in one line. `folder` is the model's; it is left out of the names of files in
-    it."""
+    """The reason in one line. File names are made relative to the model's `folder`."""
     text = str(error).replace(f"{folder.rstrip('/')}/", "")
     kind = _KIND.match(text)
     text = _LOADED.sub("", text[kind.end() :] if kind else text, count=1)
     nodes = [f"{what} node {name}".rstrip() for what, name in _NODE.findall(text)]
     text = _SOURCE.sub("", _NODE.sub("", text)).strip()
     if text.startswith("Could not find an implementation"):
-        text += ": most are there for float32, so export the model with inputs of that type"
-    if kind and kind[1] not in ("FAIL", "RUNTIME_EXCEPTION"):  # these two say nothing
+        text += ": most operators support float32, so export the model with inputs of that type"
+    if kind and kind[1] not in ("FAIL", "RUNTIME_EXCEPTION"):  # these two are uninformative
         nodes.append(kind[1])
     return one_line(f"{text} ({', '.join(nodes)})" if nodes else text)

@@ -1,11 +1,10 @@
-# Reads an .onnx file without its values: its operators, and the data
-# files that it names. Exporters keep large weights there: torch.onnx.export writes `dog.onnx.data`
-# beside `dog.onnx`.
+# Reads an .onnx file's operators and the names of its external data files, but not its weights.
+# torch.onnx.export writes large weights to `dog.onnx.data` beside `dog.onnx`.
 #
-# Rule 1: the walk over the file's protobuf goes only where tensors can be, and skips their values.
-#         So a file of 2 GB, mapped into memory, takes as long as a small one.
-# Rule 2: the file is not judged here. Where it is no valid protobuf the walk ends, and the worker
-#         that loads the model says what is wrong with it.
+# Rule 1: the protobuf walk visits only messages that can hold tensors, and skips their values. So a
+#         memory-mapped file of 2 GB takes as long as a small one.
+# Rule 2: the file is not validated here. The walk ends at invalid protobuf, and the worker that
+#         loads the model reports the error.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -18,7 +17,7 @@ from idunno.base.ids import check_file_name
 DATA_FILES_MAX: Final = 900
 """A model in a cluster has at most 1,000 files. Exporters write one, or one for each tensor."""
 DEPTH_MAX: Final = 100
-"""Of graphs within graphs, the bodies of loops and conditions. Real ones have fewer than ten."""
+"""Of nested graphs, the bodies of loops and conditions. Real models have fewer than ten."""
 
 _TENSOR: Final = "tensor"
 _INSIDE: Final[dict[str, dict[int, str]]] = {
@@ -107,8 +106,7 @@ def _location(view: memoryview, start: int, end: int) -> str | None:
 
 
 def nodes(view: memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], list[tuple[int, int]]]]:
-    """The operator of each node, its inputs and outputs, and where its attributes are. They come in
-    an order in which each value is made before it is taken."""
+    """Each node's operator, inputs, outputs and attribute offsets, in topological order."""
     for part, _, begin, stop in fields(view, 0, len(view)):
         if part != _GRAPH:
             continue
@@ -133,7 +131,7 @@ def description(view: memoryview) -> str:
 
 
 def first_shape(view: memoryview) -> list[int]:
-    """Of the model's first input; 0 stands for any length. Old models list their weights, too."""
+    """The first input's shape; 0 is a dynamic length. Old models list weights as inputs, too."""
     weights = {bytes(view[at:end]) for at, end in _below(view, 0, len(view), _GRAPH, _INITIALIZER, _TENSOR_NAME)}
     for place in _below(view, 0, len(view), _GRAPH, _GRAPH_INPUT):
         if all(bytes(view[at:end]) not in weights for at, end in _below(view, *place, _INPUT_NAME)):
@@ -143,7 +141,7 @@ def first_shape(view: memoryview) -> list[int]:
 
 
 def _below(view: memoryview, start: int, end: int, *path: int) -> Iterator[tuple[int, int]]:
-    """Where the fields are to which these numbers lead, from message to message."""
+    """The byte ranges of the nested fields at this path of field numbers."""
     for number, _, first, last in fields(view, start, end):
         if number == path[0]:
             yield from _below(view, first, last, *path[1:]) if path[1:] else [(first, last)]
@@ -156,7 +154,7 @@ def fields(view: memoryview, start: int, end: int) -> Iterator[tuple[int, int, i
     while at < end:
         tag, at = _varint(view, at, end)
         value, first = 0, at
-        match tag & 7:  # how the value is written
+        match tag & 7:  # the wire type
             case 0:
                 value, at = _varint(view, at, end)
             case 1:
@@ -174,7 +172,7 @@ def fields(view: memoryview, start: int, end: int) -> Iterator[tuple[int, int, i
 
 
 def _varint(view: memoryview, at: int, end: int) -> tuple[int, int]:
-    """A number and the place after it. Past `end` if it is cut off."""
+    """A number and the offset after it, which is past `end` if the number is truncated."""
     value = shift = 0
     while at < end and shift < 70:
         byte = view[at]

@@ -1,10 +1,10 @@
 # Recognises ONNX models.
 #
-# Rule 1: beside a single dog.onnx count only `dog.toml` and the files that these two name. In a
-#         folder that is deployed as one, its configs count too.
-# Rule 2: everything is checked before anything is sent: one model, and all files that it names.
-# Rule 3: a worker finds the model's data beside the model, so names are relative to the model's own
-#         folder.
+# Rule 1: a single dog.onnx takes along only `dog.toml` and the files that these two name. A
+#         deployed folder also takes its config files.
+# Rule 2: everything is checked before anything is uploaded: one model, and all files that it names.
+# Rule 3: a worker looks for external data beside the model, so names are relative to the model's
+#         own folder.
 from __future__ import annotations
 
 import mmap
@@ -74,7 +74,7 @@ def _with_what_it_names(model: Path, toml: Path) -> list[ModelFile]:
     with (
         open(model, "rb") as file,
         mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
-        memoryview(content) as view,  # which ends first, also after an error: else the mmap cannot be closed
+        memoryview(content) as view,  # released first, also after an error, or the mmap cannot be closed
     ):
         data = data_files(view)
     missing = [name for name in data if not (model.parent / name).is_file()]

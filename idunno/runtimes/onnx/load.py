@@ -1,9 +1,8 @@
-# ONNX models on the CPU, by onnxruntime.
+# Runs ONNX models on the CPU with onnxruntime.
 #
-# Rule 1: a chunk is one run of the session. If its rows have different shapes (an input with open
-#         axes), each shape is one run.
-# Rule 2: files besides the model (external data) are read only inside the model's folder:
-#         onnxruntime checks it.
+# Rule 1: a chunk is one run of the session. If its rows have different shapes (an input with
+#         dynamic axes), each shape is one run.
+# Rule 2: external data is read only inside the model's folder: onnxruntime enforces that.
 from __future__ import annotations
 
 import mmap
@@ -21,7 +20,7 @@ import onnxruntime as ort
 
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array, Bad, Chunk
-from idunno.inputs.legacy import feeds as first_feeds
+from idunno.inputs.legacy import feeds as legacy_feeds
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Signature, TensorSpec
@@ -31,14 +30,14 @@ from idunno.runner.interface import outputs
 from idunno.runner.interface.model import BatchRejected, RowOutput
 from idunno.runner.interface.signature import TYPES, Argument, in_rows, signature_of, with_right_labels
 from idunno.runtimes.onnx import memory
-from idunno.runtimes.onnx import warnings as onnx_notes
 from idunno.runtimes.onnx.categories import categories_known
 from idunno.runtimes.onnx.errors import reason
 from idunno.runtimes.onnx.files import description
 from idunno.runtimes.onnx.session import open_session
+from idunno.runtimes.onnx.warnings import InputWarnings
 
 _QUIET: Final = ort.RunOptions()
-"""A failed run is told by its exception. onnxruntime would write it to stderr as well, and a batch
+"""A failed run is reported by its exception. onnxruntime would also write it to stderr, and a batch
 may be tried a thousand times (rejections.py)."""
 _QUIET.log_severity_level = 4
 
@@ -48,9 +47,9 @@ def load(setup: Setup) -> OnnxModel:
 
 
 class OnnxModel(BatchedModel):
-    """A session on one model file. Implements runtimes.Model.
+    """A session on one model file. Implements the Model protocol.
 
-    `contract`: what an earlier load of this version has settled. Without one it is made here.
+    `signature`: stored by an earlier load of this version. Without one it is built here.
     """
 
     def __init__(
@@ -81,30 +80,30 @@ class OnnxModel(BatchedModel):
             arguments = takes, self._session.get_outputs(), small_files(folder), _categories(path, takes)
             made, self._measured = signature_of(*arguments)
             if signature is None:
-                signature = self._proved(made, self._measured) if prove else invariance.after_a_death(made)
+                signature = self._checked(made, self._measured) if prove else invariance.after_crash(made)
                 if signature.batched is False and made.batched is None:
                     other, measured = signature_of(*arguments, second=True)
-                    if other.inputs != made.inputs and (proved := self._proved(other, measured)).batched:
-                        signature = proved
+                    if other.inputs != made.inputs and (checked := self._checked(other, measured)).batched:
+                        signature = checked
                 if signature.batch > 1 and made.batched is None:
                     if _scales_together(path):
-                        why = "numbers are scaled by the largest of a run, so neighbours would change answers"
+                        why = "dynamic quantization scales by the largest value of a batch, so rows would interact"
                         signature = msgspec.structs.replace(signature, batched=False, merged=False, why=why)
                     elif signature.batched is False:
                         one, _ = signature_of(*arguments, whole=True)
                         if not one.batch:
-                            why = f"a run answers one query: {signature.why}"
+                            why = f"a call takes one row: {signature.why}"
                             signature = msgspec.structs.replace(one, batched=False, merged=False, why=why)
                 signature = with_right_labels(signature)
                 with _mapped(path) as view:
-                    said = description(view)[:DESCRIPTION_CHARACTERS_MAX]
-                signature = msgspec.structs.replace(signature, description=said)
+                    text = description(view)[:DESCRIPTION_CHARACTERS_MAX]
+                signature = msgspec.structs.replace(signature, description=text)
         self.settle(signature)
         self._rows_max = rows_max(signature)
 
     def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
-        first = not rules and first_feeds.fits(self.signature)
-        groups, bad = (first_feeds.feeds if first else feeds)(chunk, self.signature)
+        first = not rules and legacy_feeds.fits(self.signature)
+        groups, bad = (legacy_feeds.feeds if first else feeds)(chunk, self.signature)
         if not groups and (rows := in_rows(self.signature, len(bad))) is not None:
             model = copy(self)
             model.signature = rows
@@ -115,16 +114,16 @@ class OnnxModel(BatchedModel):
         return self._notes.about(self.signature, read)
 
     @cached_property
-    def _notes(self) -> onnx_notes.Notes:
+    def _notes(self) -> InputWarnings:
         with _mapped(self._path) as view:
-            return onnx_notes.Notes(view, self.signature)
+            return InputWarnings(view, self.signature)
 
     def free_memory(self) -> None:
         memory.free_unused()
 
     # -- running -----------------------------------------------------------------------------------
 
-    def _answers(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
+    def _json_outputs(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
         results = self._run(rows, whole, count)
         ran = self.signature.batch or count
         specs = self.signature.outputs
@@ -132,7 +131,7 @@ class OnnxModel(BatchedModel):
         listed = [each(result, spec, ran)[:count] for result, spec in zip(results, specs, strict=True)]
         if len(listed) == 1:
             return listed[0]
-        if len(listed) == 2:  # mostly a label and its probabilities: a quarter of the time
+        if len(listed) == 2:  # usually a label and its probabilities; this takes a quarter of the time
             (one, other), (values, others) = self._names, listed
             return [{one: value, other: more} for value, more in zip(values, others, strict=True)]
         return [dict(zip(self._names, together, strict=True)) for together in zip(*listed, strict=True)]
@@ -154,16 +153,16 @@ class OnnxModel(BatchedModel):
         except Exception as error:
             raise BatchRejected(count, reason(error, self._folder)) from error
 
-    # -- whether queries may run together ----------------------------------------------------------
+    # -- whether rows may be batched ---------------------------------------------------------------
 
-    def _proved(self, made: Signature, measured: frozenset[str]) -> Signature:
-        """The contract after made-up queries were tried. Raises InvalidArgument if model.toml says
-        what cannot be."""
+    def _checked(self, made: Signature, measured: frozenset[str]) -> Signature:
+        """The signature after the check on synthetic rows. Raises InvalidArgument if model.toml
+        contradicts the model."""
         self.signature = made  # for `_run`
         options = ort.RunOptions()
-        options.log_severity_level = 4  # that made-up queries fail is no error
+        options.log_severity_level = 4  # synthetic rows may fail
         # A session keeps nothing from run to run, so unlike code it can be stopped without harm.
-        timer = threading.Timer(invariance.PROOF_S, setattr, (options, "terminate", True))
+        timer = threading.Timer(invariance.CHECK_S, setattr, (options, "terminate", True))
 
         def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
             try:
@@ -176,20 +175,20 @@ class OnnxModel(BatchedModel):
 
         timer.start()
         try:
-            proved = invariance.prove(made, run, measured, time.perf_counter)
+            checked = invariance.check_synthetic(made, run, measured, time.perf_counter)
         finally:
             timer.cancel()
-        return invariance.as_said(made, proved)
+        return invariance.with_overrides(made, checked)
 
 
 def _scales_together(path: str) -> bool:
-    """Whether the model is quantized by the numbers of each run (`quantize_dynamic`)."""
+    """Whether the model is quantized by the values of each batch (`quantize_dynamic`)."""
     with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         return content.find(b"DynamicQuantizeLinear") >= 0
 
 
 def _categories(path: str, inputs: Sequence[Argument]) -> Mapping[str, frozenset[str]]:
-    """By input of text those that the model knows."""
+    """The known categories of each text input."""
     texts = [one.name for one in inputs if TYPES.get(one.type) == TEXT]
     if not texts:
         return {}

@@ -1,11 +1,10 @@
-# The memory that onnxruntime keeps between runs, and how it
-# is given back.
+# Releases the memory that onnxruntime keeps between runs.
 #
-# Rule 1: onnxruntime keeps the memory of its largest run for the next ones. Without that, large
-#         batches take a third longer.
-# Rule 2: it gives memory back only at the end of a run that asks for it, and not the piece that a
-#         result lies in. So all sessions of a process share one arena, and that run is one of a
-#         model that takes and gives a single number.
+# Rule 1: onnxruntime keeps the memory of its largest run for reuse. Without that, large batches
+#         take a third longer.
+# Rule 2: it releases memory only at the end of a run that requests it, and never the block that
+#         holds a result. So all sessions of a process share one arena, and that run uses a model
+#         whose input and output are a single number.
 from __future__ import annotations
 
 from functools import cache
@@ -22,13 +21,13 @@ _IDENTITY: Final = (
 
 
 def session_options() -> ort.SessionOptions:
-    """Options for a session whose memory `free_unused` gives back."""
+    """Options for a session whose memory `free_unused` releases."""
     _smallest()
     return _sharing()
 
 
 def free_unused() -> None:
-    """Give back all memory that no run uses now."""
+    """Release all memory that no run is using."""
     options = ort.RunOptions()
     options.add_run_config_entry("memory.enable_memory_arena_shrinkage", "cpu:0")
     _smallest().run(None, {"x": np.zeros(1, np.float32)}, options)
@@ -43,11 +42,11 @@ def _sharing() -> ort.SessionOptions:
 
 @cache
 def _smallest() -> ort.InferenceSession:
-    """The session of the smallest model. It is made before all others and run once, so that its
-    result has a small piece of memory of its own."""
+    """The session of the smallest model. It is created before all others and run once, so that its
+    result has a small memory block of its own."""
     kind, where = ort.OrtAllocatorType.ORT_ARENA_ALLOCATOR, ort.OrtMemType.DEFAULT
     memory = ort.OrtMemoryInfo("Cpu", kind, 0, where)
-    ort.create_and_register_allocator(memory, ort.OrtArenaCfg(0, -1, -1, -1))  # all as by default
+    ort.create_and_register_allocator(memory, ort.OrtArenaCfg(0, -1, -1, -1))  # the defaults
     session = ort.InferenceSession(_IDENTITY, _sharing(), providers=["CPUExecutionProvider"])
     session.run(None, {"x": np.zeros(1, np.float32)})
     return session

@@ -1,8 +1,8 @@
 # Opens a model file with onnxruntime.
 #
-# Rule 1: a model that changes the case of text wants the locale en_US.UTF-8, as each
-#         TfidfVectorizer of scikit-learn does. Containers and minimal systems lack it. They have
-#         C.UTF-8, whose letters are the same, so that one is lent under this name.
+# Rule 1: a model that changes the case of text needs the locale en_US.UTF-8, as every scikit-learn
+#         TfidfVectorizer does. Containers and minimal systems lack it. They have C.UTF-8, whose
+#         letters are the same, so that one is loaded under this name.
 from __future__ import annotations
 
 import ctypes
@@ -23,7 +23,7 @@ def open_session(path: str, options: ort.SessionOptions) -> ort.InferenceSession
     try:
         return _session(path, options)
     except Exception as error:
-        if LOCALE not in str(error) or not _lend_locale():
+        if LOCALE not in str(error) or not _substitute_locale():
             raise
     return _session(path, options)
 
@@ -32,8 +32,8 @@ def _session(path: str, options: ort.SessionOptions) -> ort.InferenceSession:
     return ort.InferenceSession(path, options, providers=["CPUExecutionProvider"])
 
 
-def _lend_locale() -> bool:
-    """Whether this process has the locale from now on."""
+def _substitute_locale() -> bool:
+    """Load a substitute as LOCALE. Returns whether that succeeded."""
     folder = next(filter(os.path.isdir, SUBSTITUTES), None)
     if folder is None:
         return False

@@ -1,9 +1,9 @@
-# Recognises a module with `load(folder)` and `predict(batch)`, or a
-# folder with one. The code is parsed, never run.
+# Recognises a module with `load(folder)` and `predict(batch)`, or a folder with one. The code is
+# parsed, never run.
 #
-# Rule 1: a single dog.py is sent with the files that carry its name (dog.npy), the files and
-#         folders beside it that it names in a text, and the modules beside it that it imports.
-# Rule 2: a folder with an .onnx file is ours only if its model.py has both functions.
+# Rule 1: a single dog.py is uploaded with the files that share its stem (dog.npy), the files and
+#         folders beside it that it names in a string, and the modules beside it that it imports.
+# Rule 2: a folder with an .onnx file is a Python model only if its model.py has both functions.
 from __future__ import annotations
 
 import ast
@@ -26,14 +26,14 @@ def find(path: Path, api: str) -> Found | None:
     if path.is_dir():
         main = path / MODULE
         if any(path.glob("*.onnx")) and not (main.is_file() and _has(main, {"load", function})):
-            return None  # the scripts that made the model
+            return None  # the scripts that exported the model
         module = main if main.is_file() and {"load", function} & _names(parsed(main)) else None
         module = module or only_file(path, lambda one: one.suffix == ".py" and _has(one, {"load", function}))
         return None if module is None else found_file(path, module, api=api)
     if path.suffix != ".py":
         return None
     if not {"load", function} & _names(parsed(path)):
-        raise InvalidArgument(f"{path} has no function {function}(batch): docs/python-models.md shows one")
+        raise InvalidArgument(f"{path} has no function {function}(batch): see `idunno docs python-models`")
     found = found_file(path, path, api=api)
     files = {file.name: file for file in (*_beside(path), *found.files)}
     return replace(found, files=sorted(files.values(), key=lambda file: file.name != path.name))
@@ -48,7 +48,7 @@ def parsed(module: Path) -> ast.Module:
 
 
 def _has(module: Path, names: set[str]) -> bool:
-    """A broken script beside a model of another kind is none of our business."""
+    """A broken script may lie beside a model of another kind, and is ignored."""
     try:
         return names <= _names(parsed(module))
     except InvalidArgument:
@@ -62,7 +62,7 @@ def _names(node: ast.AST) -> set[str]:
         if isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
             found.add(child.name)
         elif isinstance(child, ast.alias):
-            found |= {child.asname or child.name} - {"load"}  # mostly that of joblib or json
+            found |= {child.asname or child.name} - {"load"}  # usually joblib's or json's
         elif isinstance(child, ast.Name) and isinstance(child.ctx, ast.Store):
             found.add(child.id)
         else:
@@ -73,9 +73,9 @@ def _names(node: ast.AST) -> set[str]:
 def _beside(module: Path) -> Iterator[ModelFile]:
     folder = module.parent
     there = {name for name in os.listdir(folder) if not name.startswith(".")} - {model_toml.NAME, REQUIREMENTS}
-    there -= {f"{module.stem}.toml", f"{module.stem}.{REQUIREMENTS}"}  # these go by other names
+    there -= {f"{module.stem}.toml", f"{module.stem}.{REQUIREMENTS}"}  # these are uploaded under other names
     wanted = [name for name in sorted(there) if name.startswith(f"{module.stem}.") and (folder / name).is_file()]
-    for name in wanted:  # which grows
+    for name in wanted:  # grows during the loop
         path = folder / name
         yield from files_in(path, f"{name}/") if path.is_dir() else [model_file(path, name)]
         if path.suffix == ".py":
@@ -83,7 +83,7 @@ def _beside(module: Path) -> Iterator[ModelFile]:
 
 
 def _named(tree: ast.Module) -> Iterator[str]:
-    """What could be files and folders beside a module."""
+    """Names in a module that could be files or folders beside it."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
             yield node.value.removeprefix("./").lstrip("/").partition("/")[0]

@@ -1,7 +1,7 @@
 # A module with `load(folder)` and `predict(batch)`.
 #
-# Rule 1: the annotation of `batch` says what the batch is. It is read as a text, so a module need
-#         not import what it names. One that is not understood is refused.
+# Rule 1: the annotation of `batch` selects the batch's form. It is read as a string, so a module
+#         need not import what it names. An unknown annotation is refused.
 from __future__ import annotations
 
 import importlib.util
@@ -10,6 +10,7 @@ import os
 import re
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 from types import ModuleType
@@ -25,15 +26,22 @@ FORMS: Final[dict[str, Form]] = {
     rf"(dict|mapping)\[str,{_ARRAY}\]": "arrays",
     r"dataframe": "frame",
     r"list\[str\]": "texts",
-    r"list\[image\]": "pictures",
+    r"list\[image\]": "images",
     r"list\[bytes\]": "bytes",
     r"any|object|list|list\[.*\]": "values",
 }
-"""By annotation, in small letters and without the names of modules. The first that fits counts."""
+"""Patterns for an annotation in lower case and without module names. The first match wins."""
 POSSIBLE: Final = "np.ndarray, dict[str, np.ndarray], pd.DataFrame, list[str], list[Image], list[bytes] or list[dict]"
+_NO_ATTRIBUTE: Final = re.compile(r"'numpy\.\w+' object has no attribute '(\w+)'")
+_WANTS_STRING: Final = re.compile(r"\bstr(ing)?\b.*\b(numpy\.\w+|bytes-like)|ufunc .*(<U\d|StrDType)")
+"""The TypeErrors of `re`, `str.join` and `+` for an array in place of a string."""
 
 
 def load(setup: Setup) -> Predictor:
+    return replace(_found(setup), try_empty=True)
+
+
+def _found(setup: Setup) -> Predictor:
     module = imported(setup.entry, setup.folder)
     loader = getattr(module, "load", None)
     model = None if loader is None else waited(loader)(*[setup.folder][: len(inspect.signature(loader).parameters)])
@@ -54,7 +62,7 @@ def load(setup: Setup) -> Predictor:
 
 
 def predictor(call: Callable[[Any], Any], function: Callable[..., Any], parameter: str) -> Predictor:
-    """`call` gets the batch that the annotation of a parameter of `function` asks for. Raises
+    """Pass `call` the form of batch that `function` annotates for `parameter`. Raises
     ModelFailed."""
     annotation = inspect.signature(function).parameters[parameter].annotation
     if isinstance(annotation, str):  # perhaps the name of an alias
@@ -64,15 +72,30 @@ def predictor(call: Callable[[Any], Any], function: Callable[..., Any], paramete
     plain = re.sub(r"^(sequence|iterable)\b", "list", plain)
     form = next((form for pattern, form in FORMS.items() if re.fullmatch(pattern, plain)), None)
     if form is None or written.startswith(("pl.", "polars.")):
-        raise ModelFailed(f"predict takes {parameter}: {written}, but a batch of queries is {POSSIBLE}")
+        raise ModelFailed(f"predict takes {parameter}: {written}, but a batch must be {POSSIBLE}")
     call = waited(call)
+    if not written:
+        call = partial(_with_hint, call, parameter)
     if form != "array":
         return Predictor(call, form)
-    said = re.search(r"u?int\d+|float\d+|bool|\[int\]", plain)
-    type_ = "float64" if said is None else said[0].replace("[int]", "int64")
+    dtype = re.search(r"u?int\d+|float\d+|bool|\[int\]", plain)
+    type_ = "float64" if dtype is None else dtype[0].replace("[int]", "int64")
     if plain.startswith("list"):
         call = partial(_with_list, call, plain.startswith("list[list"))
-    return Predictor(call, form, [TensorSpec("input", type_, (None, None), 0, loose=True)] if said else ())
+    return Predictor(call, form, [TensorSpec("input", type_, (None, None), 0, loose=True)] if dtype else ())
+
+
+def _with_hint(call: Callable[[Any], Any], parameter: str, batch: Any) -> Any:
+    """Suggest an annotation to code that treats the default array's rows as strings."""
+    try:
+        return call(batch)
+    except (AttributeError, TypeError) as error:
+        missing = _NO_ATTRIBUTE.match(str(error))
+        if hasattr(str, missing[1]) if missing else _WANTS_STRING.search(str(error)):
+            error.add_note(
+                f"without an annotation {parameter} is a numpy array; for strings write `{parameter}: list[str]`"
+            )
+        raise
 
 
 def _with_list(call: Callable[[Any], Any], nested: bool, batch: Any) -> Any:
@@ -86,7 +109,7 @@ def _needed(function: Callable[..., Any]) -> list[inspect.Parameter]:
 
 
 def waited(function: Callable[..., Any]) -> Callable[..., Any]:
-    """The function, whose result is waited for if it is asynchronous."""
+    """Wrap a function so that an asynchronous result is awaited."""
 
     def call(*arguments: Any, **named: Any) -> Any:
         result = function(*arguments, **named)
@@ -97,7 +120,7 @@ def waited(function: Callable[..., Any]) -> Callable[..., Any]:
 
 @cache
 def _loop() -> Any:
-    """One for all calls: what a model makes in `load` may belong to it."""
+    """One loop for all calls: objects that a model creates in `load` may be bound to it."""
     import asyncio
 
     return asyncio.new_event_loop()
@@ -111,15 +134,15 @@ def enter(folder: Path) -> None:
 
 
 def imported(path: Path, folder: Path) -> ModuleType:
-    """The module in `path`, by its own name if that is free: pickles may ask for it."""
+    """Import `path` under its own name if that is free: pickles may refer to it."""
     enter(folder)
     taken = path.stem in sys.modules or path.stem in sys.stdlib_module_names
     name = f"model_{path.stem}" if taken else path.stem
     spec = importlib.util.spec_from_file_location(name, path)
     if spec is None or spec.loader is None:
-        raise ModelFailed(f"{path.name} is not a module of Python")
+        raise ModelFailed(f"{path.name} is not a Python module")
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
-    # If it has run as a script to pickle its model, the pickle looks for its classes in __main__.
+    # If it ran as a script to pickle its model, the pickle looks for its classes in __main__.
     vars(sys.modules["__main__"])["__getattr__"] = partial(getattr, module)
     spec.loader.exec_module(module)
     return module

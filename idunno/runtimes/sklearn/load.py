@@ -22,7 +22,7 @@ from idunno.models.signature import JSON, TEXT, TensorSpec
 from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.common.categories import Categories
 from idunno.runtimes.common.row_wise import why_independent
-from idunno.runtimes.common.tables import answers_of, labels_of, number_column, numbers
+from idunno.runtimes.common.tables import labels_of, number_column, numbers, predict_of
 from idunno.runtimes.python.load import enter
 
 _NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "Imputer")
@@ -33,7 +33,7 @@ def load(setup: Setup) -> Predictor:
     model = unpacked(setup.entry)
     if type(model).__name__ == "Booster":
         return boosters.of_booster(model)
-    return of_estimator(model, answers_of(model, setup.api))
+    return of_estimator(model, predict_of(model, setup.api))
 
 
 def unpacked(path: Path) -> Any:

@@ -87,7 +87,7 @@ def test_a_file_in_another_encoding_is_refused_with_its_line() -> None:
 
 def test_every_field_of_an_image_rule_is_explained() -> None:
     for field in ImagePreprocessing.__struct_fields__:
-        assert field in model_toml.POSSIBLE or field in model_toml.CHOICES, field
+        assert field in model_toml.EXPECTED or field in model_toml.CHOICES, field
 
 
 def test_many_labels_are_written_in_lines_of_usual_length() -> None:

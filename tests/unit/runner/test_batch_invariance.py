@@ -162,7 +162,7 @@ def test_answers_that_are_all_alike_decide_nothing(tmp_path: Path) -> None:
 
 
 def test_a_model_that_never_returns_is_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.runner.batching.invariance.PROOF_S", 0.2)
+    monkeypatch.setattr("idunno.runner.batching.invariance.CHECK_S", 0.2)
     signature = load_model("onnx", str(endless(tmp_path, always=True)), 1).signature
     assert signature.batched is None
     assert "they take too long" in signature.why
@@ -182,7 +182,7 @@ def test_made_up_queries_are_never_large() -> None:
         sizes.append(rows["film"].nbytes)
         raise ModelFailed("the model takes other films")
 
-    signature = invariance.prove(Signature("onnx", (port,), (port,)), refuse, (), lambda: 0.0)
+    signature = invariance.check_synthetic(Signature("onnx", (port,), (port,)), refuse, (), lambda: 0.0)
     assert signature.batched is None
     assert "takes other films" in signature.why
     assert sizes == [4 * 4**4, 4 * 32**4, 4]

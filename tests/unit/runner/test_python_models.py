@@ -175,7 +175,7 @@ def test_what_is_no_model_is_refused_before_it_is_sent(tmp_path):
 
 
 def test_a_slow_first_call_is_not_interrupted_and_no_other_begins_after_the_time(serve, monkeypatch):
-    monkeypatch.setattr(invariance, "PROOF_S", 0.02)
+    monkeypatch.setattr(invariance, "CHECK_S", 0.02)
     code = """
         import time
         PRICES, CALLS = {}, []

@@ -24,7 +24,7 @@ from idunno.gateway.protocols.common.models import (
     Models,
     when_signature_is_here,
 )
-from idunno.models.signature import call_timeout_s
+from idunno.models.signature import batching_reason, call_timeout_s
 from idunno.wire.calls import Role
 
 PACKED_BYTES_MAX: Final = 100 * 1024
@@ -76,7 +76,7 @@ class NativeRoutes:
                 "inputs": [msgspec.structs.asdict(spec) for spec in signature.inputs],
                 "outputs": [msgspec.structs.asdict(spec) for spec in signature.outputs],
                 "batched": signature.batched,
-                "why": signature.why,
+                "why": batching_reason(signature),
                 "merged": signature.merged,
                 "timeout_s": call_timeout_s(signature),
             }

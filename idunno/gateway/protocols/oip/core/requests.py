@@ -24,7 +24,7 @@ import msgspec
 from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
 from idunno.gateway.inference.core.packing import CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, PackedRows
-from idunno.models.signature import BYTES, JSON, TEXT, Signature, TensorSpec, row_size, takes_whole
+from idunno.models.signature import BYTES, JSON, TEXT, Signature, TensorSpec, declares_tensors, row_size, takes_whole
 
 DATATYPES: Final = {
     "bool": "BOOL",
@@ -226,7 +226,7 @@ def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> Pa
     """What the model gets. Raises InvalidArgument."""
     files = route.signature is not None and route.signature.inputs[0].type == BYTES
     found = [_values(tensor, part, files) for tensor, part in _with_parts(request.inputs, tensors)]
-    if route.signature is not None and route.signature.kind != "onnx":
+    if route.signature is not None and not declares_tensors(route.signature.kind):
         try:
             _in_order(found, route.signature.inputs)
         except InvalidArgument:
