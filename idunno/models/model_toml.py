@@ -222,7 +222,7 @@ def write(signature: Signature) -> str:
             if spec.missing is not None:
                 lines.append(f"missing = {toml_value(spec.missing)}  # the model's marker for a missing string")
     if signature.image is not None:
-        lines += ["", "[picture]"]
+        lines += ["", "[image]"]
         for key, value in _steps(signature.image):
             about = " | ".join(CHOICES[key]) if key in CHOICES else EXPECTED[key]
             lines.append(f"{key} = {toml_value(value)}  # {about}")

@@ -286,8 +286,8 @@ def without_check(signature: Signature, why: str = "no synthetic rows were tried
 
 
 def with_overrides(declared: Signature, checked: Signature) -> Signature:
-    """`checked`, unless model.toml or the library decided in `declared` whether rows are batched. Raises
-    InvalidArgument if model.toml contradicts the model."""
+    """`checked`, unless model.toml or the library decided in `declared` whether rows are batched.
+    Raises InvalidArgument if model.toml contradicts the model."""
     if declared.batched is None:
         return checked
     if declared.batched and (lost := [spec.name for spec in checked.outputs if spec.batch_axis is None]):

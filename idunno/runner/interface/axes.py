@@ -26,7 +26,8 @@ SIDE_MIN: Final = 32
 def input_axes(
     inputs: Sequence[Shape], outputs: Sequence[Shape], settings: Mapping[int, int | None] | None = None
 ) -> list[int | None]:
-    """The batch axis of each input, None if it has none. `settings`: the user's, by input position."""
+    """The batch axis of each input, None if it has none. `settings`: the user's, by input
+    position."""
     settings = settings or {}
     axes = [settings[at] if at in settings else _axis(shape, outputs) for at, shape in enumerate(inputs)]
     batches = [None if axis is None else _open(shape[axis]) for shape, axis in zip(inputs, axes, strict=True)]

@@ -82,6 +82,7 @@ def signature_of(
     *,
     kind: str = "onnx",
     second: bool = False,
+    whole: bool = False,
     settings: Parts | None = None,
 ) -> tuple[Signature, frozenset[str]]:
     """The signature before the batch-invariance check, and the outputs whose batch axis must be
@@ -89,9 +90,8 @@ def signature_of(
 
     `files`: the model's metadata files. `categories`: the known ones of each text input. `second`:
     use the second axis as the batch axis where it is as likely as the first. `whole`: use none, so
-    that a call serves one row. `settings`: replaces model.toml. Raises ModelFailed, and InvalidArgument
-    for an error in model.toml.
-    """
+    that a call serves one row. `settings`: replaces model.toml. Raises ModelFailed, and
+    InvalidArgument for an error in model.toml."""
     for one in inputs:
         if one.type not in TYPES:
             raise ModelFailed(f"input {one.name} is of type {one.type}, which is not supported")

@@ -137,12 +137,12 @@ def test_requirements_are_read_as_people_save_them(encoding):
     ("line", "told"),
     [
         ("-r base.txt", "put the lines of that file here"),
-        ("--extra-index-url=https://me:secret@example.invalid", "--extra-index-url is not taken"),
-        ("a @ https://me:secret@example.invalid/a.zip", "a path or address"),
-        ("a-1-py3-none-any.whl", "a path or address"),
-        (".", "a path or address"),
-        ("numpy=1.2", "is no requirement"),
-        ("numpy --global-option=x", "is no requirement"),
+        ("--extra-index-url=https://me:secret@example.invalid", "--extra-index-url is not supported"),
+        ("a @ https://me:secret@example.invalid/a.zip", "a path or URL"),
+        ("a-1-py3-none-any.whl", "a path or URL"),
+        (".", "a path or URL"),
+        ("numpy=1.2", "is not a requirement"),
+        ("numpy --global-option=x", "is not a requirement"),
     ],
 )
 def test_what_is_no_requirement_is_refused_with_its_line(line, told):

@@ -92,7 +92,7 @@ def test_timm_says_it_in_its_config() -> None:
         ({"image_processor_type": "YolosImageProcessor", "do_resize": True}, "YolosImageProcessor"),
         ({"image_processor_type": "ViTImageProcessor", "size": {"max_height": 3, "max_width": 4}}, "max_height"),
         ({"size": 224}, "do_normalize without image_mean and image_std"),
-        ({"image_processor_type": "ViTImageProcessor", "resample": 17}, "makes no sense"),
+        ({"image_processor_type": "ViTImageProcessor", "resample": 17}, "invalid value"),
     ],
 )
 def test_what_no_rule_can_say_is_refused_by_name(said: dict[str, Any], named: str) -> None:

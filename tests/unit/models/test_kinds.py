@@ -114,8 +114,8 @@ def test_only_a_bento_in_its_store_takes_models_from_outside_its_folder(tmp_path
     ("files", "way_out"),
     [
         ({"a.pkl": PICKLE, "b.pkl": PICKLE}, "has 2 models, a.pkl, b.pkl: deploy one"),
-        ({"m.joblib": b"\x1f\x8b\x08\0"}, "cut off or damaged"),
-        ({"m.keras": b"PK\3\4"}, "cut off or damaged"),
+        ({"m.joblib": b"\x1f\x8b\x08\0"}, "damaged"),
+        ({"m.keras": b"PK\3\4"}, "damaged"),
         ({"m.pth": PICKLE}, "torch.export.save"),
         ({"m.weights.h5": "x"}, "weights without their model"),
         ({"MLmodel": "flavors: {}"}, "no flavour python_function"),

@@ -51,25 +51,25 @@ def test_everything_can_be_said() -> None:
 @pytest.mark.parametrize(
     ("content", "told"),
     [
-        ("colums = ['a']", "no key colums: do you mean columns?"),
-        ("[picture]\nmeen = 0.5", "no key picture.meen: do you mean mean?"),
-        ("mean = 0.5", "no key mean: put mean below a line [picture]"),
-        ("std = 0.5", "put deviation below a line [picture]"),
-        ("[picture]\nstd = 0.5", "no key picture.std: do you mean deviation?"),
-        ("[picture]\ntop_k = 5", "put top_k above the line [picture]"),
+        ("colums = ['a']", "key colums: do you mean columns?"),
+        ("[picture]\nmeen = 0.5", "key image.meen: do you mean mean?"),
+        ("mean = 0.5", "key mean: put mean below a line [image]"),
+        ("std = 0.5", "put std below a line [image]"),
+        ("[image]\nstddev = 0.5", "key image.stddev: do you mean std?"),
+        ("[picture]\ntop_k = 5", "put top_k above the line [image]"),
         ("classes = ['a']", "do you mean labels?"),
         ("batch = \n", "at line 1"),
         ("top_k = 1\nbatch = maybe\n", "at line 2"),
-        ("columns = ['a', 'a']", "a list of different texts"),
-        ("columns = []", "a list of different texts"),
-        ("batch_axis = true", "batch_axis is true: possible is a whole number"),
-        ("top_k = -1", "top_k is -1: possible is a whole number from 0"),
-        ("[picture]\nchannels = 'RBG'", 'picture.channels is "RBG": possible is "RGB" or "BGR" or "L"'),
-        ("[picture]\nsize = [1, 2, 3]", "picture.size is [1, 2, 3]: possible is [height, width] in pixels"),
+        ("columns = ['a', 'a']", "a list of distinct strings"),
+        ("columns = []", "a list of distinct strings"),
+        ("batch_axis = true", "batch_axis is true: expected an integer"),
+        ("top_k = -1", "top_k is -1: expected an integer from 0"),
+        ("[picture]\nchannels = 'RBG'", 'image.channels is "RBG": expected "RGB" or "BGR" or "L"'),
+        ("[picture]\nsize = [1, 2, 3]", "image.size is [1, 2, 3]: expected [height, width] in pixels"),
         ("labels = '../secret'", "the name of a text file in the model's folder"),
         ("[[inputs]]\ncolumns = ['a']", "has no name"),
         ("columns = ['a']\n[[inputs]]\nname = 'x'", "put them below a line [[inputs]]"),
-        ("[[inputs]]\nname = 'x'\n[[inputs]]\nname = 'x'", "needs a name of its own"),
+        ("[[inputs]]\nname = 'x'\n[[inputs]]\nname = 'x'", "needs a unique name"),
     ],
 )
 def test_a_mistake_is_named_with_what_is_possible(content: str, told: str) -> None:
@@ -86,7 +86,7 @@ def test_a_file_in_another_encoding_is_refused_with_its_line() -> None:
 
 
 def test_every_field_of_an_image_rule_is_explained() -> None:
-    for field in ImagePreprocessing.__struct_fields__:
+    for field in model_toml._IMAGE:
         assert field in model_toml.EXPECTED or field in model_toml.CHOICES, field
 
 

@@ -55,7 +55,7 @@ TOP = {
 PORT = {
     "batch_axis": ["0", "1", "false"],
     "columns": ['["i", "j", "k"]'],
-    "meaning": ['"numbers"', '"text"', '"picture"'],
+    "meaning": ['"numbers"', '"text"', '"image"'],
     "missing": ['""', '"NA"'],
     "type": ['"float32"', '"text"'],
     "shape": ["[64]", "[3, -1, -1]"],
@@ -72,7 +72,7 @@ IMAGES = {
     "crop_down": ["true", "false"],
     "scale": ["1", "0.5", "0.00392156862745098"],
     "mean": ["[]", "0", "0.5", "[0.1, 0.2, 0.3]", "[103, 116, 123]"],
-    "deviation": ["[]", "1", "0.5", "[0.1, 0.2, 0.3]"],
+    "std": ["[]", "1", "0.5", "[0.1, 0.2, 0.3]"],
     "layout": ['"CHW"', '"HWC"', '"HW"', '"flat"'],
 }
 
@@ -95,7 +95,7 @@ def same(signature: Signature) -> Any:
 
 
 def test_every_key_is_tried() -> None:
-    assert {*TOP, *PORT, "inputs", "outputs", "picture"} == set(model_toml._TOP) - {"example"}  # no contract has it
+    assert {*TOP, *PORT, "inputs", "outputs", "image"} == set(model_toml._TOP) - {"example"}  # no contract has it
     assert {*PORT, "name"} == set(model_toml._INPUT)
     assert set(IMAGES) == set(model_toml._IMAGE)
 
@@ -112,7 +112,7 @@ def test_every_key_is_tried() -> None:
 def test_what_a_user_says_comes_back_whole(
     inputs: list[Argument], top: str, port: str, image: str, with_configs: bool
 ) -> None:
-    text = f'{top}[[inputs]]\nname = "{inputs[-1].name}"\n{port}[picture]\n{image}'
+    text = f'{top}[[inputs]]\nname = "{inputs[-1].name}"\n{port}[image]\n{image}'
     files = FILES if with_configs else {"l.txt": FILES["l.txt"]}
     try:
         first, text = written(text, inputs, files)

@@ -24,7 +24,7 @@ from tests.support.python_models import HEAD, serve, write  # noqa: F401
     ],
 )
 def test_what_no_query_could_cause_fails_the_set_up(serve, annotation, code, toml, said):
-    with pytest.raises(ValueError, match=f"its code has a mistake: .*{said}"):
+    with pytest.raises(ValueError, match=f"its code has a bug: .*{said}"):
         serve(f"def predict(batch: {annotation}): {code}", toml)
 
 
@@ -65,4 +65,34 @@ def test_a_model_of_categories_counts_as_tried_by_its_example(serve, tmp_path):
     code = "def predict(batch: list[str]): return [{'north': 1}[one] for one in batch]"
     assert serve(code).signature.why.startswith(UNTRIED)
     files = {"model.py": code, "model.toml": 'example = "one.json"', "one.json": '["north"]'}
-    assert "has answered its example" in serve(write(tmp_path / "given", files)).signature.why
+    assert "its example" in serve(write(tmp_path / "given", files)).signature.why
+
+
+@pytest.mark.parametrize("expression", ["one.upper()", "re.sub('a', '', one)", "' '.join(['a', one])", "one + '!'"])
+def test_unannotated_code_for_strings_is_told_the_annotation(serve, expression):
+    with pytest.raises(ValueError, match=r"`lines: list\[str\]`"):  # noqa: PT012 - at deploy, or with the first row
+        model = serve(f"import re\ndef predict(lines): return [{expression} for one in lines]")
+        model([[1]])
+
+
+@pytest.mark.parametrize(("annotation", "method"), [("", "summ"), (": np.ndarray", "upper")])
+def test_other_bugs_get_no_such_hint(serve, annotation, method):
+    with pytest.raises(ValueError, match=method) as raised:
+        serve(f"def predict(batch{annotation}): return [one.{method}() for one in batch]")
+    assert "list[str]" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "toml"),
+    [("list[dict]", ""), ("DataFrame", ""), ("DataFrame", 'columns = ["city", "income"]\ntype = "text"')],
+)
+def test_an_error_that_quotes_a_value_names_its_column(serve, annotation, toml):
+    if annotation == "DataFrame":
+        pytest.importorskip("pandas")
+    cells = "batch['income']" if annotation == "DataFrame" else "[row['income'] for row in batch]"
+    model = serve(f"def predict(batch: {annotation}): return [float(one) for one in {cells}]", toml)
+    rows = [("Oslo", "1"), ("Oslo", "about 608.12"), ("?", "?")]
+    good, named, ambiguous = model([{"city": city, "income": income} for city, income in rows])
+    assert good == 1
+    assert "column income: ValueError" in named
+    assert "column" not in ambiguous

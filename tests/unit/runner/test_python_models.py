@@ -113,7 +113,7 @@ def test_arrays_by_name(serve):
     model = serve(code, '[[inputs]]\nname = "a"\nshape = [2]\n[[inputs]]\nname = "b"\nshape = []\ntype = "int64"')
     assert model({"a": [1, 2], "b": 3}) == [{"sum": 6, "b": 3}]
     assert [port.name for port in model.signature.outputs] == ["sum", "b"]
-    with pytest.raises(ValueError, match=r"say each below a line \[\[inputs\]\]"):
+    with pytest.raises(ValueError, match=r"below a line \[\[inputs\]\]"):
         serve(code)
 
 
@@ -132,7 +132,7 @@ def test_a_bad_row_costs_only_its_own_answer_though_the_model_changes_its_batch(
             return [6 / row.pop("n") for row in batch]
     """
     answers = serve(code)([{"n": n} for n in (0, 1, -1, 2)])
-    error = "error: the model rejects this query: ZeroDivisionError: division by zero (model.py line 7)"
+    error = "error: the model rejects this row: ZeroDivisionError: division by zero (model.py line 7)"
     assert answers == [6, 3, error, 2]
 
 
@@ -152,11 +152,11 @@ def test_answers_of_any_usual_form_become_json(serve, returned, answer):
 @pytest.mark.parametrize(
     ("code", "error"),
     [
-        ("def predict(batch): return [1] * (len(batch) + 1)", "returned 2 answers, but got 1 query"),
+        ("def predict(batch): return [1] * (len(batch) + 1)", "returned 2 outputs, but got 1 row"),
         ("def predict(batch): pass", "returned None"),
         ("def predict(batch): raise SystemExit(3)", "SystemExit: 3"),
         ("def predict(batch): return [object() for row in batch]", "which JSON cannot hold"),
-        ("def predict(batch: str): return batch", "takes batch: str, but a batch of queries is"),
+        ("def predict(batch: str): return batch", "takes batch: str, but a batch"),
         ("import absent\ndef predict(batch): ...", r"'absent' \(model.py line 3\): name its package in requirements"),
         ("def load(folder): open(folder / 'w.npy')", r"No such file or directory: 'w.npy' \(model.py line 3\)"),
     ],

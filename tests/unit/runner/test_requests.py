@@ -26,7 +26,7 @@ def test_an_answer_that_grows_too_large_is_refused_before_all_is_computed(monkey
         asked.extend(group.rows["x"].tolist())
         return [RowOutput("x" * 98) for _ in group.places]
 
-    model = SimpleNamespace(signature=Signature("onnx", (), ()), rows_max=1, answer=answer)
+    model = SimpleNamespace(signature=Signature("onnx", (), ()), rows_max=1, predict_group=answer)
     groups = [(Group(range(12), {"x": np.arange(12)}, {}), range(12))]
     batch = Batch([10, 2], groups, {})
     made = RequestHandler(cast(Any, None), cast(Any, lambda: model), cast(Any, None))

@@ -59,7 +59,7 @@ def test_rows_that_a_working_model_rejects_at_once_lock_nobody_out() -> None:
     breaker = Breaker()
     breaker.worked()
     for _ in range(2 * FAILURES):
-        breaker.failed(ModelFailed("the model rejects this query"), 0.01, 0.0)
+        breaker.failed(ModelFailed("the model rejects this row"), 0.01, 0.0)
         breaker.check("m", 0.0)
     assert [breaker.failed(ModelFailed("it died"), QUICK_S, 0.0) for _ in range(FAILURES)][-1]
 

@@ -45,7 +45,7 @@ def said(folder: str, rows: Any = None) -> str:
 def test_a_run_without_memory_says_how_much_was_wanted(tmp_path: Path) -> None:
     folder = model(tmp_path, "Expand", ["x", "s"], numbers("s", 1, 10**15), shape=["N", 1])
     assert said(folder, np.zeros((1, 1), np.float32)) == (
-        "the model rejects this query: Failed to allocate memory for requested buffer of size 4000000000000000 "
+        "the model rejects this row: Failed to allocate memory for requested buffer of size 4000000000000000 "
         "(Expand node it)"
     )
 
@@ -71,7 +71,7 @@ def test_a_run_that_is_refused_says_why_and_where_in_the_model(
     tmp_path: Path, op: str, more: list[Any], wanted: str
 ) -> None:
     found = said(model(tmp_path, op, ["x", more[0]], more[1]), np.zeros((2, 3), np.float32))
-    assert found == f"the model rejects this query: {wanted}"
+    assert found == f"the model rejects this row: {wanted}"
 
 
 def test_a_model_that_cannot_be_loaded_says_why(tmp_path: Path) -> None:
@@ -127,6 +127,6 @@ def test_a_type_that_onnxruntime_lacks_has_a_way_out(tmp_path: Path) -> None:
     doubles = (TensorProto.DOUBLE, ["N", 4])
     save_model(tmp_path, [helper.make_node("Elu", ["x"], ["y"], "it")], {"x": doubles}, {"y": doubles})
     assert said(str(tmp_path)).endswith(
-        "Could not find an implementation for Elu(6) node with name 'it': most are there for float32, so export the "
+        "Could not find an implementation for Elu(6) node with name 'it': most operators support float32, so export the "
         "model with inputs of that type (NOT_IMPLEMENTED)"
     )

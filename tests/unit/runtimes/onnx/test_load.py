@@ -173,7 +173,7 @@ def test_a_query_that_the_model_rejects_gets_the_models_own_words_and_costs_no_o
         [at % 2 + 0.5] for at in range(100) if at not in bad
     ]
     for at in bad:
-        assert answers[at].startswith("the model rejects this query: ")
+        assert answers[at].startswith("the model rejects this row: ")
         assert "out of data bounds" in answers[at]
         assert "\n" not in answers[at]
 

@@ -107,5 +107,5 @@ def test_numbers_have_no_word_for_a_gap(tmp_path: Path) -> None:
     (tmp_path / "model.onnx").write_bytes(model.SerializeToString())
     for toml in ('missing = "nan"', '[[inputs]]\nname = "x"\nmissing = "nan"'):
         (tmp_path / "model.toml").write_text(toml)
-        with pytest.raises(InvalidArgument, match="missing is for inputs of text"):
+        with pytest.raises(InvalidArgument, match="missing is for text inputs"):
             load_model("onnx", str(tmp_path), 1)

@@ -59,7 +59,7 @@ def test_the_first_axis_of_an_input_can_be_other_than_the_queries(tmp_path: Path
 def test_the_user_may_say_whether_queries_run_together(tmp_path: Path, batch: str) -> None:
     text = "g (float[N,4] x) => (float[N,4] y) { m = ReduceMean<axes=[0]>(x) y = Sub(x, m) }"
     found = signature(tmp_path, text, {"model.toml": f"batch = {batch}"})
-    assert (found.batched, found.why) == (batch == "true", "model.toml says so")
+    assert (found.batched, found.sources["batch"]) == (batch == "true", "model.toml")
     assert found.outputs[0].batch_axis == 0
 
 
@@ -76,7 +76,7 @@ def test_the_user_may_say_whether_queries_run_together(tmp_path: Path, batch: st
         (ROWS, '[picture]\nchannels = "L"', "pictures do not fit"),
         (IMAGES, "[picture]\nmean = 123.7", "pixels are scaled to 0 to 1: give scale = 1"),
         (IMAGES, "[picture]\nscale = 1\nmean = 0.5\ndeviation = 0.2", "write scale = 0.00392156862745098"),
-        (IMAGES, "[picture]\nscale = 1\nmean = 0.5\ndeviation = 0.2", "or multiply mean and deviation by 255"),
+        (IMAGES, "[picture]\nscale = 1\nmean = 0.5\ndeviation = 0.2", "or multiply mean and std by 255"),
         (IMAGES, "[picture]\nscale = 255", "pixels would be 0 to 65025"),
         (UNNAMED, 'labels = ["cat", "dog"]\ntop_k = 1', "has 2 labels, but the outputs are y float32[N, 3]"),
         (
@@ -170,7 +170,7 @@ def test_an_output_that_has_not_always_one_row_a_query_is_told_how_to_be_named(t
     text = """g (float[N,4] x) => (int64[found,2] y) <float t = {1000}>
         { m = ReduceMax<axes=[1]>(x) l = Less(m, t) n = NonZero(l) y = Transpose(n) }"""
     model = made(tmp_path, text)
-    with pytest.raises(ModelFailed, match=r"y has shape \[0, 2\] for 1 queries.*batch_axis = 1, or false"):
+    with pytest.raises(ModelFailed, match=r"y has shape \[0, 2\] for 1 row.*batch_axis = 1, or false"):
         answers(model, [[1, 2, 3, 4], [2000, 0, 0, 0]])
     (tmp_path / "model.toml").write_text('[[outputs]]\nname = "y"\nbatch_axis = false')
     assert answers(made(tmp_path, text), [[1, 2, 3, 4], [2000, 0, 0, 0]]) == [[[0, 0]], []]

@@ -27,10 +27,10 @@ def test_texts_that_are_no_category_are_told(tmp_path: Path) -> None:
     encoder(tmp_path, plz=["01067", "10115", "nan"], sex=["f", "m"])
     assert note(tmp_path, "plz,sex\n01067,f\n,m\n") == ""
     assert note(tmp_path, "plz,sex\n1067,f\n10115,m\n") == (
-        "1 of 2 texts for plz are new to the model, such as '1067': it knows '01067', '10115'"
+        "1 of 2 strings for plz are new to the model, such as '1067': it knows '01067', '10115'"
     )
     assert note(tmp_path, "plz,sex\n01067,\n01067,f\n") == (
-        "1 of 2 texts for sex are new to the model, such as '': missing = ... in its .toml says what it calls a gap"
+        "1 of 2 strings for sex are new to the model, such as '': missing = ... in its .toml sets its missing-value marker"
     )
     assert note(tmp_path, "plz, sex\n01067, f\n10115, m\n") == ""
 
@@ -73,7 +73,7 @@ def tree(folder: Path, *, gaps: int, before: str = "") -> None:
 def test_gaps_are_told_where_trees_never_saw_one(tmp_path: Path, gaps: int, before: str, told: bool) -> None:
     tree(tmp_path, gaps=gaps, before=before)
     assert note(tmp_path, "x,z\n0.5,1\n2.5,2\n") == "the model wants one column: x was taken"
-    assert ("some queries lack numbers (x)" in note(tmp_path, "x,z\n0.5,1\nNA,2\n")) is told
+    assert ("lack numbers (x)" in note(tmp_path, "x,z\n0.5,1\nNA,2\n")) is told
 
 
 @pytest.mark.parametrize(
