@@ -60,7 +60,7 @@ def test_a_mistake_in_a_reader_refuses_one_request_only(monkeypatch: pytest.Monk
     model = SimpleNamespace(signature=FOUR, note=lambda chunk: "")
     batch = online._read(BodyRequest(1, "", [9, 9], False, 1.0), memoryview(b"[0,2,3,4][1,2,3,4]"), model)
     assert batch.rows == [0, 1]
-    assert "ZeroDivisionError in test_online.py" in str(batch.errors[0])
+    assert "ZeroDivisionError in test_requests.py" in str(batch.errors[0])
 
 
 @pytest.mark.parametrize(("content", "begins"), [(b"[1]", "the query has "), (b"[[1,2,3,4],[1]]", "row 1: has ")])
