@@ -4,7 +4,7 @@
 #       to fit on a line. `idunno COMMAND --help` has the details.
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -18,10 +18,36 @@ COMMON: Final = (
     "Every command takes --json, --cluster WHERE, --timeout SECONDS and --help, which says more about "
     "it. `idunno --version` shows the version."
 )
+GUESSES: Final = {
+    "serve load create add register": ("deploy",),
+    "pull": ("deploy", "get"),
+    "list ps": ("models", "jobs", "members", "ls"),
+    "run": ("predict", "infer", "node"),
+    "generate chat invoke call query": ("predict",),
+    "batch score submit": ("infer", "predict"),
+    "rm del unload": ("undeploy", "delete", "forget", "remove"),
+    "start restart server": ("up", "deploy", "node"),
+    "stop kill": ("down", "undeploy", "cancel"),
+    "show describe inspect info": ("models", "explain", "status"),
+    "health": ("status", "doctor"),
+    "nodes workers": ("members", "assignments"),
+    "cp push upload": ("put", "get"),
+    "cat download": ("get", "results"),
+    "backup": ("snapshot",),
+    "ui": ("dashboard",),
+}
+"""Commands of similar tools, and the commands that do their work here."""
 
 
 class Root(Group):
     """The group of all commands."""
+
+    def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[Any, Any, list[str]]:
+        for words, names in GUESSES.items():
+            if args[0] in words.split() and args[0] not in self.commands and not ctx.resilient_parsing:
+                meant = " or ".join(f"`{name}` ({self.commands[name].short_help})" for name in names)
+                ctx.fail(f"No such command {args[0]!r}: try {meant}")
+        return super().resolve_command(ctx, args)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self.format_commands(ctx, formatter)

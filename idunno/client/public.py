@@ -59,18 +59,18 @@ from idunno.coordinator.api import (
 )
 from idunno.features.dashboard.api import DashboardLink
 from idunno.features.doctor.api import Finding
-from idunno.features.drift.api import ColumnDifference, ColumnProfile, Quality, QualityDay
+from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay
 from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
 from idunno.grep.messages import CopyUsed, Line
 from idunno.models.signature import ImagePreprocessing, TensorSpec
 from idunno.scheduler.api.applications import (
     Application,
-    ApplicationFigures,
+    ApplicationStats,
     ModelSettings,
     Stage,
     Variant,
-    VariantFigures,
+    VariantStats,
 )
 from idunno.scheduler.api.calls import (
     Decision,
@@ -106,6 +106,7 @@ from idunno.sdfs.core.api import (
 )
 
 # Names of earlier releases.
+ApplicationFigures = ApplicationStats
 ClockAnswer = ClockResponse
 DeleteAnswer = DeleteResponse
 EmptyTrashAnswer = EmptyTrashResponse
@@ -115,17 +116,21 @@ NewTokenAnswer = NewTokenResponse
 PictureRule = ImagePreprocessing
 Port = TensorSpec
 PutAnswer = PutResponse
+Quality = Drift
+QualityDay = DriftDay
 RepairAnswer = RepairResponse
 RestoreAnswer = RestoreResponse
 ScrubAnswer = ScrubResponse
 StatusAnswer = StatusResponse
 StoreAnswer = StoreResponse
 UpgradeAnswer = UpgradeResponse
+VariantFigures = VariantStats
 WhereAnswer = WhereResponse
 
 __all__ = [
     "Application",
     "ApplicationFigures",
+    "ApplicationStats",
     "AsyncCluster",
     "AsyncJob",
     "Attention",
@@ -148,6 +153,8 @@ __all__ = [
     "DeleteAnswer",
     "DeleteResponse",
     "DiskFailed",
+    "Drift",
+    "DriftDay",
     "DumpMade",
     "EmptyTrashAnswer",
     "EmptyTrashResponse",
@@ -234,6 +241,7 @@ __all__ = [
     "UserRow",
     "Variant",
     "VariantFigures",
+    "VariantStats",
     "VersionRow",
     "WhereAnswer",
     "WhereBlock",

@@ -238,6 +238,7 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     loop_late: dict[str, int] = {}
     attention: list[Attention] = []  # the urgent ones first
     unconfined: dict[str, str] = {}  # worker -> why it has no sandbox; only the leader knows
+    models_loading: int = 0  # how many of the "undeployed" in `models` are being loaded
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

@@ -16,7 +16,7 @@ import msgspec
 from idunno.features.dashboard.core.log_lines import ShownLine
 from idunno.features.dashboard.core.snapshot import changes
 from idunno.features.dashboard.routes.pages import KINDS, POLICY
-from idunno.features.drift.api import ColumnDifference, ColumnProfile, Quality, QualityDay
+from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay
 from idunno.features.training.api import TrainingInfo
 from idunno.models.signature import TensorSpec
 from tests.browser.scenes import SCENES, snapshot
@@ -94,9 +94,9 @@ def about(model, mark):
         else TensorSpec("x", "float32", (None, 4), 0, columns=columns)
     )
     difference = ColumnDifference(columns[2], "input", f"'a{mark}' in 40 %, before in 2 %")
-    days = [QualityDay("2026-03-02", 2, 900, True, [difference]), QualityDay("2026-03-01", 2, 800, False, [])]
+    days = [DriftDay("2026-03-02", 2, 900, True, [difference]), DriftDay("2026-03-01", 2, 800, False, [])]
     profile = [ColumnProfile(name, "input", 0.1, 1.0, 4.0, 7.0, {f"a{mark}": 0.4}) for name in columns]
-    quality = Quality(model, days, profile, [])
+    quality = Drift(model, days, profile, [])
     return {
         "inputs": [msgspec.structs.asdict(port)],
         "pictures": model.startswith("digits"),

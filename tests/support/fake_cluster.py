@@ -468,7 +468,7 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (coordinator.USERS, lambda world, call: coordinator.UserRows([coordinator.UserRow("alice", "admin", CREATED)])),
     (coordinator.USER_REVOKE, lambda world, call: Empty()),
     (grep.QUERY, _grep),
-    (quality.QUALITY, lambda world, call: quality.Quality(call.request.model, [], [], [])),
+    (quality.QUALITY, lambda world, call: quality.Drift(call.request.model, [], [], [])),
     (dashboard.LINK, lambda world, call: dashboard.DashboardLink("http://127.0.0.1:8000/?key=k", CREATED)),
     (dashboard.SIGN_OUT, lambda world, call: Empty()),
 ]

@@ -18,7 +18,7 @@ from idunno.cli.common.running import agree, can_ask, note, protect_inputs, resu
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.client.serving.declarations import Change
-    from idunno.scheduler.api.applications import Application, ApplicationFigures, Variant, VariantFigures
+    from idunno.scheduler.api.applications import Application, ApplicationStats, Variant, VariantStats
 
 SIGNS = {"add": "+", "change": "~", "remove": "-"}
 
@@ -44,9 +44,9 @@ def app_show(name: str) -> None:
     and how often a canary or shadow answered otherwise."""
     import msgspec
 
-    async def body(cluster: Cluster) -> list[tuple[Application, ApplicationFigures]]:
+    async def body(cluster: Cluster) -> list[tuple[Application, ApplicationStats]]:
         found = await cluster.applications(name) or [await cluster.application(name)]
-        return [(one, await cluster.application_figures(one)) for one in found]
+        return [(one, await cluster.application_stats(one)) for one in found]
 
     found = work(body)
     documents = [msgspec.to_builtins(one) | {"figures": figures} for one, figures in found]
@@ -213,8 +213,8 @@ def _settings(application: Application) -> str:
     return ", ".join(f"{key} = {toml_value(value)}" for key, value in fields.items() if key not in ("stages", "labels"))
 
 
-def _show(application: Application, figures: ApplicationFigures) -> None:
-    from idunno.scheduler.api.applications import VariantFigures
+def _show(application: Application, figures: ApplicationStats) -> None:
+    from idunno.scheduler.api.applications import VariantStats
 
     labels = ", ".join(f"{key} = {text}" for key, text in application.labels.items())
     lines = [f"{application.name}: {_stages(application)}", _settings(application), labels, application.reason]
@@ -225,7 +225,7 @@ def _show(application: Application, figures: ApplicationFigures) -> None:
     for number, stage in enumerate(application.stages, 1):
         for variant in stage.variants:
             key = number, variant.model, variant.version
-            rows.append(_row(variant, counted.get(key) or VariantFigures(*key), stage.mode))
+            rows.append(_row(variant, counted.get(key) or VariantStats(*key), stage.mode))
     columns = ["stage", "variant", "gets", "answered", "failed", "passed by", "mean ms"]
     columns += ["compared", "different", "deviating"] if any(one.compared for one in figures.variants) else []
     if rows:
@@ -236,7 +236,7 @@ def _show(application: Application, figures: ApplicationFigures) -> None:
         note(f"`idunno promote {application.name}` lets it serve, `idunno rollback {application.name}` gives it up")
 
 
-def _row(variant: Variant, one: VariantFigures, mode: str) -> tuple[object, ...]:
+def _row(variant: Variant, one: VariantStats, mode: str) -> tuple[object, ...]:
     gets = {"join": "all", "choose": variant.when or "else"}.get(mode, f"weight {variant.weight}")
     mean_ms = round(1000 * one.seconds / one.answered, 2) if one.answered else None
     counts = one.answered, one.failed, one.skipped, mean_ms, one.compared, one.different, one.deviating

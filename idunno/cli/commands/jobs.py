@@ -39,7 +39,11 @@ STREAM = "-"
 @click.argument("data", type=LOCAL, nargs=-1, required=True, metavar="INPUT...")
 @click.option("--batch-size", type=BATCH, metavar="B", help="Queries per task. [default: the model's]")
 @click.option(
-    "--output", type=LOCAL, metavar="FILE", help="Write the results to FILE, one JSON line per query; - prints them."
+    "-o",
+    "--output",
+    type=LOCAL,
+    metavar="FILE",
+    help="Write the results to FILE, one JSON line per query; - prints them.",
 )
 @click.option("--no-wait", is_flag=True, help="Submit the job, and do not wait for it.")
 def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str | None, no_wait: bool) -> None:
@@ -198,6 +202,8 @@ def _show_submitted(info: JobInfo) -> None:
 
 
 def _show_job(info: FinishedJob, output: str | None, answer: bytes = b"") -> None:
+    if not _has_results(info):
+        return  # `_check` reports the cause
     text = f"job {info.job}: {info.succeeded} of {info.queries} queries succeeded"
     if output == STREAM:
         note(text)
@@ -220,8 +226,8 @@ def _check(job: FinishedJob, *, whole: bool) -> None:
     text = f"job {job.job}: {failure_text(job)}"
     if job.state != "success":
         tasks = f"{render.counted(job.tasks.failed, 'task')} failed, " if job.tasks.failed else ""
-        answered = f"{tasks}{job.done} of {job.queries} queries answered"
-        text = f"job {job.job} {job.state} ({answered}): {job.reason or 'no reason was given'}"
+        progress = f" ({tasks}{job.done} of {job.queries} queries answered)" if job.queries else ""
+        text = f"job {job.job} {job.state}{progress}: {job.reason or 'no reason was given'}"
     elif not job.queries:
         note(f"job {job.job}: its input contains no queries: is it empty, or only a table's header?")
         return
@@ -300,7 +306,7 @@ def forget(job: str) -> None:
     example="idunno results 3f0c2a9e41d84a05b6c1de9f0a7b2c3d --output answers.jsonl",
 )
 @click.argument("job", type=JOB)
-@click.option("--output", type=LOCAL, metavar="FILE", help="Write them to FILE instead of standard output.")
+@click.option("-o", "--output", type=LOCAL, metavar="FILE", help="Write them to FILE instead of standard output.")
 @click.option("--list", "listed", is_flag=True, help="List the job's output files in SDFS instead.")
 def results(job: str, output: str | None, listed: bool) -> None:
     """Print the results of JOB, one JSON line per query, in input order. It waits for those that

@@ -1,6 +1,7 @@
-# `idunno grep`.
+# `idunno grep` and `idunno logs`.
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,6 +18,7 @@ LEVELS = ("debug", "info", "warning", "error")
 CONTEXT_MAX = 100
 """Lines around a match."""
 LIMIT_MAX = 100_000
+RECENT_MINUTES = 10
 
 
 @command(
@@ -146,4 +148,20 @@ def _summary(answer: QueryResponse) -> None:
         note(f"{node} is gone: only its last lines, until {copy.until}, were searched, in the copy on {copy.holder}")
 
 
-COMMANDS = [grep]
+@command("logs", section=Section.TOOLS, brief="show recent log lines", example="idunno logs --level warning --since 1h")
+@click.argument("pattern", type=Text(empty=True), required=False)
+@click.pass_context
+def logs(ctx: click.Context, /, pattern: str | None, **options: Any) -> None:
+    """Print the last 10 minutes of all nodes' logs, merged by time. With PATTERN, this is the same
+    as `idunno grep`."""
+    if pattern is None:
+        pattern, options["by_time"] = "^", True
+        if options["since"] is None and options["files"] is None:
+            options["since"] = max(0, (options["until"] or time.time_ns() // 1_000_000) - RECENT_MINUTES * 60_000)
+            note(f"showing the last {RECENT_MINUTES} minutes; use --since for more")
+    ctx.invoke(grep, pattern=pattern, **options)
+
+
+logs.params[1:] = grep.params[1:]
+
+COMMANDS = [logs, grep]

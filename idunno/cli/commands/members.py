@@ -67,6 +67,8 @@ def _status_page(answer: StatusResponse) -> None:
     def counts(values: dict[str, Any]) -> str:
         return ", ".join(f"{count} {name}" for name, count in values.items() if count) or "none"
 
+    loading = answer.models_loading
+    models = answer.models | {"undeployed": answer.models.get("undeployed", 0) - loading, "loading": loading}
     lines: list[tuple[str, Any]] = [
         ("healthy", "yes" if answer.healthy else f"no: {answer.why}"),
         ("cluster", answer.cluster),
@@ -77,7 +79,7 @@ def _status_page(answer: StatusResponse) -> None:
         ("members", counts(answer.members)),
         ("log", f"{answer.applied} applied, {answer.commit} committed"),
         ("files", f"{answer.files}, {attention.copies(answer)}"),
-        ("models", counts(answer.models)),
+        ("models", counts(models)),
         ("queue", counts(answer.queue)),
         ("rates", ", ".join(f"{model} {rate:.1f}/s" for model, rate in answer.rates.items()) or "none"),
     ]
@@ -243,18 +245,20 @@ def upgrade(*, check: bool) -> None:
 
 
 @command("clock", section=Section.CLUSTER, brief="check the clocks", example="idunno clock")
-@click.option("--mend", is_flag=True, help="Set the cluster's time back to what the nodes' clocks show.")
+@click.option(
+    "--fix", "--mend", "fix", is_flag=True, help="Set the cluster's time back to what the nodes' clocks show."
+)
 @click.option("--yes", is_flag=True, help="Do not ask first.")
-def clock(*, mend: bool, yes: bool) -> None:
+def clock(*, fix: bool, yes: bool) -> None:
     """Show the cluster's time, and which nodes' clocks are wrong."""
-    if mend and not yes and not can_ask():
-        raise usage("there is no terminal to ask on: look with `idunno clock`, then give --mend --yes")
-    answer = work(lambda cluster: cluster.clock(mend=mend and yes))
-    if mend and not yes and answer.ahead_s > 1:
+    if fix and not yes and not can_ask():
+        raise usage("there is no terminal to ask on: look with `idunno clock`, then give --fix --yes")
+    answer = work(lambda cluster: cluster.clock(fix=fix and yes))
+    if fix and not yes and answer.ahead_s > 1:
         note(f"the cluster's time is {answer.time}, but the nodes' clocks show {answer.clocks}")
         note("everything made after that will count as made at that time, and this cannot be undone")
         agree("are these clocks right?")
-        answer = work(lambda cluster: cluster.clock(mend=True))
+        answer = work(lambda cluster: cluster.clock(fix=True))
 
     def show() -> None:
         render.table(["node", "time", "problem"], [[row.name, row.time or "-", row.problem] for row in answer.nodes])

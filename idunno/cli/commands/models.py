@@ -208,7 +208,7 @@ def models(name: str | None, as_toml: bool) -> None:
                 (
                     row.model,
                     row.version,
-                    row.state,
+                    render.model_state(row),
                     _serving(row),
                     row.batch_size or "auto",
                     row.weight,
@@ -250,6 +250,7 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
         "runtime": info.runtime,
         "reason": info.reason,
         "failures": info.failures,
+        "loading": info.loading,
     }
 
 

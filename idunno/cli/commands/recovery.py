@@ -42,9 +42,13 @@ SHOWN_MAX = 20
 @click.option("--yes", is_flag=True, help="Do not ask first.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be done, and lost.")
 @click.option(
-    "--anew", is_flag=True, help="Forget a recovery that was prepared with other nodes and has not begun here."
+    "--again",
+    "--anew",
+    "again",
+    is_flag=True,
+    help="Forget a recovery that was prepared with other nodes and has not begun here.",
 )
-def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_run: bool, anew: bool) -> None:
+def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_run: bool, again: bool) -> None:
     """More than half of the voters are lost for good: make a new cluster of the stopped survivors'
     directories.
 
@@ -63,7 +67,7 @@ def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_
             yes or _asked(f"make a new cluster of {render.counted(len(report.survivors), 'node')}?")
         )
 
-    answer = make(paths, agree, anew=anew)
+    answer = make(paths, agree, anew=again)
     if not answer["recovered"] and not dry_run:
         decline()
     result(answer, lambda: _done(answer, paths))

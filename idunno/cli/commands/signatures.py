@@ -15,7 +15,7 @@ from idunno.models.signature import DEFAULT, UNTRIED, batching_note, batching_re
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.client.serving.signatures import ModelSignature
-    from idunno.features.drift.api import Quality
+    from idunno.features.drift.api import Drift
     from idunno.models.signature import ImagePreprocessing, TensorSpec
 
 NAMES_SHOWN: Final = 8
@@ -25,7 +25,7 @@ NAMES_SHOWN: Final = 8
 def show_signature(model: str, *, as_toml: bool) -> None:
     from idunno.cli.common.quorum import with_quorum
 
-    async def body(cluster: Cluster) -> tuple[ModelSignature, Quality | None]:
+    async def body(cluster: Cluster) -> tuple[ModelSignature, Drift | None]:
         found = await with_quorum(cluster, cluster.signature(model))
         return found, None if as_toml else await quality.if_allowed(cluster, model)
 
@@ -52,10 +52,10 @@ def _json(found: ModelSignature) -> dict[str, Any]:
     return document
 
 
-def _page(found: ModelSignature, days: Quality | None) -> Iterator[str]:
+def _page(found: ModelSignature, days: Drift | None) -> Iterator[str]:
     from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
 
-    yield f"{found.model} version {found.version} ({found.kind}) is {found.state}"
+    yield f"{found.model} version {found.version} ({found.kind}) is {render.model_state(found)}"
     if others := [str(version) for version in found.versions if version != found.version]:
         yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
     unknown = found.sources.get("missing")

@@ -113,7 +113,7 @@ def _models(image: Screen) -> _Section:
     rows = [
         [
             f"{model.model} v{model.version}",
-            model.state,
+            render.model_state(model),
             f"{rate.rate:,.1f}",
             f"{rate.waiting:,}",
             model.reason or ", ".join(worker.node for worker in model.workers if worker.state == "ready"),

@@ -12,9 +12,13 @@ import contextlib
 import re
 import sys
 from collections.abc import Collection, Iterator, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import click
+
+if TYPE_CHECKING:
+    from idunno.client.serving.signatures import ModelSignature
+    from idunno.scheduler.api.calls import ModelInfo
 
 PAD_MAX: Final = 60
 """The most characters to which a column is padded. Names and reasons are rarely longer."""
@@ -155,6 +159,10 @@ def printable(text: str) -> str:
         letter if letter.isprintable() or letter == "\t" else letter.encode("unicode_escape").decode()
         for letter in text
     )
+
+
+def model_state(model: ModelInfo | ModelSignature) -> str:
+    return "loading" if model.loading else model.state
 
 
 def counted(count: int, what: str, several: str = "") -> str:

@@ -105,17 +105,16 @@ def run(arguments: list[str], command: click.Command, *, where: str = "") -> int
         report("interrupted", where)
         return INTERRUPTED
     except Exception as error:  # noqa: BLE001 - every failure ends here, as one line and a status
-        return _failed(error, where)
+        return _failed(error, arguments, where)
     return outcome if isinstance(outcome, int) else DONE
 
 
-def _failed(error: Exception, where: str) -> int:
+def _failed(error: Exception, arguments: list[str], where: str) -> int:
     code = exit_code_of(error)
     if isinstance(error, click.UsageError):
         if error.ctx is not None:
             note(error.ctx.get_usage())
-            may_be_name = isinstance(error, click.NoSuchOption) and not error.possibilities
-            step = "; write -- before a name that begins with -" if may_be_name else ""
+            step = _option_hint(error, error.ctx, arguments) if isinstance(error, click.NoSuchOption) else ""
             report(f"{error.format_message().rstrip('.')}{step}; see `{error.ctx.command_path} --help`", where)
         else:
             report(f"{error.format_message().rstrip('.')}; see `idunno --help`", where)
@@ -135,6 +134,17 @@ def _failed(error: Exception, where: str) -> int:
 
         traceback.print_exception(error, file=sys.stderr)
     return code
+
+
+def _option_hint(error: click.NoSuchOption, ctx: click.Context, arguments: list[str]) -> str:
+    """For `-w`, the long options that start with w. Otherwise, how to pass it as an argument."""
+    if error.possibilities:  # click suggests them itself
+        return ""
+    name, params = error.option_name, ctx.command.get_params(ctx)
+    if name in arguments and (long := [text for one in params for text in one.opts if text.startswith(f"-{name}")]):
+        return f"; try {' or '.join(long)}"
+    takes_arguments = any(isinstance(one, click.Argument) for one in params)
+    return "; if it is a name or a value, write -- before it" if takes_arguments else ""
 
 
 def exit_code_of(error: BaseException) -> int:

@@ -227,14 +227,14 @@ class Operations(Base):
         """
         return await self._ask(UPGRADE_CHECK if check else UPGRADE, Upgrade(check, new_request()))
 
-    async def clock(self, *, mend: bool = False) -> ClockResponse:
+    async def clock(self, *, fix: bool = False, mend: bool = False) -> ClockResponse:
         """Compare the cluster's time with the nodes' clocks.
 
-        If the cluster's time is ahead, `mend` sets it back to the clocks.
+        If the cluster's time is ahead, `fix` (or its alias `mend`) sets it back to the clocks.
 
         >>> (await cluster.clock()).why
         """
-        if mend:
+        if fix or mend:
             return await self._ask(SET_CLOCK, SetClock(new_request()))
         return await self._ask(CLOCK, Empty())
 

@@ -19,7 +19,7 @@ from idunno.scheduler.api.applications import (
     SET_APPLICATION,
     STORED_MODEL,
     Application,
-    ApplicationFigures,
+    ApplicationStats,
     ByApplication,
     ByVersion,
     ConfigureModel,
@@ -103,15 +103,17 @@ class Applications(Models):
             raise NotFound(f"there is no application {name[:80]!r}, and no trial of such a model; see `idunno app ls`")
         return found[0]
 
-    async def application_figures(self, application: str | Application) -> ApplicationFigures:
+    async def application_stats(self, application: str | Application) -> ApplicationStats:
         """Tell how often each variant has answered on all nodes, and how often otherwise.
 
         Only canaries and shadows are compared. Raises NotFound.
 
-        >>> (await cluster.application_figures("reader")).variants
+        >>> (await cluster.application_stats("reader")).variants
         """
         found = await self.application(application) if isinstance(application, str) else application
         return await self._ask(APPLICATION_FIGURES, ByApplication(found.name, found.trial))
+
+    application_figures = application_stats  # the name of earlier releases
 
     async def remove_application(self, name: str) -> None:
         """Remove an application. Its models stay. Raises NotFound.

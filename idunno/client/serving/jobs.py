@@ -242,7 +242,7 @@ class Jobs(Models):
             ) from None
         if info.state != "deployed":
             why = f" ({shortened(info.reason)})" if info.reason else ""
-            state = "has failed" if info.state == "failed" else f"is {info.state}"
+            state = "has failed" if info.state == "failed" else "is loading" if info.loading else f"is {info.state}"
             raise NotReady(f"model {model} {state}{why}: see `idunno explain {model}`")
         return info
 

@@ -13,7 +13,7 @@ from idunno.base.structs import AsDataclass
 from idunno.client.connection.base import Deadline
 from idunno.client.files.folders import Folders
 from idunno.client.files.transfer import sink_of
-from idunno.features.drift.api import QUALITY, Quality
+from idunno.features.drift.api import QUALITY, Drift
 from idunno.models.signature import (
     DEFAULT,
     Signature,
@@ -41,6 +41,7 @@ class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_def
     version: int
     state: str  # undeployed | deployed | failed
     versions: list[int]  # the one that serves, and those to which `rollback` can go
+    loading: bool = False  # workers are loading it; `state` is "undeployed" until they finish
 
 
 class Signatures(Folders):
@@ -55,9 +56,9 @@ class Signatures(Folders):
         info = await self._ask(GET_MODEL, GetModel(model), deadline)
         found = await self._stored_signature(info, deadline)
         if found is None:
+            state = "is loading" if info.loading else "has not been loaded"
             raise NotFound(
-                f"what {model} version {info.version} takes is not known yet: the first worker that loads it finds that "
-                f"out; see `idunno explain {model}`"
+                f"{model} version {info.version} {state}, so its signature is not known yet: see `idunno explain {model}`"
             )
         versions = (await self._ask(VERSIONS, ByModel(model), deadline)).versions
         return ModelSignature(
@@ -65,19 +66,20 @@ class Signatures(Folders):
             version=info.version,
             state=info.state,
             versions=versions,
+            loading=info.loading,
             **msgspec.structs.asdict(found),
         )
 
-    async def quality(self, model: str) -> Quality:
+    async def drift(self, model: str) -> Drift:
         """Tell on which of the last days a model was asked or answered otherwise than before.
 
         Raises NotFound, and PermissionDenied for others than its owner and admins.
 
-        >>> [(day.day, day.differences) for day in (await cluster.quality("digits")).days]
+        >>> [(day.day, day.differences) for day in (await cluster.drift("digits")).days]
         """
         return await self._ask(QUALITY, ByModel(model))
 
-    contract = signature  # its name in earlier releases
+    contract, quality = signature, drift  # names of earlier releases
 
     async def _stored_signature(self, info: ModelInfo, deadline: Deadline) -> Signature | None:
         """None if no worker has written it yet. Workers of earlier releases never do."""

@@ -29,7 +29,7 @@ class ColumnDifference(msgspec.Struct, AsDataclass, frozen=True):
     how: str
 
 
-class QualityDay(msgspec.Struct, AsDataclass, frozen=True):
+class DriftDay(msgspec.Struct, AsDataclass, frozen=True):
     """A day on which two versions answered has a row for each."""
 
     day: str  # in UTC
@@ -39,12 +39,12 @@ class QualityDay(msgspec.Struct, AsDataclass, frozen=True):
     differences: list[ColumnDifference]  # from the days before, the largest first
 
 
-class Quality(msgspec.Struct, AsDataclass, frozen=True):
+class Drift(msgspec.Struct, AsDataclass, frozen=True):
     model: str
-    days: list[QualityDay]  # the newest first
+    days: list[DriftDay]  # the newest first
     columns: list[ColumnProfile]  # of the newest day
     unreachable: list[str]  # nodes whose rows are missing
 
 
-QUALITY: Final = Method("model.quality", ByModel, Quality, Role.READER)
+QUALITY: Final = Method("model.quality", ByModel, Drift, Role.READER)
 """For the model's owner and for admins, because ranges and labels are users' data."""

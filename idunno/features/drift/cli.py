@@ -8,23 +8,23 @@ from idunno.cli.common import render
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.features.drift.api import Quality
+    from idunno.features.drift.api import Drift
 
 DIFFERENCES_SHOWN: Final = 5
 """Of a day. `--json` has more."""
 
 
-async def if_allowed(cluster: Cluster, model: str) -> Quality | None:
+async def if_allowed(cluster: Cluster, model: str) -> Drift | None:
     """None for those who may not see it, and from nodes of earlier releases."""
     from idunno.base.errors import Incompatible, PermissionDenied
 
     try:
-        return await cluster.quality(model)
+        return await cluster.drift(model)
     except (Incompatible, PermissionDenied):
         return None
 
 
-def lines(quality: Quality | None) -> Iterator[str]:
+def lines(quality: Drift | None) -> Iterator[str]:
     if quality is None or not quality.days:
         return
     without = f", without the rows of {', '.join(quality.unreachable)}" if quality.unreachable else ""

@@ -23,7 +23,7 @@ from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
 from idunno.coordinator.api import Member
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.features.drift.api import QUALITY, Quality
+from idunno.features.drift.api import QUALITY, Drift
 from idunno.features.drift.core.days import DAYS_KEPT, by_day, kept, report
 from idunno.features.drift.core.profile import Cell, Profile, columns_of, least, mark
 from idunno.ipc.sample_page import SampledRow, sample_of
@@ -81,7 +81,7 @@ class DriftService:
         self._counted: dict[int, tuple[int, int]] = {}  # what each door's page said when it was read last
         self._unsaved: deque[_Reading] = deque(maxlen=UNSAVED_MAX)
         self._saving, self._tasks = asyncio.Lock(), Tasks()
-        self.reported: Callable[[Quality], None] = lambda quality: None
+        self.reported: Callable[[Drift], None] = lambda quality: None
         """Hears of each report that this node has made."""
         server.register(QUALITY, self._quality)
         server.register(PROFILES, self._profiles)
@@ -96,7 +96,7 @@ class DriftService:
             await self._tasks.end()
         await self._save()
 
-    async def of_cluster(self, model: str) -> Quality:
+    async def of_cluster(self, model: str) -> Drift:
         """Raises NotFound."""
         owner, members = self._machine.registry.get(model).owner, self._members()
         active = [member for member in members if member.state == "active"]
@@ -111,7 +111,7 @@ class DriftService:
         self.reported(quality)
         return quality
 
-    async def _quality(self, call: Call[ByModel]) -> Quality:
+    async def _quality(self, call: Call[ByModel]) -> Drift:
         record = self._machine.registry.get(call.request.model)
         if record.owner != call.actor.name and not call.actor.may(Role.ADMIN):
             raise PermissionDenied(f"only {record.owner} and admins may see what model {record.model} was asked")

@@ -15,7 +15,7 @@ from idunno.gateway.access.core.keys import Key
 from idunno.gateway.inference.core.history import KEPT, NodeRequest, PastRequest
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
-from idunno.scheduler.api.applications import Application, ApplicationFigures
+from idunno.scheduler.api.applications import Application, ApplicationStats
 from idunno.scheduler.api.calls import Prediction
 from idunno.scheduler.core.common.messages import Demand
 
@@ -200,7 +200,7 @@ class ApplicationResult(msgspec.Struct, frozen=True, tag="application-answered")
 
     id: int
     prediction: Prediction | None = None
-    figures: ApplicationFigures | None = None
+    figures: ApplicationStats | None = None
     code: str = ""
     text: str = ""
 

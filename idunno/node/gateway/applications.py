@@ -15,14 +15,14 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.gateway.control.messages import ApplicationResult, RpcRequest
 from idunno.scheduler.api.applications import (
     APPLICATION_FIGURES,
-    ApplicationFigures,
+    ApplicationStats,
     ByApplication,
-    VariantFigures,
+    VariantStats,
 )
 from idunno.scheduler.api.calls import PredictFile, Prediction
 from idunno.wire.calls import Call, Method, Peers, Registrar, Role, left_s
 
-OWN_FIGURES: Final = Method("application.own-figures", ByApplication, ApplicationFigures, Role.NODE, provisional=True)
+OWN_FIGURES: Final = Method("application.own-figures", ByApplication, ApplicationStats, Role.NODE, provisional=True)
 FIGURES_S: Final = 2.0
 """A node that is silent for so long is left out."""
 _COUNTS: Final = ("answered", "failed", "seconds", "compared", "different", "deviating", "skipped")
@@ -48,11 +48,11 @@ class RpcApplications:
             raise from_code(answer.code, answer.text)
         return answer.prediction, data
 
-    async def figures(self, call: Call[ByApplication]) -> ApplicationFigures:
+    async def figures(self, call: Call[ByApplication]) -> ApplicationStats:
         """Of this node."""
         name, trial = call.request.name, call.request.trial
         answer, _ = await self._ask(RpcRequest(next(self._numbers), name, trial, True, left_s=left_s(call)), b"")
-        return answer.figures or ApplicationFigures()
+        return answer.figures or ApplicationStats()
 
     def answered(self, answer: ApplicationResult, data: bytes) -> None:
         waiting = self._waiting.get(answer.id)
@@ -85,19 +85,19 @@ class AllStats:
         server.register(OWN_FIGURES, here.figures)
         server.register(APPLICATION_FIGURES, self._figures)
 
-    async def _figures(self, call: Call[ByApplication]) -> ApplicationFigures:
-        async def of(node: NodeId) -> ApplicationFigures:
+    async def _figures(self, call: Call[ByApplication]) -> ApplicationStats:
+        async def of(node: NodeId) -> ApplicationStats:
             try:
                 return await self._peers.to(node).call(OWN_FIGURES, call.request, timeout_s=FIGURES_S)
             except IdunnoError:
-                return ApplicationFigures(unreachable=[self._machine.roster.name(node)])
+                return ApplicationStats(unreachable=[self._machine.roster.name(node)])
 
         present = [record.node for record in self._machine.roster.nodes() if record.presence == "present"]
         return _sum(await asyncio.gather(*map(of, present)))
 
 
-def _sum(figures: Iterable[ApplicationFigures]) -> ApplicationFigures:
-    total, variants = ApplicationFigures(), dict[tuple[object, ...], VariantFigures]()
+def _sum(figures: Iterable[ApplicationStats]) -> ApplicationStats:
+    total, variants = ApplicationStats(), dict[tuple[object, ...], VariantStats]()
     for one in figures:
         total.answered += one.answered
         total.defaults += one.defaults
@@ -105,7 +105,7 @@ def _sum(figures: Iterable[ApplicationFigures]) -> ApplicationFigures:
         total.unreachable += one.unreachable
         for variant in one.variants:
             key = variant.stage, variant.model, variant.version, variant.shadow
-            found = variants.setdefault(key, VariantFigures(*key))
+            found = variants.setdefault(key, VariantStats(*key))
             for name in _COUNTS:
                 setattr(found, name, getattr(found, name) + getattr(variant, name))
     return msgspec.structs.replace(total, variants=list(variants.values()))

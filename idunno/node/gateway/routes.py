@@ -19,6 +19,7 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.coordinator.state_machine.state.registry import reason_of
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.models.signature import Signature, rules_of
+from idunno.scheduler.state.views import is_loading
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.storage.signatures import Store, StoredSignature
 
@@ -94,6 +95,7 @@ class GatewayRoutes:
             version=record.version,
             state=record.state,
             reason=reason_of(record),
+            loading=is_loading(record),
             is_unloaded=bool(record.unloaded_by),
             # The gateway needs no labels, and there may be 20,000.
             signature=None if signature is None else msgspec.structs.replace(signature, labels=()),

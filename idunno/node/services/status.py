@@ -29,7 +29,7 @@ from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.attention import UnreadyModel
 from idunno.node.services.status_report import BLOCKS_TOLD_MAX, LeaderView, Seen, members, state_since_ms, status
 from idunno.scheduler.service import SchedulerService
-from idunno.scheduler.state.views import model_info, versions_that_can_serve
+from idunno.scheduler.state.views import is_loading, model_info, versions_that_can_serve
 from idunno.sdfs.leader.leader import Leading
 from idunno.wire.calls import Actor, Call, Empty, Peers, Registrar, Role
 
@@ -179,6 +179,7 @@ class StatusService:
             roster=machine.roster.nodes(),
             view={member.node: member for member in self._membership.view()},
             files=machine.namespace.files,
+            models_loading=sum(map(is_loading, machine.registry.models())),
             models=dict(Counter(model.state for model in machine.registry.models())),
             tasks={"ready": tasks.ready, "success": tasks.success, "failed": tasks.failed},
             rates=self._scheduler.rates(),

@@ -62,6 +62,7 @@ class Seen(msgspec.Struct, frozen=True):
     shortage: str = ""  # the limit that this process has nearly reached
     clock_problem: str = ""  # what is wrong with the cluster's time
     unready: Sequence[UnreadyModel] = ()
+    models_loading: int = 0
 
 
 def members(
@@ -133,6 +134,7 @@ def status(seen: Seen) -> StatusResponse:
         files=seen.files,
         copies_missing=extra.copies_missing if extra is not None else 0,
         models=seen.models,
+        models_loading=seen.models_loading,
         queue=tasks,
         rates=seen.rates,
         lag=extra.lag if extra is not None else {},

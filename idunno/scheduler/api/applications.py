@@ -67,7 +67,7 @@ class Application(msgspec.Struct, AsDataclass, frozen=True):
         return [variant for stage in self.stages for variant in stage.variants]
 
 
-class VariantFigures(msgspec.Struct, AsDataclass):
+class VariantStats(msgspec.Struct, AsDataclass):
     """What a variant came to. It counts requests, but compares rows."""
 
     stage: int
@@ -88,14 +88,14 @@ class VariantFigures(msgspec.Struct, AsDataclass):
     """Requests that have passed it by, because it was not ready, or as a shadow far behind."""
 
 
-class ApplicationFigures(msgspec.Struct, AsDataclass):
+class ApplicationStats(msgspec.Struct, AsDataclass):
     """What the requests came to, since the gateways of the nodes began."""
 
     answered: int = 0
     defaults: int = 0
     """Of those that were answered."""
     failed: int = 0
-    variants: list[VariantFigures] = []
+    variants: list[VariantStats] = []
     unreachable: list[str] = []
     """Nodes whose figures are missing."""
 
@@ -180,7 +180,7 @@ class ConfigureModel(msgspec.Struct, frozen=True):
 SET_APPLICATION: Final = Method("application.set", PutApplication, Changed, Role.USER, known_by="request")
 REMOVE_APPLICATION: Final = Method("application.rm", DeleteApplication, Empty, Role.USER, known_by="request")
 APPLICATIONS: Final = Method("application.ls", ListApplications, Applications, Role.READER)
-APPLICATION_FIGURES: Final = Method("application.figures", ByApplication, ApplicationFigures, Role.READER)
+APPLICATION_FIGURES: Final = Method("application.figures", ByApplication, ApplicationStats, Role.READER)
 PROMOTE: Final = Method("model.promote", PromoteVersion, ModelInfo, Role.USER, known_by="request")
 STORED_MODEL: Final = Method("model.stored", ByVersion, StoredModel, Role.READER)
 CONFIGURE: Final = Method("model.configure", ConfigureModel, Changed, Role.USER, known_by="request")

@@ -56,6 +56,7 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     owner: str = ""
     created: str = ""  # when the oldest version that is kept was deployed
     updated: str = ""  # when this one was
+    loading: bool = False  # workers are loading it; `state` is "undeployed" until they finish
 
 
 def outage_in_words(seconds: float) -> str:

@@ -198,7 +198,11 @@ class ModelCalls:
             else:
                 info = awaited_info(machine, request.model, request.seen.version)
             left = end_s - asyncio.get_running_loop().time()
-            if info != request.seen or not await self._waiters.wait(f"model {request.model}", left):
+            # Clients of earlier releases do not send `loading` back.
+            changed = (
+                request.seen is None or msgspec.structs.replace(info, loading=request.seen.loading) != request.seen
+            )
+            if changed or not await self._waiters.wait(f"model {request.model}", left):
                 return info
 
     async def models(self, call: Call[ListModels]) -> Models:

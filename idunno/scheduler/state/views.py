@@ -72,7 +72,18 @@ def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
         owner=record.owner,
         created=iso_time(min(one.created_ms for one in (record, *machine.registry.versions(record.model)))),
         updated=iso_time(record.created_ms),
+        loading=is_loading(record),
     )
+
+
+def is_loading(record: ModelRecord) -> bool:
+    """Whether this version is "undeployed" only because its workers are still loading it."""
+    pending = any(worker.state == "assigned" for worker in record.workers)
+    return record.state == "undeployed" and pending and not record.unloaded_by
+
+
+def shown_state(record: ModelRecord) -> str:
+    return "loading" if is_loading(record) else record.state
 
 
 def awaited_info(machine: ClusterStateMachine, model: str, version: int) -> ModelInfo:
@@ -88,7 +99,13 @@ def awaited_info(machine: ClusterStateMachine, model: str, version: int) -> Mode
         return model_info(machine, newer)
     why = f"it was given up: version {serving.version} serves"
     return msgspec.structs.replace(
-        model_info(machine, serving), version=version, state="failed", workers=[], reason=why, failures=[]
+        model_info(machine, serving),
+        version=version,
+        state="failed",
+        workers=[],
+        reason=why,
+        failures=[],
+        loading=False,
     )
 
 
@@ -248,7 +265,7 @@ def model_waits_for(machine: ClusterStateMachine, record: ModelRecord, dispatch:
     if record.state != "deployed" and not (record.unloaded_by and ready):
         unready = ((machine.roster.name(w.node), w) for w in workers if w.state != "ready")
         detail = _said((name, w.error or _word(machine, w.node, w.state)) for name, w in unready)
-        state = "has failed" if record.state == "failed" else f"is {record.state}"
+        state = "has failed" if record.state == "failed" else f"is {shown_state(record)}"
         said = detail or _model_reason(machine, record)
         return f"model {record.model} {state}: {ready} of {len(workers)} workers ready; {said}"
     if dispatch is not None and not any(

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.cli.overview import CELL_WIDTH, NAME_WIDTH
+from idunno.cli.overview import CELL_WIDTH, GUESSES, NAME_WIDTH
 from idunno.cli.root import cli
 from tests.unit.cli.support import Terminal
 
@@ -41,3 +41,47 @@ def test_commands_below_a_command_are_told_in_whole_sentences(idunno: Terminal) 
     text = " ".join(idunno.ok("trash", "--help").out.split())
     for command in cli.commands["trash"].commands.values():  # type: ignore[attr-defined]
         assert command.help.split(".")[0] in text
+
+
+@pytest.mark.parametrize(
+    ("guess", "meant"),
+    [
+        ("serve", "deploy"),
+        ("pull", "deploy"),
+        ("list", "models"),
+        ("ps", "jobs"),
+        ("run", "predict"),
+        ("rm", "undeploy"),
+        ("stop", "down"),
+        ("start", "up"),
+        ("batch", "infer"),
+        ("score", "infer"),
+    ],
+)
+def test_a_command_of_another_tool_points_to_ours(idunno: Terminal, guess: str, meant: str) -> None:
+    for outcome in (idunno(guess, "digits", "--port", "1"), idunno("shell", stdin=f"help {guess}\n")):
+        assert outcome.status == 2
+        assert f"`{meant}` ({BRIEFS[meant]})" in outcome.error
+
+
+def test_guesses_are_not_commands_and_point_to_commands() -> None:
+    for words, names in GUESSES.items():
+        assert not cli.commands.keys() & words.split()
+        assert cli.commands.keys() >= set(names)
+
+
+def test_every_output_option_has_its_short_form() -> None:
+    options = [one.opts for command in cli.commands.values() for one in command.params if "--output" in one.opts]
+    assert options
+    assert all("-o" in names for names in options)
+
+
+def test_an_unknown_short_option_names_the_long_one(idunno: Terminal) -> None:
+    assert "try --workers or --weight;" in idunno("deploy", "digits", "m.onnx", "-w", "2").error
+    assert "write --" not in idunno("status", "-x").error
+    assert "write --" in idunno("get", "-copy.txt", "local").error
+
+
+@pytest.mark.parametrize(("command", "flags"), [("clock", "--fix, --mend"), ("recover", "--again, --anew")])
+def test_a_renamed_flag_keeps_its_released_name(idunno: Terminal, command: str, flags: str) -> None:
+    assert flags in idunno.ok(command, "--help").out

@@ -74,12 +74,14 @@ async def test_a_deploy_is_undeployed_until_all_workers_are_ready_and_the_long_p
         assert (first.state, [w.node for w in first.workers]) == ("undeployed", ["n2", "n3", "n4", "n5"])
         seen = [first]
         while seen[-1].state != "deployed":
-            waiting = asyncio.ensure_future(world.call(GET_MODEL, GetModel("digits", 5.0, seen[-1]), at=4))
+            last = msgspec.structs.replace(seen[-1], loading=False)  # as a client of an earlier release sends it
+            waiting = asyncio.ensure_future(world.call(GET_MODEL, GetModel("digits", 5.0, last), at=4))
             await until(lambda: len(world.nodes[node_id(4)].service._waiters) == 1)
             worker = next(w for w in world.machine.registry.get("digits").workers if w.state == "assigned")
             await world.at_leader(WORKER_REPORT, WorkerReport(worker.node, "digits", 1), int(worker.node, 16))
             seen.append(await waiting)
         assert [sum(w.state == "ready" for w in i.workers) for i in seen] == [0, 1, 2, 3, 4]
+        assert [info.loading for info in seen] == [True, True, True, True, False]
         again = await deploy_again(world)
         assert again.version == 1  # a retry of the same request
 
@@ -482,7 +484,7 @@ async def test_why_a_job_waits_is_said() -> None:
             await world.at_leader(WORKER_REPORT, report, n)
         await until(lambda: len(world.machine.registry.get("digits").workers) == 4)
         told = await world.call(EXPLAIN, Explain("digits"))
-        assert "model digits is undeployed: 0 of 4 workers ready; n2, n3: child died" in told.waits_for
+        assert "model digits is loading: 0 of 4 workers ready; n2, n3: child died" in told.waits_for
         assert "n4, n5: loading" in told.waits_for
         assert held
 

@@ -133,7 +133,7 @@ class Dashboard:
             body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
         async with self._clients.cluster_of(viewer.name) as cluster:
             with suppress(PermissionDenied):
-                body["quality"] = await cluster.quality(model)
+                body["quality"] = await cluster.drift(model)
             if signature is not None and not signature.top_k:  # otherwise each prediction has its labels
                 with suppress(IdunnoError, TimeoutError):  # without a quorum, the page shows numbers
                     async with asyncio.timeout(STORE_S):

@@ -12,7 +12,7 @@ from typing import Final
 
 from idunno.base.errors import NotFound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.features.drift.api import Quality
+from idunno.features.drift.api import Drift
 
 AGAIN_S: Final = 300.0
 TIME_SHARE: Final = 0.003
@@ -21,14 +21,14 @@ COLUMNS_NAMED: Final = 3
 
 
 class DriftTracker:
-    def __init__(self, machine: ClusterStateMachine, drift: Callable[[str], Awaitable[Quality]]) -> None:
+    def __init__(self, machine: ClusterStateMachine, drift: Callable[[str], Awaitable[Drift]]) -> None:
         self._machine, self._drift = machine, drift
         self.by_model: dict[str, str] = {}
         """The columns that drifted on the newest day."""
         self._polled_s: dict[str, float] = {}
         self._due_s = 0.0
 
-    def record(self, drift: Quality) -> None:
+    def record(self, drift: Drift) -> None:
         """Call it with each report, whoever requested it."""
         self.by_model[drift.model] = _columns(drift)
 
@@ -52,7 +52,7 @@ class DriftTracker:
             self._due_s = loop.time() + min(PAUSE_MAX_S, (loop.time() - began_s) / TIME_SHARE)
 
 
-def _columns(drift: Quality) -> str:
+def _columns(drift: Drift) -> str:
     """Uses the newest day that was compared: a day that has just begun has too few rows."""
     newest = next((day for day in drift.days if day.compared), None)
     names = [difference.column for difference in newest.differences] if newest is not None else []

@@ -33,7 +33,7 @@ from idunno.features.dashboard.service.vitals import Vitals
 from idunno.gateway.inference.core.stats import APPLICATION, BOUNDS_S
 from idunno.membership.core.messages import State
 from idunno.membership.core.ring import Ring
-from idunno.scheduler.state.views import job_waits_for, model_info
+from idunno.scheduler.state.views import job_waits_for, model_info, shown_state
 from idunno.sdfs.core.api import RepairResponse
 
 JOBS_MAX: Final = 50
@@ -139,7 +139,7 @@ class Rows:
         return ModelRow(
             model=record.model,
             version=record.version,
-            state=record.state,
+            state=shown_state(record),
             why=info.reason,
             owner=record.owner,
             runtime=record.runtime,
@@ -150,7 +150,7 @@ class Rows:
                 VersionRow(
                     one.version,
                     one.created_ms / 1000,
-                    one.state if one in (record, coming) or one.state == "failed" else "kept",
+                    shown_state(one) if one in (record, coming) or one.state == "failed" else "kept",
                 )
                 for one in sorted(registry.versions(record.model), key=lambda one: -one.version)
             ],

@@ -4,7 +4,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
-from idunno.features.drift.api import ColumnProfile, Quality, QualityDay
+from idunno.features.drift.api import ColumnProfile, Drift, DriftDay
 from idunno.features.drift.core.differences import differences
 from idunno.features.drift.core.profile import Column, Profile, merged
 
@@ -40,15 +40,15 @@ def _groups(profiles: Iterable[Profile]) -> list[list[Profile]]:
     return [parts for versions in days.values() for parts in list(versions.values())[:VERSIONS_A_DAY_MAX]]
 
 
-def report(model: str, profiles: Sequence[Profile], unreachable: list[str], date: Callable[[int], str]) -> Quality:
+def report(model: str, profiles: Sequence[Profile], unreachable: list[str], date: Callable[[int], str]) -> Drift:
     """`profiles`: as `by_day` gives them."""
     days = []
     for profile in profiles:
         found = differences(profile, [one for one in profiles if one.day < profile.day])
-        days.append(QualityDay(date(profile.day), profile.version, profile.rows, found is not None, found or []))
+        days.append(DriftDay(date(profile.day), profile.version, profile.rows, found is not None, found or []))
     sides = (("input", profiles[0].inputs), ("answer", profiles[0].answers)) if profiles else ()
     columns = [_shown(name, side, column) for side, table in sides for name, column in table.items()]
-    return Quality(model, days, columns, unreachable)
+    return Drift(model, days, columns, unreachable)
 
 
 def _shown(name: str, side: str, column: Column) -> ColumnProfile:

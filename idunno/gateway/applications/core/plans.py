@@ -15,7 +15,7 @@ import msgspec
 from idunno.gateway.applications.core.stage_rows import READ_BYTES_MAX
 from idunno.gateway.inference.core.packing import Packer, packer
 from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
-from idunno.scheduler.api.applications import Application, ApplicationFigures, Stage, Variant, VariantFigures
+from idunno.scheduler.api.applications import Application, ApplicationStats, Stage, Variant, VariantStats
 
 MARGIN_S: Final = 0.003
 """A default leaves so much before the bound, which holds for the client: timers count milliseconds,
@@ -25,7 +25,7 @@ and request and answer take their time, too."""
 class PlannedVariant:
     __slots__ = ("_packer", "_route", "credit", "figures", "owed", "variant")
 
-    def __init__(self, variant: Variant, figures: VariantFigures) -> None:
+    def __init__(self, variant: Variant, figures: VariantStats) -> None:
         self.variant, self.figures, self.credit = variant, figures, 0
         self.owed: deque[float] = deque()  # when it was asked as a shadow, and has not answered yet
         self._route: ModelRoute | None = None
@@ -69,14 +69,14 @@ class Plan:
         bound_s = application.latency_ms / 1000
         self.bound_s = bound_s - min(MARGIN_S, bound_s / 3)
         self.late = 0  # questions that go on after their bound, for the cache
-        self.figures: ApplicationFigures = before.figures if before is not None else ApplicationFigures()
+        self.figures: ApplicationStats = before.figures if before is not None else ApplicationStats()
         kept = {(one.stage, one.model, one.version, one.shadow): one for one in self.figures.variants}
         self.figures.variants, self.stages = [], list[PlannedStage]()
         for number, stage in enumerate(application.stages, 1):
             planned = []
             for variant in stage.variants:
                 key = number, variant.model, variant.version, variant.shadow
-                figures = kept.setdefault(key, VariantFigures(*key))
+                figures = kept.setdefault(key, VariantStats(*key))
                 planned.append(PlannedVariant(variant, figures))
                 if figures not in self.figures.variants:  # several answers may choose one model
                     self.figures.variants.append(figures)

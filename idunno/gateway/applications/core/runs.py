@@ -40,7 +40,7 @@ from idunno.gateway.inference.core.request import (
     Relayed,
     deadline_s,
 )
-from idunno.scheduler.api.applications import Application, VariantFigures, trial_of
+from idunno.scheduler.api.applications import Application, VariantStats, trial_of
 
 SHADOWS_MAX: Final = 256
 """Under way for one variant."""
@@ -409,7 +409,7 @@ class _Shadow(InferenceRequest):
         given: Body | PackedRows,
         answer: Outputs,
         part: str,
-        figures: VariantFigures,
+        figures: VariantStats,
     ) -> None:
         variant, self._began = planned.variant, applications.clock()
         super().__init__(

@@ -140,6 +140,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """undeployed | deployed | failed"""
     reason: str = ""
     """Why it does not serve."""
+    loading: bool = False
+    """Workers are loading it; `state` is "undeployed" until they finish."""
     is_unloaded: bool = False
     """It answers nothing, although processes may hold it for jobs."""
     signature: Signature | None = msgspec.field(default=None, name="contract")

@@ -295,4 +295,5 @@ def when_signature_is_here(request: Request, again: Handler) -> None:
 def check_serves(route: ModelRoute) -> None:
     """Raises NotReady."""
     if route.state != "deployed":
-        raise NotReady(f"model {route.model} is {route.state}{route.reason and f': {route.reason}'}")
+        state = "loading" if route.loading else route.state
+        raise NotReady(f"model {route.model} is {state}{route.reason and f': {route.reason}'}")

@@ -135,7 +135,13 @@ class _Values(HttpPrediction):
 
 
 def _summary(route: prediction.ModelRoute) -> dict[str, Any]:
-    return {"model": route.model, "version": route.version, "state": route.state, "reason": route.reason}
+    return {
+        "model": route.model,
+        "version": route.version,
+        "state": route.state,
+        "loading": route.loading,
+        "reason": route.reason,
+    }
 
 
 def _answer(request: Request, value: object) -> None:

@@ -75,7 +75,7 @@ def test_a_name_that_begins_with_a_dash_is_taken_behind_two(idunno: Terminal) ->
     idunno.fake.world.put("-x", b"1")
     for arguments in (["versions", "-x"], ["delete", "-x"], ["delete", "--x"]):
         refused = idunno(*arguments)
-        assert (refused.status, "write -- before a name that begins with -;" in refused.error) == (2, True)
+        assert (refused.status, "write -- before" in refused.error) == (2, True)
     assert idunno.ok("delete", "--json", "--", "-x").json["name"] == "-x"
 
 

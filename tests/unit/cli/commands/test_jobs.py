@@ -184,3 +184,14 @@ def test_jobs_are_listed_cancelled_and_forgotten(idunno: Terminal) -> None:
     assert idunno.ok("cancel", "j", "--json").json["state"] == "cancelled"
     idunno.fake.world.jobs["3f0c2a"] = job_info("3f0c2a9e", "success")
     assert idunno.ok("forget", "3f0c2a", "--json").json == {"job": "3f0c2a9e"}
+
+
+@pytest.mark.parametrize("to_file", [False, True])
+def test_a_job_whose_input_is_rejected_shows_only_the_cause(
+    idunno: Terminal, images: Path, tmp_path: Path, to_file: bool
+) -> None:
+    finishing(idunno, "failed", 0, 0, reason="the model takes images")
+    outcome = idunno("infer", "digits", str(images), *(["-o", str(tmp_path / "o")] if to_file else []))
+    assert (outcome.status, outcome.out) == (1, "")
+    assert outcome.error.endswith(" failed: the model takes images")
+    assert "0 of 0" not in outcome.err

@@ -1,6 +1,8 @@
 # `idunno grep`: lines of all nodes' logs, and which nodes did not answer.
 from __future__ import annotations
 
+import time
+
 from idunno.grep.messages import Line
 from tests.unit.cli.support import Terminal
 
@@ -31,3 +33,17 @@ def test_the_bounds_of_grep_are_those_of_the_nodes() -> None:
     from idunno.grep import engine
 
     assert (logs.CONTEXT_MAX, logs.LIMIT_MAX) == (engine.CONTEXT_LINES_MAX, engine.LIMIT_MAX)
+
+
+def test_logs_shows_the_recent_lines_by_time_and_is_grep_with_a_pattern(idunno: Terminal) -> None:
+    world = idunno.fake.world
+    world.log_lines = [Line("n1", "log", 1, "2026-01-01T10:00:02 b"), Line("n2", "log", 1, "2026-01-01T10:00:01 a")]
+    outcome = idunno.ok("logs")
+    assert [line[-1] for line in outcome.out.splitlines()] == ["a", "b"]
+    assert "--since" in outcome.err
+    idunno.ok("logs", "--since", "2026-01-01T00:00:00Z")
+    idunno.ok("logs", "-i", "failed", "--node", "n1")
+    idunno.ok("grep", "-i", "failed", "--node", "n1")
+    recent, since, by_logs, by_grep = world.asked("grep.query")
+    assert 600 <= time.time() - recent.since_ms / 1000 < 900
+    assert (since.since_ms, by_logs) == (1_767_225_600_000, by_grep)

@@ -136,4 +136,5 @@ def test_a_time_that_is_ahead_is_shown_and_set_back(idunno: Terminal) -> None:
     assert "the cluster's time is 2036-12-20" in told.out
     assert "3,650 days ahead" in told.err
     assert "no terminal" in idunno("clock", "--mend").err
-    assert idunno.ok("clock", "--mend", "--yes", "--json").json["set_back"] is True
+    for flag in ("--fix", "--mend"):
+        assert idunno.ok("clock", flag, "--yes", "--json").json["set_back"] is True

@@ -3,11 +3,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from idunno.client.api import Cluster
 from idunno.scheduler.api.applications import ModelSettings
 from idunno.scheduler.api.calls import ModelWorker
+from tests.support import fake_cluster
 from tests.support.fake_cluster import model
 from tests.unit.cli.support import Terminal
 
@@ -89,3 +91,16 @@ def test_models_and_the_operators_questions(idunno: Terminal) -> None:
     assert idunno.ok("undeploy", "digits", "--json").json == {"model": "digits"}
     for command in (["models"], ["rates"], ["times", "digits"], ["assignments"], ["explain", "digits"]):
         assert "digits" in idunno.ok(*command).out
+
+
+def test_a_model_that_is_being_loaded_is_shown_as_loading(idunno: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
+    idunno.fake.world.models["digits"] = model("digits", "undeployed", loading=True)
+    status = msgspec.structs.replace(fake_cluster.STATUS, models={"undeployed": 1}, models_loading=1)
+    monkeypatch.setattr(fake_cluster, "STATUS", status)
+    for command in (["models"], ["models", "digits"], ["top"], ["status"]):
+        outcome = idunno(*command)
+        assert "loading" in outcome.out + outcome.err, command
+        assert "undeployed" not in outcome.out + outcome.err, command
+    (row,) = idunno.ok("models", "--json").json
+    assert (row["state"], row["loading"]) == ("undeployed", True)
+    assert idunno.ok("status", "--json").json["models"] == {"undeployed": 1}

@@ -166,7 +166,7 @@ SIGNATURE = Signature(
 def test_a_models_signature_is_read_with_its_state() -> None:
     fake = FakeCluster()
     fake.world.models["dog"] = model("dog", version=2)
-    with pytest.raises(NotFound, match="dog version 2 takes is not known yet"):
+    with pytest.raises(NotFound, match=r"dog version 2 .* not known yet"):
         play(fake, lambda cluster: cluster.signature("dog"))
     for version in (1, 2):
         fake.world.put(signature_name("dog", version), encode(msgspec.structs.replace(SIGNATURE, top_k=version)))

@@ -147,7 +147,8 @@ def test_a_client_that_leaves_takes_its_request_along() -> None:
 def test_a_model_says_what_it_takes(world: World) -> None:
     status, listed = world.ask("GET", "/models")
     assert status == 200
-    assert {"model": "broken", "version": 1, "state": "failed", "reason": "it has no .onnx file"} in listed
+    broken = {"model": "broken", "version": 1, "state": "failed", "loading": False, "reason": "it has no .onnx file"}
+    assert broken in listed
     status, digits = world.ask("GET", "/models/digits")
     assert (status, digits["inputs"][0]["shape"]) == (200, [None, 1, 2, 2])
     assert world.ask("GET", "/models/none")[0] == 404
