@@ -27,7 +27,7 @@ from idunno.consensus.storage import snapshot_file as files
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.node.admin.new_cluster import write_log
-from idunno.node.admin.survivors import look, newest
+from idunno.node.admin.survivors import newest, read_survivor
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.node.system.loop_delay import BOUNDS_MS, percentile_ms
 
@@ -116,7 +116,7 @@ def _until_equal(nodes: Nodes, leader: str, follower: str) -> None:
 
 
 async def _make(top: Path, count: int, names: list[str]) -> None:
-    found, machine, _ = await newest([await look(top / name) for name in names])
+    found, machine, _ = await newest([await read_survivor(top / name) for name in names])
     stored = machine.namespace.find("file")
     assert stored is not None
     (block,) = stored.blocks

@@ -16,8 +16,8 @@ def main() -> int:
     parser.add_argument("--dir", required=True, type=Path)
     parser.add_argument("--seed", metavar="HOST:PORT")
     parser.add_argument("--verbose", action="store_true", help="log to standard error too")
-    parser.add_argument("--quiet", action="store_true", help="say only why it cannot go on")
-    parser.add_argument("--attended", action="store_true", help="stop at the end of standard input, too")
+    parser.add_argument("--quiet", action="store_true", help="print only fatal errors")
+    parser.add_argument("--attended", action="store_true", help="also stop when standard input is closed")
     arguments = parser.parse_args()
     try:
         run(

@@ -1,9 +1,9 @@
-# Starts and stops the parts of a node (parts.py), and hands on their events.
+# Starts and stops the parts of a node (parts.py), and routes their events.
 #
-# Rule 1: the parts do not know each other. Only this file decides which part hears which events.
+# Rule 1: the parts do not know each other. Only this file decides which part receives which events.
 # Rule 2: parts start from the bottom up and stop from the top down. Every part that was started is
 #         stopped, even when the start failed half-way.
-# Rule 3: an applied command's effects are handed on in one fixed order (docs/node.md).
+# Rule 3: an applied command's effects are dispatched in one fixed order (docs/node.md).
 from __future__ import annotations
 
 import asyncio
@@ -45,18 +45,17 @@ from idunno.wire.calls import Call, Empty, Lane
 log = logging.getLogger("idunno.node")
 
 TASKS_GRACE_S: Final = 3.0
-"""When the node stops, running tasks have this long to end; the others are given back. This is part
+"""When the node stops, running tasks have this long to finish; the rest are returned. This is part
 of the 10 s that a stop may take."""
-LAST_WORD_S: Final = 3.0
-"""Connections to a node that left are cut after this time, so that it can still be told that it is
-out."""
+LINGER_S: Final = 3.0
+"""Connections to a node that left stay open this long, so that it can be notified."""
 KEEP_CONNECTED_S: Final = 0.5
 """The pause between checks of the connections to the voters. Voters that cannot be reached are
 tried less often (peers.py)."""
 
 
 class Node(Parts):
-    """One node. `platform` is the world that it runs in. Call `start`, then `stop`."""
+    """One node. `platform` is its environment. Call `start`, then `stop`."""
 
     def __init__(self, config: NodeConfig, platform: Platform, seed: str | None = None) -> None:
         super().__init__(config, platform)
@@ -102,9 +101,9 @@ class Node(Parts):
             self._to_stop.add("log copies", log_copies.stop)
         self.scheduler.start()
         self._to_stop.add("scheduler", self.scheduler.stop)
-        await self.outcast.check()
-        self._to_stop.add("quarantine", self.outcast.stop)
-        self._to_stop.add("questions to strangers", self.lineage.stop)
+        await self.fencing.check()
+        self._to_stop.add("quarantine", self.fencing.stop)
+        self._to_stop.add("recovery checks", self.recovery.stop)
         await self.driver.start()
         self._to_stop.add("log", lambda: self.driver.stop(transfer=False))
         await self.vouching.start()
@@ -154,10 +153,10 @@ class Node(Parts):
         )
 
     async def stop(self, *, hurry: bool = False) -> bool:
-        """Finish or give back tasks, hand over leadership, announce `stopped`, close everything.
+        """Finish or return tasks, hand over leadership, announce `stopped`, close everything.
 
         It takes at most STOP_S. Returns whether every step ended in time; if not, a thread may
-        still wait for a disk that does not answer.
+        still wait for a disk that hangs.
         """
         steps = self._to_stop
         steps.begin()
@@ -186,7 +185,7 @@ class Node(Parts):
     def _connect(self) -> None:
         """Subscribe the parts to each other's events."""
         applier = self.applier
-        self.server.register(LEFT, self._told_of_leaving)
+        self.server.register(LEFT, self._on_left)
         applier.subscribe(self._applied, KeepSmall, RosterChanged)
         applier.subscribe(self.files.follow, VersionMade, BlocksFreed, RosterChanged, RetentionChanged)
         applier.subscribe(self.scheduler.follow, TaskCompleted, JobChanged, JobsReplaced, ModelChanged, RosterChanged)
@@ -194,9 +193,9 @@ class Node(Parts):
         self.driver.on_role.append(self._role_changed)
         self.driver.on_leader.append(self._leader_changed)
         self.peers.lost(self._peer_lost)
-        self.peers.refused.append(self.lineage.refused)
+        self.peers.refused.append(self.recovery.refused)
         self.peers.vacant.append(self._vacated)
-        self.peers.connected.append(self.vacant.connected)
+        self.peers.connected.append(self.early_failures.connected)
         self.membership.subscribe(self._member_changed)
 
     def _applied(self, index: Index, effect: Effect) -> None:
@@ -225,10 +224,10 @@ class Node(Parts):
         for node in gone:
             self.membership.forget(node)
             self.known.forget(node)
-            asyncio.get_running_loop().call_later(LAST_WORD_S, self.peers.drop, node)
+            asyncio.get_running_loop().call_later(LINGER_S, self.peers.drop, node)
 
     def _caught_up(self) -> None:
-        """From now on only the roster says who is a member.
+        """From now on only the roster decides who is a member.
 
         Nodes that were removed while this node was away are forgotten here: its own roster never
         had them, so no change of the roster reports their removal.
@@ -261,7 +260,7 @@ class Node(Parts):
     def _leader_changed(self, leader: NodeId | None, term: Term) -> None:
         log.info("leader changed", extra={"leader": self.known.name(leader) if leader else None, "term": term})
         if leader == self.me and self._led not in (None, self.me):
-            self.vacant.deposed(self._led)
+            self.early_failures.deposed(self._led)
         self._led = leader or self._led
         self.datanode.leader_changed(leader, term)
         self.agent.leader_changed()
@@ -275,14 +274,14 @@ class Node(Parts):
         self.membership.seeds(self.known.members())
 
     def _vacated(self, node: NodeId) -> None:
-        if self.vacant.refused(node):
+        if self.early_failures.refused(node):
             log.info("process has ended", extra={"member": self.known.name(node), "node_id": node})
             self.scheduler.look_at_members()
 
     async def _keep_connected(self) -> None:
         """Keep connections to the voters ready.
 
-        A vote or an answer that has to wait for a new connection is lost, and an election would
+        A vote or a response that has to wait for a new connection is lost, and an election would
         have to wait for the next one.
         """
         while True:
@@ -302,17 +301,18 @@ class Node(Parts):
 
     # -- between nodes -----------------------------------------------------------------------------
 
-    async def _told_of_leaving(self, call: Call[Empty]) -> Empty:
-        """The leader tells this node that it has left, just before its connections are cut."""
+    async def _on_left(self, call: Call[Empty]) -> Empty:
+        """The leader notifies this node that it has left, just before its connections are
+        closed."""
         if call.peer.node is None or call.peer.node != self._led:
-            raise Conflict("only the scheduler says so")
+            raise Conflict("only the scheduler may send this notice")
         log.info("node has left the cluster", extra={"node_id": self.me})
         self.departures.has_left()
-        self.outcast.has_left()
+        self.fencing.has_left()
         return Empty()
 
     async def _introduce(self) -> None:
-        # Until the log is proved whole, the others may know more: another process may be this node.
+        # Until the log is verified, another process may be running as this node.
         if self.vouching.readmission.why:
             await self.vouching.proved.wait()
         await catch_up(self.driver, self.coordinator)

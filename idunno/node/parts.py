@@ -1,5 +1,5 @@
-# The composition root. It makes every part of a node, and hands each part
-# what it needs. Nothing runs yet: node.py starts them.
+# The composition root. It builds every part of a node and injects its dependencies. Nothing runs
+# yet: node.py starts them.
 from __future__ import annotations
 
 import asyncio
@@ -26,7 +26,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
-from idunno.features.tracing.service.traces import Traces
+from idunno.features.tracing.service.traces import TraceService
 from idunno.gateway.control.node_api import STOP_NODE
 from idunno.grep.copy_store import CopyStore
 from idunno.grep.service import GrepService
@@ -44,9 +44,9 @@ from idunno.node.members.self_fencing import SelfFencing
 from idunno.node.members.stalled_followers import StalledFollowers
 from idunno.node.platform import Platform
 from idunno.node.services.address_check import AddressCheck
-from idunno.node.services.backup import Backups
-from idunno.node.services.clock import ClockCalls
-from idunno.node.services.dump import DumpService, consensus_state, software, work_under_way
+from idunno.node.services.backup import BackupService
+from idunno.node.services.clock import ClockService
+from idunno.node.services.dump import DumpService, consensus_state, software, work_in_progress
 from idunno.node.services.model_setups import ModelSetups
 from idunno.node.services.status import StatusService
 from idunno.node.services.stop_call import stop_node
@@ -73,8 +73,8 @@ from idunno.worker.core.cores import cores_of
 log = logging.getLogger("idunno.node")
 
 MODEL_MEMORY_PERCENT: Final = 60
-"""Of the memory that the node may use, where the user has set no limit for models. The rest is for
-the node, for inputs, and for the system's copies of files."""
+"""The default of `model_memory`, as a share of the node's memory. The rest is for the node, inputs
+and the page cache."""
 
 
 class Parts:
@@ -83,15 +83,15 @@ class Parts:
         self.me, self.boot = platform.identity.node, platform.boot
         self.disk = platform.disk
         self.problem = ""
-        """The reason why this node cannot go on; "" while it can."""
+        """The reason why this node cannot continue; "" while it can."""
         self.failed = asyncio.Event()
         self.again = False
         """Read once `failed` is set: whether a new process of this node must replace this one."""
-        self.lateness = LoopDelay()
+        self.loop_delay = LoopDelay()
         self.serving: Serving | None = None
         self.dashboard: DashboardService | None = None
 
-    # -- making ------------------------------------------------------------------------------------
+    # -- building ----------------------------------------------------------------------------------
 
     def _make(self) -> None:
         config, me, platform, rng = self.config, self.me, self.platform, self.platform.rng
@@ -118,7 +118,7 @@ class Parts:
             machine=Keeper(applier, self.small, self.small_copies.fetch, platform.offload, lasting=platform.lasting),
             proved=False,
         )
-        self.outcast = SelfFencing(
+        self.fencing = SelfFencing(
             me,
             config.name,
             platform.identity.cluster,
@@ -140,8 +140,8 @@ class Parts:
             members=lambda: [member.node for member in self.known.members()],
             boot_seen=self.known.boot,
             name=self.known.name,
-            begin_again=self.outcast.begin_again,
-            is_copy=self.outcast.is_copy,
+            begin_again=self.fencing.begin_again,
+            is_copy=self.fencing.is_copy,
         )
         over_tcp = membership_service.OverTcp(self.peers)
         sealer = Sealer([held.cluster_key], me, self.boot, platform.boot_salt)
@@ -189,7 +189,7 @@ class Parts:
             new_key=lambda: platform.random_bytes(32),
             silent_s=float(config.voter_silent_s),
         )
-        self.digests = Digests(self.coordinator, self.driver, self.peers, self.server, differs=self.outcast.differs)
+        self.digests = Digests(self.coordinator, self.driver, self.peers, self.server, differs=self.fencing.differs)
         self.upgrades = Upgrades(self.coordinator, self.peers, self.server, problem=lambda: self.driver.problem or "")
         AddressCheck(self.server, coordination.check_token)
         self._make_files()
@@ -197,9 +197,9 @@ class Parts:
             self.coordinator, self.elector, self.peers, self.server, drained=self.files.leading.drain
         )
         NodePauses(self.coordinator, self.server)
-        self.vacant = EarlyFailureDetector(self.membership.view, lambda: asyncio.get_running_loop().time())
-        standstill = StalledFollowers(
-            self.vacant.view,
+        self.early_failures = EarlyFailureDetector(self.membership.view, lambda: asyncio.get_running_loop().time())
+        stalled = StalledFollowers(
+            self.early_failures.view,
             lambda: self.driver.followers(),
             lambda: (self.driver.term, self.driver.commit),
             lambda: asyncio.get_running_loop().time(),
@@ -208,7 +208,7 @@ class Parts:
             self.coordinator,
             self.server,
             me,
-            standstill.view,
+            stalled.view,
             SchedulerConfig(scheduler_works=config.scheduler_works),
         )
         self._cores = cores_of(config.cores or platform.cores, config.slots, config.threads)
@@ -280,23 +280,23 @@ class Parts:
             count=platform.count_lines,
         )
         CopyStore(self.server, self.disk, self.membership.view, platform.now_ms)
-        self.lineage = RecoveredCluster(
+        self.recovery = RecoveredCluster(
             platform.identity.cluster,
             held,
             platform.anonymous_tls,
             endpoint=self.known.endpoint,
             leader=lambda: self.driver.leader,
-            is_no_member=self.outcast.is_no_member,
+            on_removed=self.fencing.on_removed,
             fail=self.fail,
         )
         self._make_services()
         self._make_diagnosis()
 
     def _make_services(self) -> None:
-        """What administrators ask a node for."""
+        """The administrative services."""
         platform, name = self.platform, self.config.name
-        ClockCalls(self.clocks, self.coordinator, self.membership, self.server, platform.now_ms)
-        Backups(
+        ClockService(self.clocks, self.coordinator, self.membership, self.server, platform.now_ms)
+        BackupService(
             self.coordinator,
             self.peers,
             self.server,
@@ -305,7 +305,7 @@ class Parts:
             ca_pem=platform.secrets.ca_pem,
             ca_key_pem=lambda: self.keys.ca_key_pem,
         )
-        seat = StatusService(
+        statuses = StatusService(
             name,
             self.machine,
             self.driver,
@@ -318,7 +318,7 @@ class Parts:
             now_ms=self.clocks.now_ms,
             shortage=platform.shortage,
             clock_problem=self.clocks.problem,
-            loop_late=self.lateness.counts,
+            loop_late=self.loop_delay.counts,
             http=None if self.serving is None else self.serving.http.add_to,
         )
         if self.serving is not None:
@@ -327,7 +327,7 @@ class Parts:
                 platform,
                 self.machine,
                 self.applier,
-                seat,
+                statuses,
                 self.serving,
                 self.peers,
                 self.server,
@@ -344,11 +344,13 @@ class Parts:
             self.server,
             others=lambda: [(member.node, member.name) for member in self.known.members() if member.node != self.me],
             sources={
-                "status": seat.own_status,
-                "members": seat.own_members,
-                "events": seat.own_events,
+                "status": statuses.own_status,
+                "members": statuses.own_members,
+                "events": statuses.own_events,
                 "raft": lambda: consensus_state(self.driver, self.machine.roster),
-                "queues": lambda: work_under_way(self.server, self.scheduler, self.small, self.blocks, self.membership),
+                "queues": lambda: work_in_progress(
+                    self.server, self.scheduler, self.small, self.blocks, self.membership
+                ),
                 "config": lambda: asdict(self.config),
                 "version": lambda: software(self.me, self.boot, platform.now_ms()),
             },
@@ -356,7 +358,7 @@ class Parts:
 
     def _make_diagnosis(self) -> None:
         platform, members = self.platform, self.membership.view
-        self.traces = Traces(
+        self.traces = TraceService(
             self.config.name,
             self.server,
             self.peers,
@@ -417,9 +419,8 @@ class Parts:
     # -- what the parts may call -------------------------------------------------------------------
 
     def fail(self, error: IdunnoError) -> None:
-        """Note that this node cannot go on. The log says why, and so does the process when it
-        ends."""
-        log.error("node cannot go on", extra={"error": str(error)})
+        """Record a fatal error. It is logged, and printed when the process exits."""
+        log.error("node cannot continue", extra={"error": str(error)})
         self.problem = self.problem or str(error)
         self.failed.set()
 

@@ -1,7 +1,7 @@
 # Everything that a node gets from outside: disks, threads, clocks, random
 # numbers, processes, secrets.
 #
-# Rule 1: a node touches the world only through its Platform and its event loop. `real_platform` is
+# Rule 1: a node does I/O only through its Platform and its event loop. `real_platform` is
 #         the only place where the real parts are made. A simulated world makes its own.
 from __future__ import annotations
 
@@ -49,11 +49,11 @@ writes wait for the disk."""
 
 
 class Platform(msgspec.Struct, frozen=True, kw_only=True):
-    """The world of one node, from one of its starts to the next stop."""
+    """The environment of one run of a node."""
 
     identity: Identity
     boot: int
-    """The boot number of this start. It was raised durably before the platform was made."""
+    """The boot number of this start. It was incremented durably before the platform was made."""
     boot_salt: bytes
     """16 random bytes that are new at each start, for sealing datagrams."""
     secrets: Secrets
@@ -62,33 +62,33 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """The same directory as `disk`, only for the log, so that its sync never waits for blocks."""
     disk: Disk
     offload: Offload
-    """Runs work that would hold up the loop."""
+    """Runs work that would block the loop."""
     now_ms: Callable[[], int]
     """The wall clock."""
     steady_ms: Callable[[], int] | None = None
-    """A clock that cannot be set, and that goes on while the machine sleeps. None: the loop's."""
+    """A monotonic clock that keeps running while the machine sleeps. None: the loop's."""
     rng: random.Random
     spawn_runner: RunnerFactory
     sandboxes: Sandboxes | None = None
-    """None: this node runs no code of users."""
+    """None: this node runs no user code."""
     spawn_search: Spawn
     count_lines: CountLines | None = None
     examine: Callable[[], Facts] | None = None
-    """Measures this machine, and blocks meanwhile. None: the node answers no `doctor`."""
+    """Measures this machine, and blocks meanwhile. None: `doctor` is not served."""
     collector: str = ""
     """The URL to which traces are sent; "": none."""
     log_tail: LogTail | None = None
     """None: the log of this node is not copied to others."""
     spawn_gateway: SpawnGateway | None = None
-    """None: this node has no gateway, and answers no predictions."""
+    """None: this node has no gateway, and serves no predictions."""
     channels: ProcessChannels = msgspec.field(default_factory=ProcessChannels)
     """Of the processes that `spawn_runner` starts."""
     server_tls: SSLContext | None
     """None only in a simulated world, with plain connections. Elsewhere rpc.Server refuses it."""
     client_tls: SSLContext | None
     anonymous_tls: SSLContext | None = None
-    """The TLS context without our certificate, to ask an unknown peer who it is. The answer must
-    carry its own proof. None: never ask."""
+    """A TLS context without our certificate, to identify an unknown peer. The response must be
+    signed. None: never ask."""
     certificate_paths: tuple[str, str] = ("", "")
     """Of the node's certificate and its key, for the gateway."""
     succeeds: tuple[Succession, ...] = ()
@@ -97,7 +97,7 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """The path of the local Unix socket. None: there is no socket."""
     cores: int
     memory_bytes: int = 1 << 62
-    """What the processes of this node may use together."""
+    """The memory that the processes of this node may use together."""
     available_memory: Callable[[], int] = lambda: 1 << 62
     """The bytes of it that are free now."""
     load: Callable[[], float] = float
@@ -107,8 +107,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     random_bytes: Callable[[int], bytes] = token_bytes
     """Random bytes for keys, because the numbers of `rng` could be guessed."""
     lasting: Callable[[], AbstractContextManager[None]] = nullcontext
-    """A context in which to make objects that stay for long. A real process does not search them
-    for garbage."""
+    """A context for creating long-lived objects, which a real process excludes from garbage
+    collection."""
     close: Callable[[], None]
     """Ends the threads. Call it after everything else has ended."""
 
@@ -124,7 +124,7 @@ def steady_ms() -> int:
 
 
 def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_tail: LogTail | None = None) -> Platform:
-    """The real world of the node of `directory`. Raises Corrupt for a damaged directory."""
+    """The real platform of the node of `directory`. Raises Corrupt for a damaged directory."""
     held = load_secrets(directory)
     boot = next_boot(directory)
     log_offload, offload = ThreadOffload(1, "log"), ThreadOffload(DATA_THREADS, "data")
@@ -132,7 +132,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
     certificate, key = str(directory / "node.pem"), str(directory / "node.key")
 
     def examine() -> Facts:
-        from idunno.node.directory import examination  # it loads much that a node needs for nothing else
+        from idunno.node.directory import examination  # slow to import, and rarely needed
 
         return examination.examine(directory, config)
 

@@ -18,7 +18,7 @@ from idunno.connectors.folder.service import follow_folder
 from idunno.grep.log_tail import LogTail
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import DirectoryLock, Identity
-from idunno.node.members.self_fencing import farewell, has_left
+from idunno.node.members.self_fencing import has_left, left_message
 from idunno.node.node import Node
 from idunno.node.platform import real_platform
 from idunno.node.services import announcements
@@ -29,13 +29,12 @@ from idunno.node.system.loop_delay import BUSY_S, IDLE_S, SNAPSHOT_S, watch
 log = logging.getLogger("idunno.node")
 
 SAME_SIGNAL_S: Final = 0.5
-"""A signal that follows the first one this soon is the same one. Some programs (timeout, launchers,
-terminals) send it to a process and to its group, and so it arrives twice. A user who waits in vain
-does not press the keys again that fast."""
+"""A second signal within this time is a duplicate: some programs (timeout, launchers, terminals)
+signal both a process and its group. A user does not press Ctrl-C twice that fast."""
 
 
 def _pause_s(node: Node) -> float:
-    """The pause until the loop's lateness is checked again."""
+    """The pause until the loop delay is checked again."""
     if node.driver.busy_with_snapshot:
         return SNAPSHOT_S
     return BUSY_S if node.datanode.busy else IDLE_S
@@ -54,9 +53,9 @@ async def run_node(
     """Run a node until SIGINT or SIGTERM. A second signal, later, ends the process at once.
 
     SIGHUP does not end the node, because logrotate and a closing terminal send it. It only causes a
-    line in the log, which begins a new file if the old one was renamed. `say` tells the user the
+    line in the log, which begins a new file if the old one was renamed. `say` reports the
     state of the node. `attended`: the end of standard input stops the node, too. Raises IdunnoError
-    when the node cannot start or go on.
+    when the node cannot start or continue.
     """
     lock = DirectoryLock(directory)
     lock.take()
@@ -87,7 +86,7 @@ async def run_node(
         loop.add_signal_handler(number, signalled)
     if attended:
         loop.add_reader(0, read)
-    loop.add_signal_handler(signal.SIGHUP, lambda: log.warning("hangup: the node goes on"))
+    loop.add_signal_handler(signal.SIGHUP, lambda: log.warning("hangup: the node keeps running"))
     models = begin(follow_folder(directory), "folder of models")
     while True:
         node = Node(config, real_platform(directory, config, identity, tail), seed)
@@ -99,7 +98,7 @@ async def run_node(
     if node.problem:
         raise Incompatible(node.problem)
     gone = has_left(directory)
-    say(farewell(config.name, identity.cluster, directory) if gone else announcements.stopped(config.name))
+    say(left_message(config.name, identity.cluster, directory) if gone else announcements.stopped(config.name))
     if not ended:
         if node.again and not wanted.is_set():  # the user did not stop it
             sys.stderr.write("error: the node could not restart, because it did not stop in time: start it again\n")
@@ -124,7 +123,7 @@ async def _until(wanted: asyncio.Event, node: Node, say: Say = silent) -> bool:
             return not node.is_late
         await starting
         failing = asyncio.create_task(node.failed.wait())
-        watching = asyncio.create_task(watch(node.lateness, lambda: _pause_s(node)))
+        watching = asyncio.create_task(watch(node.loop_delay, lambda: _pause_s(node)))
         telling = asyncio.create_task(
             announcements.announce(
                 node.config.name,

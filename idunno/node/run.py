@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 def run_async(work: Coroutine[Any, Any, T]) -> T:
     """Run `work` on uvloop if it is installed, otherwise on asyncio's own loop."""
-    import asyncio  # not at the top: it is a fifth of what `run` loads, without looking for garbage
+    import asyncio  # not at the top: it is a fifth of what `run` loads, with garbage collection off
 
     try:
         import uvloop
@@ -29,13 +29,12 @@ def run(
 ) -> None:
     """Run the node of `directory` until SIGINT or SIGTERM.
 
-    It tells the user its state, unless `quiet`. `attended`: the end of standard input stops it,
-    too.
+    It prints its state unless `quiet`. `attended`: it also stops when standard input is closed.
     """
     with lasting():
         from idunno.node.directory.config import load_config, parse_address
         from idunno.node.directory.identity import check_settled, load_identity
-        from idunno.node.members.self_fencing import farewell, has_left
+        from idunno.node.members.self_fencing import has_left, left_message
         from idunno.node.process import run_node
         from idunno.node.services.announcements import silent, to_terminal
 
@@ -45,6 +44,6 @@ def run(
     config = load_config(directory)
     identity = load_identity(directory)
     if has_left(directory):
-        raise Conflict(farewell(config.name, identity.cluster, directory))
+        raise Conflict(left_message(config.name, identity.cluster, directory))
     say = silent if quiet else to_terminal
     run_async(run_node(directory, config, identity, seed, verbose=verbose, say=say, attended=attended))

@@ -12,7 +12,7 @@ STEP_S: Final = 2.5
 """The longest that one step of a stop may take. The slow steps (hand-over, announcement) have their
 own limits of about 1 s."""
 STOP_S: Final = 9.0
-"""The longest that a whole stop may take: commands.md promises 10 s."""
+"""The longest that a whole stop may take: the manual promises 10 s."""
 
 
 class StopSteps:

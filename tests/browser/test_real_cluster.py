@@ -209,8 +209,8 @@ def the_last_node_still_shows_the_cluster_and_answers(page, cluster, client):
     cluster.kill("n3")
     page.open(client.dashboard_link().url)
     page.shows("The cluster has no quorum")
-    page.shows("n2 does not answer")
-    page.shows("n3 does not answer")
+    page.shows("n2 does not respond")
+    page.shows("n3 does not respond")
     listed = "[...document.querySelectorAll('.issue h2')].map(title => title.textContent)"
     until(lambda: page.run(listed) == [entry.title for entry in client.status().attention], "the list of `status`")
     assert [model.model for model in client.models(own=True)] == ["digits"]

@@ -19,7 +19,7 @@ _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asc
 
 LOG_BYTES_MAX: Final = 256 * 1024
 """Of one machine's log that a search finds."""
-TOLD: Final = frozenset({"leader elected", "leadership ended", "node started", "node cannot go on", "model ready"})
+TOLD: Final = frozenset({"leader elected", "leadership ended", "node started", "node cannot continue", "model ready"})
 """Phrases that a person who reads a world's story wants to see; warnings and errors are told
 too."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.membership.core.messages import MemberView
-from idunno.node.services.status_report import LeaderView, Seen
+from idunno.node.services.status_report import LeaderView, StatusInputs
 
 
 def record(i: int, presence: str = "present", *, voter: bool = True) -> NodeRecord:
@@ -16,8 +16,8 @@ def view(of: NodeRecord) -> MemberView:
     return MemberView(of.node, of.name, of.address, state, incarnation=1, boot=1, since_ms=0, reason="")
 
 
-def seen(*roster: NodeRecord, leader: int | None = 1) -> Seen:
-    return Seen(
+def seen(*roster: NodeRecord, leader: int | None = 1) -> StatusInputs:
+    return StatusInputs(
         cluster="c" * 32,
         me=roster[0].node,
         leader=NodeId(f"{leader:016x}") if leader is not None else None,

@@ -32,7 +32,7 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
     from idunno.node.admin.background import spawn
     from idunno.node.directory.config import load_config
     from idunno.node.directory.identity import DirectoryLock, load_identity
-    from idunno.node.members.self_fencing import farewell, has_left
+    from idunno.node.members.self_fencing import has_left, left_message
     from idunno.node.services import announcements
 
     identity, config = load_identity(directory), load_config(directory)
@@ -48,7 +48,7 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
         note("This is its shell: leaving it stops the node.")
         status = run(["--cluster", str(directory), "shell"], root)
         if has_left(directory):
-            note(farewell(config.name, identity.cluster, directory))
+            note(left_message(config.name, identity.cluster, directory))
             say = announcements.silent  # it would say "its membership stays", which is false now
         else:
             _check(directory, process)
@@ -59,13 +59,13 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
 
 def _until_it_answers(directory: Path, process: subprocess.Popen[bytes]) -> bool:
     """Whether the node answers within START_S. Raises Unavailable if it has ended."""
-    from idunno.node.admin.readiness import look
+    from idunno.node.admin.readiness import view_of
     from idunno.node.run import run_async
 
     end_s = time.monotonic() + START_S
     while time.monotonic() < end_s:
         _check(directory, process)
-        if not isinstance(run_async(look(directory)), IdunnoError):
+        if not isinstance(run_async(view_of(directory)), IdunnoError):
             return True
         time.sleep(LOOK_AGAIN_S)
     return False
@@ -73,10 +73,10 @@ def _until_it_answers(directory: Path, process: subprocess.Popen[bytes]) -> bool
 
 def _check(directory: Path, process: subprocess.Popen[bytes]) -> None:
     """Raises Unavailable if the node has ended."""
-    from idunno.node.admin.background import last_words
+    from idunno.node.admin.background import last_output
 
     if process.poll() is not None:
-        raise Unavailable(last_words(directory).removeprefix("error: "))
+        raise Unavailable(last_output(directory).removeprefix("error: "))
 
 
 def _stop(name: str, process: subprocess.Popen[bytes], say: Callable[[str], None]) -> None:

@@ -67,7 +67,7 @@ def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_
             yes or _asked(f"make a new cluster of {render.counted(len(report.survivors), 'node')}?")
         )
 
-    answer = make(paths, agree, anew=again)
+    answer = make(paths, agree, again=again)
     if not answer["recovered"] and not dry_run:
         decline()
     result(answer, lambda: _done(answer, paths))

@@ -1,5 +1,5 @@
-# The call of clients about what a model was asked and answered, day by day.
-# It is promised: fields may be added, and none goes or changes.
+# The client RPC for a model's daily input and output statistics. It is stable: fields may be added,
+# but not removed or changed.
 from __future__ import annotations
 
 from typing import Final
@@ -12,7 +12,7 @@ from idunno.wire.calls import Method, Role
 
 
 class ColumnProfile(msgspec.Struct, AsDataclass, frozen=True):
-    """Of a sample of the day's rows."""
+    """Statistics of one column, from a sample of the day's rows."""
 
     column: str
     side: str  # input | answer
@@ -20,7 +20,7 @@ class ColumnProfile(msgspec.Struct, AsDataclass, frozen=True):
     low: float | None  # None: it has no numbers
     median: float | None
     high: float | None
-    labels: dict[str, float]  # the shares of the most frequent texts or classes
+    labels: dict[str, float]  # the shares of the most frequent strings or classes
 
 
 class ColumnDifference(msgspec.Struct, AsDataclass, frozen=True):
@@ -30,12 +30,12 @@ class ColumnDifference(msgspec.Struct, AsDataclass, frozen=True):
 
 
 class DriftDay(msgspec.Struct, AsDataclass, frozen=True):
-    """A day on which two versions answered has a row for each."""
+    """One day of one model version."""
 
     day: str  # in UTC
     version: int
     rows: int
-    compared: bool  # False: it or the days before it have too few different rows
+    compared: bool  # False: it or the days before it have too few distinct rows
     differences: list[ColumnDifference]  # from the days before, the largest first
 
 

@@ -1,10 +1,10 @@
-# Keeps a profile a day of what each model was asked and answered
-# on this node, and answers `model.quality` with those of all nodes.
+# Keeps a daily profile of each model's inputs and outputs on this node, and serves `model.quality`
+# from the profiles of all nodes.
 #
-# Rule 1: the samples of the models' processes are read now and then, when a process ends, and when
-#         somebody asks. Profiles lie on the disk, one file for each model.
+# Rule 1: the samples of model processes are read periodically, when a process exits, and on
+#         request. Profiles are stored on disk, one file per model.
 # Rule 2: whatever is computed from them is computed off the loop.
-# Rule 3: profiles are not copied. When a node is gone, those of the others are still a sample.
+# Rule 3: profiles are not replicated. When a node is gone, those of the others are still a sample.
 from __future__ import annotations
 
 import asyncio
@@ -38,15 +38,15 @@ log = logging.getLogger("idunno.node")
 FOLDER: Final = "quality"
 DAY_MS: Final = 86_400_000
 READ_S: Final = 300.0
-"""So much of a day is lost when the node is killed, and at midnight."""
+"""This much data is lost when the node is killed, and at midnight."""
 ROWS_MAX: Final = 1 << 48
 UNSAVED_MAX: Final = 32
 FILE_BYTES_MAX: Final = 16 * 1024 * 1024
-ASKED_AT_ONCE: Final = 16
-ANSWER_S: Final = 3.0
+CALLS_AT_ONCE: Final = 16
+TIMEOUT_S: Final = 3.0
 
 PROFILES: Final = Method("node.profiles", ByModel, Empty, Role.NODE)
-"""Each item of the answer's stream has a Profile as its note."""
+"""Each item of the response stream has a Profile as its note."""
 
 
 class _Reading(NamedTuple):
@@ -61,7 +61,7 @@ class _Reading(NamedTuple):
 
 
 class DriftService:
-    """`boot` tells this node's processes from those before its start."""
+    """`boot` distinguishes this node's processes from those of earlier runs."""
 
     def __init__(
         self,
@@ -78,17 +78,17 @@ class DriftService:
     ) -> None:
         self._boot, self._machine, self._channels, self._disk, self._offload = boot, machine, channels, disk, offload
         self._peers, self._members, self._now_ms = peers, members, now_ms
-        self._counted: dict[int, tuple[int, int]] = {}  # what each door's page said when it was read last
+        self._counted: dict[int, tuple[int, int]] = {}  # each channel's counts at the last read
         self._unsaved: deque[_Reading] = deque(maxlen=UNSAVED_MAX)
         self._saving, self._tasks = asyncio.Lock(), Tasks()
-        self.reported: Callable[[Drift], None] = lambda quality: None
-        """Hears of each report that this node has made."""
-        server.register(QUALITY, self._quality)
+        self.reported: Callable[[Drift], None] = lambda drift: None
+        """Called with each report that this node builds."""
+        server.register(QUALITY, self._drift)
         server.register(PROFILES, self._profiles)
 
     def start(self) -> None:
         self._channels.on_exit = self._has_ended
-        self._tasks.begin(self._keep_reading(), "quality")
+        self._tasks.begin(self._keep_reading(), "drift")
 
     async def stop(self) -> None:
         self._channels.on_exit = lambda channel: None
@@ -101,26 +101,28 @@ class DriftService:
         owner, members = self._machine.registry.get(model).owner, self._members()
         active = [member for member in members if member.state == "active"]
         unreachable, profiles = [member.name for member in members if member.state != "active"], list[Profile]()
-        for at in range(0, len(active), ASKED_AT_ONCE):
-            asked = active[at : at + ASKED_AT_ONCE]
-            for member, told in zip(asked, await asyncio.gather(*(self._ask(m.id, model) for m in asked)), strict=True):
-                unreachable += [member.name] if told is None else []
-                profiles += [one for one in told or () if one.owner == owner]  # the name may have had another one
+        for at in range(0, len(active), CALLS_AT_ONCE):
+            asked = active[at : at + CALLS_AT_ONCE]
+            for member, reported in zip(
+                asked, await asyncio.gather(*(self._ask(m.id, model) for m in asked)), strict=True
+            ):
+                unreachable += [member.name] if reported is None else []
+                profiles += [one for one in reported or () if one.owner == owner]  # the name may have had another owner
             profiles = await self._offload(partial(by_day, profiles))
-        quality = await self._offload(partial(report, model, profiles, unreachable, _date))
-        self.reported(quality)
-        return quality
+        drift = await self._offload(partial(report, model, profiles, unreachable, _date))
+        self.reported(drift)
+        return drift
 
-    async def _quality(self, call: Call[ByModel]) -> Drift:
+    async def _drift(self, call: Call[ByModel]) -> Drift:
         record = self._machine.registry.get(call.request.model)
         if record.owner != call.actor.name and not call.actor.may(Role.ADMIN):
-            raise PermissionDenied(f"only {record.owner} and admins may see what model {record.model} was asked")
+            raise PermissionDenied(f"only {record.owner} and admins may see the drift of model {record.model}")
         return await self.of_cluster(record.model)
 
     async def _ask(self, node: NodeId, model: str) -> list[Profile] | None:
         found = []
         try:
-            async with self._peers.to(node).open(PROFILES, ByModel(model), timeout_s=ANSWER_S) as stream:
+            async with self._peers.to(node).open(PROFILES, ByModel(model), timeout_s=TIMEOUT_S) as stream:
                 while (item := await stream.receive()) is not None:
                     found.append(msgspec.msgpack.decode(item.note, type=Profile))
                 await stream.answer()
@@ -189,7 +191,7 @@ class DriftService:
         except NotFound:
             return []
         except (Corrupt, msgspec.DecodeError) as error:
-            log.warning("profiles of a model are damaged, and begin anew", extra={"model": model, "error": str(error)})
+            log.warning("profiles of a model are corrupt, and are reset", extra={"model": model, "error": str(error)})
             return []
 
     async def _remove_old(self) -> None:
@@ -213,7 +215,7 @@ def _path(model: str) -> str:
 def _added(stored: list[Profile], reading: _Reading, today: int, running: set[str]) -> bytes:
     """The file with this reading in place of the process's earlier one."""
     day, total, rows = sample_of(reading.page)
-    if rows and 0 < total < ROWS_MAX and abs(day - today) <= DAYS_KEPT:  # the process may say anything
+    if rows and 0 < total < ROWS_MAX and abs(day - today) <= DAYS_KEPT:  # the process is not trusted
         inputs = [_by_column(row, reading.signature) for row in rows]
         marks = [mark(row) for row in inputs]
         new = Profile(
@@ -237,7 +239,7 @@ def _by_column(row: SampledRow, signature: Signature) -> dict[str, Cell]:
         if not isinstance(value, list):
             cells[name] = value
             continue
-        names = next((port.columns for port in signature.inputs if port.name == name), ())
+        names = next((spec.columns for spec in signature.inputs if spec.name == name), ())
         unnamed = [name] if len(value) == 1 else [f"{name}[{at}]" for at in range(len(value))]
         cells.update(zip(names or unnamed, value, strict=False))
     return cells

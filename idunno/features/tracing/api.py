@@ -21,7 +21,7 @@ class JoinTrace(msgspec.Struct, frozen=True):
 
 
 class Span(msgspec.Struct, AsDataclass, frozen=True):
-    """A stretch of time in which one thing was done. Ids are those of W3C Trace Context."""
+    """One timed operation. Ids are those of W3C Trace Context."""
 
     span: str
     parent: str  # "": it has none

@@ -1,5 +1,4 @@
-# The calls of clients about trainings. They are promised, as
-# those of api.py are.
+# The client RPCs for trainings. They are stable: fields may only be added.
 from __future__ import annotations
 
 from typing import Final
@@ -32,7 +31,7 @@ class TrainingInfo(msgspec.Struct, AsDataclass, frozen=True):
     submitted: str
     finished: str | None = None
     node: str = ""  # the name of its last worker
-    attempt: int = 0  # how often a worker has begun it
+    attempt: int = 0  # how often a worker has started it
     version: int = 0  # of the model that it has deployed
     reason: str = ""  # why it failed, or what it waits for
 
@@ -51,7 +50,7 @@ class GetTraining(msgspec.Struct, frozen=True):
 
     training: str
     attempt: int = 0
-    offset: int = -1  # -1: nothing of what it has printed is wanted
+    offset: int = -1  # -1: no output is wanted
     wait_s: float = 0.0
 
 
@@ -65,7 +64,7 @@ class CancelTraining(msgspec.Struct, frozen=True):
 
 
 class ListTrainings(msgspec.Struct, frozen=True):
-    own: bool = False  # also an admin or reader wants only the own ones
+    own: bool = False  # list only the caller's, even for an admin or reader
 
 
 class Trainings(msgspec.Struct, frozen=True):

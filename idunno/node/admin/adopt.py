@@ -6,7 +6,7 @@
 # Rule 2: every block is read, because only its content counts. A block whose content does not match
 #         its name goes to quarantine/ before the node reports any block.
 # Rule 3: the node is enrolled first, and its directory is switched after that (identity_switch.py).
-#         If the command is cut off in between, running it again goes on with the same new node.
+#         If the command is interrupted, running it again continues with the same new node.
 from __future__ import annotations
 
 import asyncio
@@ -53,13 +53,13 @@ def adopt(
     listen: str | None = None,
     name: str | None = None,
     advertise: str | None = None,
-    heard: Callable[[int, int], None] = lambda done, total: None,
+    on_progress: Callable[[int, int], None] = lambda done, total: None,
     step: identity_switch.Step = identity_switch.quiet,
 ) -> dict[str, Any]:
-    """Make the node of `directory` a member of the cluster at `address`. Do not call this in a
-    loop.
+    """Make the node of `directory` a member of the cluster at `address`. Do not call this in an
+    event loop.
 
-    `heard` is called with (blocks read, blocks in all). Returns {cluster, node, name, directory,
+    `on_progress` is called with (blocks read, total). Returns {cluster, node, name, directory,
     blocks, quarantined, aside}.
     Raises Conflict, InvalidArgument, and what joining raises.
     """
@@ -67,36 +67,36 @@ def adopt(
         begun = identity_switch.decided(directory)
         if begun is not None:
             identity_switch.finish(directory, step)
-            return _answer(directory, begun, 0, 0)
+            return _result(directory, begun, 0, 0)
         old = load_identity(directory)
         config = _config(directory, listen, name, advertise)
         step("enrol")
         before = "" if has_left(directory) else old.cluster  # a node that has left may come back as a new one
-        newcomer, ca_pem, answer = run_async(enroll(address, token, directory, config, before=before))
+        newcomer, ca_pem, response = run_async(enroll(address, token, directory, config, before=before))
         step("read the blocks")
-        good, bad = count_blocks(directory, heard)
-        parties = [identity_switch.Party(newcomer.node, answer.name)]
+        good, bad = count_blocks(directory, on_progress)
+        parties = [identity_switch.Party(newcomer.node, response.name)]
         at = iso_time(now_ms())
         aside = f"recovered-from-{old.cluster[:8]}-{at[:19].replace(':', '').replace('-', '')}-{secrets.token_hex(2)}"
         plan = identity_switch.Plan(
             identity_switch.FORMAT,
             "adopt",
             secrets.token_hex(8),
-            answer.cluster,
+            response.cluster,
             old.cluster,
             parties,
             aside,
             list(NAMES),
             at,
         )
-        config = replace(config, name=answer.name)
-        identity_switch.prepare(directory, plan, lambda place: _fill(place, config, newcomer, ca_pem, answer), step)
+        config = replace(config, name=response.name)
+        identity_switch.prepare(directory, plan, lambda place: _fill(place, config, newcomer, ca_pem, response), step)
         identity_switch.decide(directory, step)
         identity_switch.finish(directory, step)
-        return _answer(directory, plan, good, bad)
+        return _result(directory, plan, good, bad)
 
 
-def _answer(directory: Path, plan: identity_switch.Plan, good: int, bad: int) -> dict[str, Any]:
+def _result(directory: Path, plan: identity_switch.Plan, good: int, bad: int) -> dict[str, Any]:
     identity = load_identity(directory)
     return {
         "cluster": identity.cluster,
@@ -119,14 +119,14 @@ def _config(directory: Path, listen: str | None, name: str | None, advertise: st
     )
 
 
-def _fill(place: Path, config: NodeConfig, newcomer: Newcomer, ca_pem: bytes, answer: EnrollResponse) -> None:
+def _fill(place: Path, config: NodeConfig, newcomer: Newcomer, ca_pem: bytes, response: EnrollResponse) -> None:
     files = {
         "ca.pem": ca_pem,
-        "node.pem": answer.certificate_pem,
+        "node.pem": response.certificate_pem,
         "node.key": newcomer.key_pem,
-        "cluster.key": answer.cluster_key.hex().encode(),
-        PEERS_FILE: encode_peers(KnownPeers(answer.members)),
-        IDENTITY_FILE: msgspec.json.format(msgspec.json.encode(Identity(1, answer.cluster, newcomer.node))),
+        "cluster.key": response.cluster_key.hex().encode(),
+        PEERS_FILE: encode_peers(KnownPeers(response.members)),
+        IDENTITY_FILE: msgspec.json.format(msgspec.json.encode(Identity(1, response.cluster, newcomer.node))),
     }
     for name, content in files.items():
         replace_file(str(place / name), content)
@@ -154,7 +154,7 @@ def _is_right(path: Path) -> bool:
     return digest.hexdigest() == path.name
 
 
-def count_blocks(directory: Path, heard: Callable[[int, int], None]) -> tuple[int, int]:
+def count_blocks(directory: Path, on_progress: Callable[[int, int], None]) -> tuple[int, int]:
     """Check all blocks, and move bad ones to quarantine/. Returns (good, bad). Raises OSError."""
     blocks = [directory / "blocks" / block[:2] / block for block, _ in blocks_of(directory)]
     bad = 0
@@ -166,5 +166,5 @@ def count_blocks(directory: Path, heard: Callable[[int, int], None]) -> tuple[in
             sync_directory(str(quarantine))
             sync_directory(str(path.parent))
             bad += 1
-        heard(count, len(blocks))
+        on_progress(count, len(blocks))
     return len(blocks) - bad, bad

@@ -32,7 +32,7 @@ def spawn(node: Path, *options: str, attended: bool = False) -> subprocess.Popen
         )
 
 
-def last_words(node: Path) -> str:
+def last_output(node: Path) -> str:
     """The last line that the process wrote to standard error, at most 300 characters."""
     try:
         with open(node / "logs" / "stderr.log", "rb") as file:

@@ -4,10 +4,9 @@
 # Rule 1: everything new is first completed in `recovered.new/`, and its plan is written last. Until
 #         then nothing has happened.
 # Rule 2: the switch is decided when that folder is renamed to `recovering/`. From then on no node
-#         can be started here, and the next run of the command goes on with the switch.
-# Rule 3: the old files are put aside. They are never deleted, and never overwrite anything. Each
-#         step looks at what is there, so it takes effect once, however often it is begun. The
-#         identity is replaced last, in one rename.
+#         can be started here, and the next run of the command resumes the switch.
+# Rule 3: the old files are moved aside. They are never deleted, and never overwrite anything. Each
+#         step is idempotent. The identity is replaced last, in one rename.
 from __future__ import annotations
 
 import os
@@ -26,7 +25,8 @@ from idunno.node.system.disk import replace_file, sync_directory
 PREPARED: Final = "recovered.new"
 PLAN_FILE: Final = "plan.json"
 DONE: Final = "done"
-"""The name that the plan's folder gets when the switch is done. It then lies with the old files."""
+"""The name that the plan's folder gets when the switch is done. It is then kept with the old
+files."""
 FORMAT: Final = 1
 REPLACED: Final = (
     "log",
@@ -46,8 +46,7 @@ KEPT: Final = ("node.toml", "recovered.json")
 """The files that stay when there is no new one to replace them."""
 
 Step = Callable[[str], None]
-"""Is called with the name of each step before it begins. A test may raise there to act as a
-crash."""
+"""Called with the name of each step before it begins. A test may raise to simulate a crash."""
 
 
 class Party(msgspec.Struct, frozen=True):
@@ -181,5 +180,5 @@ def _plan(path: Path) -> Plan | None:
         )
     names = {IDENTITY_FILE, *REPLACED}
     if not set(plan.names) <= names or "/" in plan.aside or plan.aside in (".", "..", ""):
-        raise Corrupt(f"{path} has entries that no plan has: move {path.parent} away, then run this again")
+        raise Corrupt(f"{path} has invalid entries: move {path.parent} away, then run this again")
     return plan

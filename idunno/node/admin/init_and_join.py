@@ -3,9 +3,9 @@
 #
 # Rule 1: these functions are synchronous and have their own event loop. The command line calls
 #         them, one at a time.
-# Rule 2: the identity is written last, so that a half-made directory can be made again. A join that
-#         was cut off goes on with the key and the node id that it began with, because the cluster
-#         may know them already, and then their name is taken.
+# Rule 2: the identity is written last, so that a half-made directory can be made again. An
+#         interrupted join resumes with its original key and node id, because the cluster may know
+#         them already, and then their name is taken.
 from __future__ import annotations
 
 import asyncio
@@ -77,7 +77,7 @@ def make_cluster(directories: list[Path], configs: list[NodeConfig]) -> dict[str
             address=config.address,
             fingerprint=fingerprint(certificate_pem),
             voter=place < voters,
-            slots=config.slots or 1,  # the node says how many when it starts
+            slots=config.slots or 1,  # the node reports the number when it starts
             zone=config.zone,
             software=VERSION,
             since_ms=now_ms,
@@ -144,7 +144,7 @@ def join(
 
 
 class Newcomer(msgspec.Struct, frozen=True):
-    """`joining.json`: the identity that a join under way has chosen for the new node."""
+    """`joining.json`: the identity that a join in progress has chosen for the new node."""
 
     ca_fingerprint: bytes
     node: NodeId
@@ -155,7 +155,7 @@ class Newcomer(msgspec.Struct, frozen=True):
 def _newcomer(directory: Path, ca_fingerprint: bytes) -> Newcomer:
     """The node that an interrupted join to that cluster began with, or else a new one.
 
-    It is on disk before the cluster hears of it.
+    It is on disk before the cluster learns of it.
     """
     path = directory / JOINING_FILE
     try:
@@ -191,20 +191,20 @@ def _begun(directory: Path, ca_fingerprint: bytes) -> Iterator[Newcomer]:
 
 
 async def _join(address: str, token: str, directory: Path, config: NodeConfig) -> dict[str, str]:
-    newcomer, ca_pem, answer = await enroll(address, token, directory, config)
-    config = replace(config, name=answer.name)  # the name that it got at the first attempt to join
-    held = Secrets(ca_pem, answer.certificate_pem, newcomer.key_pem, answer.cluster_key)
-    make_directory(directory, config, held, KnownPeers(answer.members))
+    newcomer, ca_pem, response = await enroll(address, token, directory, config)
+    config = replace(config, name=response.name)  # the name that it got at the first attempt to join
+    held = Secrets(ca_pem, response.certificate_pem, newcomer.key_pem, response.cluster_key)
+    make_directory(directory, config, held, KnownPeers(response.members))
     await _create_log(directory, None)
-    write_identity(directory, Identity(1, answer.cluster, newcomer.node))
+    write_identity(directory, Identity(1, response.cluster, newcomer.node))
     (directory / JOINING_FILE).unlink()
-    return {"cluster": answer.cluster, "node": newcomer.node, "name": config.name, "directory": str(directory)}
+    return {"cluster": response.cluster, "node": newcomer.node, "name": config.name, "directory": str(directory)}
 
 
 async def enroll(
     address: str, token: str, directory: Path, config: NodeConfig, *, before: str = ""
 ) -> tuple[Newcomer, bytes, EnrollResponse]:
-    """Enrol a new node. Returns the node, the cluster's CA, and the cluster's answer.
+    """Enrol a new node. Returns the node, the cluster's CA, and the cluster's response.
 
     `before` is the cluster that the directory belonged to. It must be another one (Conflict).
     Raises DeadlineExceeded; after that, join again with the same directory.
@@ -214,7 +214,7 @@ async def enroll(
             return await _enroll(address, token, directory, config, before)
     except TimeoutError:
         raise DeadlineExceeded(
-            f"{address} did not let this node in within {JOIN_TIMEOUT_S:g} s; join again with the same --dir"
+            f"{address} did not admit this node within {JOIN_TIMEOUT_S:g} s; join again with the same --dir"
         ) from None
 
 
@@ -223,7 +223,7 @@ async def _enroll(
 ) -> tuple[Newcomer, bytes, EnrollResponse]:
     parsed = parse_token(token)
     host, port = parse_address(address)
-    # The first answer is not trusted. It only brings the CA, which must have the fingerprint that
+    # The first response is not trusted. It only brings the CA, which must have the fingerprint that
     # the token carries.
     first = await connect_tcp(host, port, client_context(None, None, None), expect=None, timeout_s=10.0)
     try:
@@ -248,14 +248,14 @@ async def _enroll(
                 name=config.name,
                 node=newcomer.node,
                 address=config.address,
-                slots=config.slots or 1,  # the node says how many when it starts
+                slots=config.slots or 1,  # the node reports the number when it starts
                 zone=config.zone,
                 software=VERSION,
             )
-            answer = await second.call(ENROLL, request, timeout_s=20.0)
+            response = await second.call(ENROLL, request, timeout_s=20.0)
     finally:
         await second.close()
-    return newcomer, hello.ca_pem, answer
+    return newcomer, hello.ca_pem, response
 
 
 def default_name(listen: str) -> str:

@@ -1,11 +1,11 @@
 # Turns directories into the first nodes of a new cluster. The
-# cluster begins with a replicated machine that exists already.
+# cluster begins with a state machine that already exists.
 #
 # Rule 1: the switch is prepared in all directories before it is decided in the first one. It is
 #         decided in all of them before the first one is switched.
 # Rule 2: every secret is new, except a CA and users that come from a backup. All first nodes begin
-#         with the same snapshot, byte for byte. It holds the machine one entry further, in a term
-#         that no node has seen.
+#         with the same snapshot, byte for byte. It holds the state machine one entry further, in a
+#         term that no node has seen.
 # Rule 3: a switch that was decided in any directory is finished, not begun again. `unfinished`
 #         looks for one first.
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Authority:
 
 
 @dataclass(slots=True)
-class New:
+class NewCluster:
     """The new cluster while it is being made."""
 
     what: str
@@ -92,14 +92,21 @@ def now_ms() -> int:
     return int(time.time() * 1000)
 
 
-def conceive(
-    what: str, founders: Sequence[Founder], machine: ClusterStateMachine, authority: Authority | None, *, go_on: bool
-) -> New:
+def create_identity(
+    what: str,
+    founders: Sequence[Founder],
+    machine: ClusterStateMachine,
+    authority: Authority | None,
+    *,
+    keep_jobs: bool,
+) -> NewCluster:
     """Make the identity of the new cluster. This changes `machine` into its first state."""
     chosen = authority if authority is not None else Authority(*make_ca())
     text, token_id, secret_hash = make_token(fingerprint(chosen.ca_pem))
     at_ms = now_ms()
-    new = New(what, secrets.token_hex(16), secrets.token_hex(8), at_ms, text, chosen, secrets.token_bytes(32), [], {})
+    new = NewCluster(
+        what, secrets.token_hex(16), secrets.token_hex(8), at_ms, text, chosen, secrets.token_bytes(32), [], {}
+    )
     # Former voters come first, so that the CA's key goes to as few new nodes as possible.
     ranked = sorted(founders, key=lambda founder: not founder.record.voter)
     voters = {founder.record.node for founder in ranked[: voters_of(len(ranked))]}
@@ -122,12 +129,12 @@ def conceive(
         new.nodes.append(record)
     token = TokenRecord(token_id, "node", secret_hash, max(at_ms, machine.now_ms) + TOKEN_S * 1000, what)
     founding = Founding(new.cluster, new.cluster_key, tuple(new.nodes), (*chosen.tokens, token), chosen.users)
-    new.jobs_cancelled = found_anew(machine, founding, at_ms, jobs_go_on=go_on)
+    new.jobs_cancelled = found_anew(machine, founding, at_ms, jobs_go_on=keep_jobs)
     return new
 
 
 def prepare(
-    founders: Sequence[Founder], new: New, machine: ClusterStateMachine, term: int, step: identity_switch.Step
+    founders: Sequence[Founder], new: NewCluster, machine: ClusterStateMachine, term: int, step: identity_switch.Step
 ) -> list[identity_switch.Plan]:
     """Make `recovered.new/` in every directory."""
     plans = []
@@ -157,7 +164,7 @@ def prepare(
 
 
 def _filler(
-    new: New, record: NodeRecord, machine: ClusterStateMachine, term: int, config: NodeConfig | None
+    new: NewCluster, record: NodeRecord, machine: ClusterStateMachine, term: int, config: NodeConfig | None
 ) -> Callable[[Path], None]:
     def fill(place: Path) -> None:
         certificate, key_pem = new.keys[record.node]
@@ -221,7 +228,7 @@ class Unfinished:
     elsewhere: list[str]  # nodes whose directories were not given, where it may have to be finished too
 
 
-def unfinished(directories: Sequence[Path], *, anew: bool) -> Unfinished | None:
+def unfinished(directories: Sequence[Path], *, again: bool) -> Unfinished | None:
     """The switch that has to be finished before a new one may begin, if there is one.
 
     Raises Conflict if a switch is only prepared here, but may have been decided elsewhere.
@@ -243,11 +250,11 @@ def unfinished(directories: Sequence[Path], *, anew: bool) -> Unfinished | None:
         return Unfinished(begun, todo, [party.name for party in begun.parties if party.node not in given])
     for directory, plan in waiting.items():
         others = [party.name for party in plan.parties if party.node not in given]
-        if others and not anew:
+        if others and not again:
             raise Conflict(
                 f"{directory} is prepared for a {plan.what} together with {', '.join(others)}, "
-                f"which began at {plan.at} and may be finished there: give their directories too, "
-                "or `--anew` to make another cluster of these alone"
+                f"which began at {plan.at} and may be finished there: specify their directories too, "
+                "or `--again` to make another cluster of these alone"
             )
     return None
 

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError
-from idunno.node.admin.readiness import Looked, look
+from idunno.node.admin.readiness import NodeView, view_of
 from idunno.node.admin.up_directory import (
     RESTARTER_FILE,
     UNFINISHED_FILE,
@@ -24,7 +24,8 @@ from idunno.node.directory.identity import UP_FILE
 from idunno.node.run import run_async
 
 COUNT_S: Final = 1.0
-"""The time for adding up what a purge would delete. The user waits for the question meanwhile."""
+"""The time for adding up what a purge would delete. The user is waiting for the confirmation
+prompt."""
 
 
 class Content(msgspec.Struct, frozen=True):
@@ -32,7 +33,8 @@ class Content(msgspec.Struct, frozen=True):
 
     nodes: int
     files: int | None
-    """The number of files in the cluster, as a running node tells it; None when no node answers."""
+    """The number of files in the cluster, as a running node reports it; None when no node
+    responds."""
     bytes: int
     """Without the replicated logs."""
     log_bytes: int
@@ -61,10 +63,12 @@ def content(directory: Path) -> Content:
 
 
 def _files(nodes: list[Path]) -> int | None:
-    async def ask() -> list[Looked | IdunnoError]:
-        return await asyncio.gather(*(look(node) for node in nodes if find_holder(node) is not None))
+    async def ask() -> list[NodeView | IdunnoError]:
+        return await asyncio.gather(*(view_of(node) for node in nodes if find_holder(node) is not None))
 
-    counts = [answer.status.files for answer in run_async(ask()) if isinstance(answer, Looked) and answer.members]
+    counts = [
+        response.status.files for response in run_async(ask()) if isinstance(response, NodeView) and response.members
+    ]
     return max(counts, default=None)
 
 

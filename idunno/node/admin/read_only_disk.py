@@ -1,9 +1,9 @@
 # A disk that can only be read. Writes report success, but
 # change nothing.
 #
-# Rule: opening a log or a store repairs what a crash left (a torn end, a half-made file). To look
-#       at the state of a stopped node without changing it, open its log or store over this disk.
-#       Then you read the state that a start of the node would go on with.
+# Rule: opening a log or a store repairs what a crash left (a torn tail, a partial file). To inspect
+# a stopped node without changing it, open its log or store over this disk. It shows the state that
+# the node would start with.
 from __future__ import annotations
 
 from collections.abc import Sequence
@@ -12,17 +12,17 @@ from idunno.base.disk import Also, Buffer, Disk, Entry, File, Space
 from idunno.base.errors import NotFound
 
 
-class LookingDisk:
+class ReadOnlyDisk:
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
 
     async def open(self, path: str, *, create: bool = False, direct: bool = False) -> File:
         try:
-            return LookingFile(await self._disk.open(path))
+            return ReadOnlyFile(await self._disk.open(path))
         except NotFound:
             if not create:
                 raise
-            return LookingFile(None)
+            return ReadOnlyFile(None)
 
     async def read_all(self, path: str, *, bytes_max: int) -> bytes:
         return await self._disk.read_all(path, bytes_max=bytes_max)
@@ -47,7 +47,7 @@ class LookingDisk:
         return self._disk.local_path(path)
 
 
-class LookingFile:
+class ReadOnlyFile:
     """A file that can only be read. `file` is None for one that a real disk would have made now."""
 
     def __init__(self, file: File | None) -> None:

@@ -1,11 +1,11 @@
-# `idunno recover`: a cluster that lost its quorum goes on as a new
+# `idunno recover`: a cluster that lost its quorum continues as a new
 # cluster, with the data that its surviving nodes have.
 #
-# Rule 1: looking writes nothing. The user sees what would be lost, and has to agree, before
+# Rule 1: the inspection writes nothing. The user sees what would be lost, and has to agree, before
 #         anything is done (docs/recovery.md).
-# Rule 2: if any node still answers as a member of this cluster, the cluster is not lost, and
+# Rule 2: if any node still responds as a member of this cluster, the cluster is not lost, and
 #         nothing is done.
-# Rule 3: the directories are locked from the first look to the last rename.
+# Rule 3: the directories are locked from the inspection to the last rename.
 from __future__ import annotations
 
 import asyncio
@@ -26,16 +26,16 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord, VersionRecord
 from idunno.node.admin import identity_switch, new_cluster
 from idunno.node.admin.new_cluster import Founder
-from idunno.node.admin.survivors import Survivor, look, newest, share_smalls, small_missing, small_wanted
+from idunno.node.admin.survivors import Survivor, newest, read_survivor, share_smalls, small_missing, small_wanted
 from idunno.node.directory.config import parse_address
 from idunno.node.directory.identity import DirectoryLock, load_secrets
-from idunno.node.members.recovered_cluster import is_proved, load_succession, signed
+from idunno.node.members.recovered_cluster import is_verified, load_succession, signed
 from idunno.wire.certificates import client_context, fingerprint
 from idunno.wire.rpc import connect_tcp
 
-ROWS_TOLD_MAX: Final = 1_000
+ROWS_SHOWN_MAX: Final = 1_000
 CALL_S: Final = 2.0
-"""The time that a member has to answer. A living one takes milliseconds."""
+"""The time that a member has to respond. A live one takes milliseconds."""
 CALLS_AT_ONCE: Final = 32
 
 
@@ -46,7 +46,7 @@ class LostVersion(msgspec.Struct, frozen=True):
     blocks: int
 
 
-class Looked(msgspec.Struct, frozen=True):
+class SurvivorRow(msgspec.Struct, frozen=True):
     directory: str
     node: NodeId
     name: str
@@ -68,7 +68,7 @@ class Report(msgspec.Struct, frozen=True):
     """What a recovery would find, and what would be lost."""
 
     cluster: str
-    survivors: list[Looked]
+    survivors: list[SurvivorRow]
     last: Entry
     gone: list[str]  # names of the nodes that would not be in the new cluster
     logs_not_seen: list[str]
@@ -94,11 +94,11 @@ class Survey:
 def locked(directories: Sequence[Path]) -> Iterator[None]:
     """Lock these directories, so that no node can run in them. Raises Conflict, InvalidArgument."""
     if len({directory.resolve() for directory in directories}) != len(directories):
-        raise InvalidArgument("a directory is given twice: give each one once")
+        raise InvalidArgument("a directory is given twice: specify each one once")
     with ExitStack() as stack:
         for directory in directories:
             if not directory.is_dir():
-                raise InvalidArgument(f"{directory} is not a directory: give those of the surviving nodes")
+                raise InvalidArgument(f"{directory} is not a directory: specify those of the surviving nodes")
             lock = DirectoryLock(directory)
             lock.take()
             stack.callback(lock.release)
@@ -109,7 +109,7 @@ def recover(
     directories: Sequence[Path],
     agree: Callable[[Report], bool],
     *,
-    anew: bool = False,
+    again: bool = False,
     step: identity_switch.Step = identity_switch.quiet,
 ) -> dict[str, Any]:
     """Make a new cluster of the nodes in these directories, if `agree` accepts the report.
@@ -118,7 +118,7 @@ def recover(
     report, unfinished}. Raises Conflict, InvalidArgument, Corrupt.
     """
     with locked(directories):
-        begun = new_cluster.unfinished(directories, anew=anew)
+        begun = new_cluster.unfinished(directories, again=again)
         if begun is not None:
             new_cluster.carry_out(begun.directories, step)
             return {"recovered": True, **finished(begun)}
@@ -140,21 +140,21 @@ def finished(begun: new_cluster.Unfinished) -> dict[str, Any]:
     }
 
 
-# -- looking ---------------------------------------------------------------------------------------
+# -- inspecting ------------------------------------------------------------------------------------
 
 
 async def examine(directories: Sequence[Path]) -> Survey:
-    survivors = [await look(directory) for directory in directories]
+    survivors = [await read_survivor(directory) for directory in directories]
     clusters = {survivor.identity.cluster: survivor for survivor in survivors}
     if len(clusters) > 1:
         shown = ", ".join(f"{found.directory} belongs to {cluster[:8]}" for cluster, found in clusters.items())
-        raise InvalidArgument(f"these are nodes of {len(clusters)} clusters: {shown}; give the nodes of one cluster")
+        raise InvalidArgument(f"these are nodes of {len(clusters)} clusters: {shown}; specify the nodes of one cluster")
     by_node: dict[NodeId, Survivor] = {}
     for survivor in survivors:
         other = by_node.setdefault(survivor.identity.node, survivor)
         if other is not survivor:
             raise Conflict(
-                f"{other.directory} and {survivor.directory} belong to the same node: give the newer one only"
+                f"{other.directory} and {survivor.directory} belong to the same node: specify the newer one only"
             )
     best, machine, smalls = await newest(survivors)
     if machine.roster.cluster != best.identity.cluster:
@@ -189,7 +189,7 @@ async def _report(
     return Report(
         cluster=machine.roster.cluster,
         survivors=[
-            Looked(
+            SurvivorRow(
                 str(found.directory),
                 found.identity.node,
                 found.name,
@@ -207,7 +207,7 @@ async def _report(
         why=why,
         files=machine.namespace.files,
         versions_lost=len(lost),
-        lost=lost[:ROWS_TOLD_MAX],
+        lost=lost[:ROWS_SHOWN_MAX],
         blocks_unnamed=sum(block not in machine.references for block in held),
         users=[user.name for user in machine.roster.users()],
     )
@@ -289,29 +289,29 @@ async def check_gone(survey: Survey) -> None:
 
     cluster = survey.report.cluster
     ca_pem = load_secrets(survey.survivors[0].directory).ca_pem
-    for node, answer in zip(others, await asyncio.gather(*(ask(node) for node in others)), strict=True):
-        if answer is None:
+    for node, response in zip(others, await asyncio.gather(*(ask(node) for node in others)), strict=True):
+        if response is None:
             continue
-        if answer.cluster == cluster and node.node in given:
+        if response.cluster == cluster and node.node in given:
             raise Conflict(
                 f"{node.name} is running at {node.address}, so its directory that was given here "
                 "is a copy: stop it, and copy it again"
             )
-        if answer.cluster == cluster:
+        if response.cluster == cluster:
             raise Conflict(
                 f"{node.name} at {node.address} is running as a node of this cluster: start the others too, or, if too many are "
-                "lost, stop it and give its directory as well"
+                "lost, stop it and specify its directory as well"
             )
-        if any(found.cluster == cluster and is_proved(found, ca_pem) for found in answer.succeeds):
+        if any(found.cluster == cluster and is_verified(found, ca_pem) for found in response.succeeds):
             raise Conflict(
-                f"this cluster was already recovered as {answer.cluster[:8]}, and {node.name} at "
+                f"this cluster was already recovered as {response.cluster[:8]}, and {node.name} at "
                 f"{node.address} is part of that; "
                 f"`idunno join {node.address} --adopt --token TOKEN --dir DIR` brings these nodes "
                 "in"
             )
 
 
-# -- doing -----------------------------------------------------------------------------------------
+# -- recovering ------------------------------------------------------------------------------------
 
 
 def _carry_out(survey: Survey, step: identity_switch.Step) -> dict[str, Any]:
@@ -323,7 +323,7 @@ def _carry_out(survey: Survey, step: identity_switch.Step) -> dict[str, Any]:
         founders.append(Founder(survivor.directory, record, report.cluster))
     directories = [survivor.directory for survivor in survey.survivors]
     wanted = small_wanted(machine)
-    new = new_cluster.conceive("recover", founders, machine, None, go_on=True)
+    new = new_cluster.create_identity("recover", founders, machine, None, keep_jobs=True)
     new.past = _past(survey, new)
     step("share small contents")
     asyncio.run(share_smalls(directories, wanted, survey.smalls, directories))
@@ -341,8 +341,8 @@ def _carry_out(survey: Survey, step: identity_switch.Step) -> dict[str, Any]:
     }
 
 
-def _past(survey: Survey, new: new_cluster.New) -> tuple[Succession, ...]:
-    """The proofs of all recoveries so far, for nodes of the old clusters."""
+def _past(survey: Survey, new: new_cluster.NewCluster) -> tuple[Succession, ...]:
+    """The signed records of all recoveries so far, for nodes of the old clusters."""
     before = {found for survivor in survey.survivors for found in load_succession(survivor.directory)}
     held = [load_secrets(survivor.directory) for survivor in survey.survivors]
     ca_key_pem = next((secrets.ca_key_pem for secrets in held if secrets.ca_key_pem is not None), None)

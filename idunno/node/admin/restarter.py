@@ -1,9 +1,8 @@
-# The process of `idunno up --restart`, which starts the nodes of
-# one directory again when they have died.
+# The process of `idunno up --restart`, which restarts the crashed nodes of one directory.
 #
-# Rule 1: a node that was stopped, that has left, or that said why it cannot go on stays down.
+# Rule 1: a node that was stopped, that has left, or that reported a fatal error stays down.
 # Rule 2: the pause before a start doubles while a node keeps dying. After STARTS_MAX such
-#         starts it stays down until the next `up`, and `doctor` shows its last words.
+#         starts it stays down until the next `up`, and `doctor` shows its last output.
 # Rule 3: when the restarter has ended, no node is about to start. So `down` finds them all.
 from __future__ import annotations
 
@@ -22,7 +21,7 @@ from idunno.node.admin.background import spawn
 from idunno.node.admin.up_directory import RESTARTER_FILE, existing_nodes
 from idunno.node.directory.holder import ELSEWHERE, find_holder, has_died, signal_holder
 
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 PAUSE_MAX_S: Final = 30.0
 STEADY_S: Final = 60.0
 """A node that dies later than this after its start is started again at once."""
@@ -84,7 +83,7 @@ def stop_restarter(directory: Path) -> bool:
                 (directory / RESTARTER_FILE).unlink(missing_ok=True)
                 return True
             time.sleep(0.01)
-    raise Conflict(f"process {holder.pid} restarts the nodes of {directory}, and does not end: try again")
+    raise Conflict(f"process {holder.pid} restarts the nodes of {directory}, and does not exit: try again")
 
 
 def watch(directory: Path) -> None:
@@ -104,7 +103,7 @@ def watch(directory: Path) -> None:
                     started[node] = _start_again(node)
             except OSError:  # memory or disk is short, so nothing can be written either: rule 2
                 continue
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     for node, process in started.items():
         if find_holder(node) is None:  # rule 3
             process.kill()

@@ -4,8 +4,8 @@
 # Rule 1: the whole file is read and checked before a byte is written anywhere.
 # Rule 2: the target is a new directory, or all directories of a cluster that is empty. Anything
 #         else is a Conflict, which names what is there. The directories are switched as in a
-#         recovery: all or none, and a restore that was cut off by a crash is finished by the next
-#         run.
+#         recovery: all or none, and a restore that was interrupted by a crash is finished by the
+#         next run.
 # Rule 3: the new cluster has an identity of its own, even when the backup's users may use it.
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.node.admin import identity_switch, new_cluster
 from idunno.node.admin.new_cluster import Authority, Founder
-from idunno.node.admin.recover import ROWS_TOLD_MAX, examine, finished, locked, lost_versions
+from idunno.node.admin.recover import ROWS_SHOWN_MAX, examine, finished, locked, lost_versions
 from idunno.node.admin.survivors import add_smalls, blocks_of, small_missing, small_wanted
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import FOLDERS, IDENTITY_FILE, UP_FILE, new_node_id
@@ -131,7 +131,7 @@ def restore(
     else:
         _check_given(directories)
     with locked(directories):
-        begun = new_cluster.unfinished(directories, anew=False)
+        begun = new_cluster.unfinished(directories, again=False)
         if begun is not None:
             new_cluster.carry_out(begun.directories, step)
             return {"restored": True, **finished(begun)}
@@ -141,18 +141,19 @@ def restore(
 
 
 def _check_given(directories: Sequence[Path]) -> None:
-    """Raises InvalidArgument if one of these is not a node's directory, and says what to give."""
+    """Raises InvalidArgument if one of these is not a node's directory, and suggests what to
+    use."""
     for directory in directories:
         if not directory.is_dir():
             raise InvalidArgument(
-                f"{directory} is not a directory: give the directories of a stopped cluster, or "
+                f"{directory} is not a directory: specify the directories of a stopped cluster, or "
                 "make a new node there with --listen HOST:PORT"
             )
         if (directory / UP_FILE).exists():
             nodes = " ".join(
                 f"--dir {directory / name}" for name in sorted(path.name for path in directory.glob("n[0-9]*"))
             )
-            raise InvalidArgument(f"{directory} contains several nodes: give the directory of each, {nodes}")
+            raise InvalidArgument(f"{directory} contains several nodes: specify the directory of each, {nodes}")
 
 
 def _founders(directories: Sequence[Path], new: NodeConfig | None) -> tuple[list[Founder], int]:
@@ -204,7 +205,7 @@ def _record(config: NodeConfig) -> NodeRecord:
         address=config.address,
         fingerprint=bytes(32),
         voter=True,
-        slots=config.slots or 1,  # the node says how many when it starts
+        slots=config.slots or 1,  # the node reports the number when it starts
         zone=config.zone,
         software=VERSION,
     )
@@ -219,7 +220,7 @@ def _carry_out(
     wanted = small_wanted(machine)
     lacking = asyncio.run(small_missing(directories, (block for block in wanted if block not in backup.smalls)))
     lost = list(lost_versions(machine, held, lacking))
-    new = new_cluster.conceive("restore", founders, machine, backup.authority, go_on=False)
+    new = new_cluster.create_identity("restore", founders, machine, backup.authority, keep_jobs=False)
     step("add small contents")
     for directory in directories:
         with open(path, "rb") as file:
@@ -234,7 +235,7 @@ def _carry_out(
         "from": {"cluster": backup.head.cluster, "index": backup.head.index, "time": iso_time(backup.head.at_ms)},
         "files": machine.namespace.files,
         "versions_lost": len(lost),
-        "lost": msgspec.to_builtins(lost[:ROWS_TOLD_MAX]),
+        "lost": msgspec.to_builtins(lost[:ROWS_SHOWN_MAX]),
         "jobs_cancelled": new.jobs_cancelled,
         "users": [user.name for user in machine.roster.users()],
         "aside": plans[0].aside,

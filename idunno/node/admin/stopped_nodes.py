@@ -1,5 +1,5 @@
 # What `idunno doctor` finds in the directories of nodes on
-# this machine that give no answer.
+# this machine that do not respond.
 from __future__ import annotations
 
 import asyncio
@@ -12,7 +12,7 @@ from idunno.coordinator.api import MemberAddress
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.findings import Facts, of_machines
 from idunno.features.doctor.service import why_no_tcp
-from idunno.node.admin.background import last_words
+from idunno.node.admin.background import last_output
 from idunno.node.admin.up_and_down import port_problem
 from idunno.node.admin.up_directory import existing_nodes
 from idunno.node.directory.config import NodeConfig, load_config
@@ -25,7 +25,7 @@ from idunno.node.members.self_fencing import has_left
 def check_directory(directory: Path, *, cluster_answers: bool) -> list[Finding]:
     """Check the node of `directory`, or those of a directory of `up`.
 
-    If the cluster answers, it checks the nodes that run, and the links.
+    If the cluster responds, it checks the nodes that run, and the links.
     """
     nodes = [node for node in existing_nodes(directory) or [directory] if not has_left(node)]
     findings: list[Finding] = []
@@ -43,28 +43,28 @@ def check_directory(directory: Path, *, cluster_answers: bool) -> list[Finding]:
             load_secrets(node)
             others |= {one.node: one for one in load_peers(node).members}
         except IdunnoError as error:
-            findings.append(Finding("nodes", "problem", str(error), "mend that, then start it", node.name))
+            findings.append(Finding("nodes", "problem", str(error), "fix that, then start it", node.name))
             continue
         machines.append(examine(node, config))
         findings += _process(node, config, runs=runs)
     if machines and not cluster_answers:
         findings += asyncio.run(_others([other for node, other in others.items() if node not in own]))
         if not any(finding.check == "ports" for finding in findings):
-            findings.append(Finding("ports", "ok", "no other program has the ports of these nodes"))
+            findings.append(Finding("ports", "ok", "no other program uses the ports of these nodes"))
     return findings + [one for one in of_machines(machines) if one.level != "ok" or not cluster_answers]
 
 
 def _process(node: Path, config: NodeConfig, *, runs: bool) -> Iterator[Finding]:
     if runs:
         step = f"see {node}/logs/node.jsonl; if it hangs, end the process in {node}/node.pid and start it again"
-        yield Finding("nodes", "warning", "it runs, but could not be asked", step, config.name)
+        yield Finding("nodes", "warning", "it is running, but does not respond", step, config.name)
         return
     is_local = (node.parent / UP_FILE).exists()
     start = f"idunno {'up' if is_local else 'node run'} --dir {shlex.quote(str(node.parent if is_local else node))}"
-    text = f"it has died: {last_words(node)}" if has_died(node) else "it does not run"
+    text = f"it has died: {last_output(node)}" if has_died(node) else "it is not running"
     yield Finding("nodes", "problem", text, f"run `{start}`", config.name)
     if problem := port_problem(config):
-        step = "stop the program that has it (`ss -tulpn` names it), or change the address in node.toml"
+        step = "stop the program that uses it (`ss -tulpn` names it), or change the address in node.toml"
         yield Finding("ports", "problem", problem[0], step, config.name)
 
 

@@ -1,7 +1,7 @@
 # Reads the directories of stopped nodes: how far their logs go,
-# the machine at the end of the log, and the stored contents.
+# the state machine at the end of the log, and the stored contents.
 #
-# Rule 1: looking changes nothing (read_only_disk.py).
+# Rule 1: inspection changes nothing (read_only_disk.py).
 # Rule 2: all entries of the newest log are used, committed or not. An acknowledged entry is among
 #         them, or it is lost.
 # Rule 3: if a log cannot be read, its snapshot is used in its place. A snapshot holds only
@@ -25,7 +25,7 @@ from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import KeepSmall
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
-from idunno.node.admin.read_only_disk import LookingDisk
+from idunno.node.admin.read_only_disk import ReadOnlyDisk
 from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import BOOT_FILE, Identity, load_identity
 from idunno.node.members.self_fencing import QUARANTINE_PATH
@@ -57,15 +57,15 @@ class Survivor:
 
 
 @asynccontextmanager
-async def _looking(directory: Path) -> AsyncIterator[LookingDisk]:
-    offload = ThreadOffload(1, "look")
+async def _read_only(directory: Path) -> AsyncIterator[ReadOnlyDisk]:
+    offload = ThreadOffload(1, "read")
     try:
-        yield LookingDisk(RealDisk(str(directory), offload))
+        yield ReadOnlyDisk(RealDisk(str(directory), offload))
     finally:
         offload.close()
 
 
-async def look(directory: Path) -> Survivor:
+async def read_survivor(directory: Path) -> Survivor:
     """Find out how far this directory's log goes, and which blocks it holds.
 
     Raises InvalidArgument, Corrupt (the directory is not a node's).
@@ -74,12 +74,12 @@ async def look(directory: Path) -> Survivor:
     found = Survivor(directory, identity, config.name, config.address, _boot(directory))
     found.blocks = dict(blocks_of(directory))
     if (directory / QUARANTINE_PATH).exists():
-        found.problem, found.use_log = "its machine differed from the others': its log and snapshot are not used", False
+        found.problem, found.use_log = "its state machine diverged: its log and snapshot are not used", False
         return found
     if (directory / READMISSION_PATH).exists():
         found.is_old = True
         found.problem = "the other nodes found its log outdated: it may lack entries that it acknowledged"
-    async with _looking(directory) as disk:
+    async with _read_only(directory) as disk:
         head = await _head(disk, found)
         try:
             log = await Log.open(disk, snapshot=(head.index, head.term) if head is not None else None)
@@ -94,7 +94,7 @@ async def look(directory: Path) -> Survivor:
     return found
 
 
-async def _head(disk: LookingDisk, found: Survivor) -> files.Head | None:
+async def _head(disk: ReadOnlyDisk, found: Survivor) -> files.Head | None:
     try:
         reader = await files.Reader.open(disk, files.PATH)
     except NotFound:
@@ -127,12 +127,12 @@ def is_block_path(path: Path) -> bool:
 
 
 async def replay(survivor: Survivor) -> tuple[ClusterStateMachine, dict[BlockId, bytes]]:
-    """The machine at the end of this survivor's log, and the small contents in its entries.
+    """The state machine at the end of this survivor's log, and the small contents in its entries.
 
     Raises Corrupt (nothing can be used here), Incompatible (another version wrote it).
     """
     smalls: dict[BlockId, bytes] = {}
-    async with _looking(survivor.directory) as disk:
+    async with _read_only(survivor.directory) as disk:
         machine = await _from_snapshot(disk)
         if not survivor.use_log:
             return machine, smalls
@@ -158,7 +158,7 @@ def _apply(machine: ClusterStateMachine, index: Index, payload: bytes, smalls: d
     smalls.update((effect.block, effect.content) for effect in applied.effects if isinstance(effect, KeepSmall))
 
 
-async def _place(disk: LookingDisk) -> tuple[Index, Term] | None:
+async def _place(disk: ReadOnlyDisk) -> tuple[Index, Term] | None:
     try:
         reader = await files.Reader.open(disk, files.PATH)
     except NotFound:
@@ -167,7 +167,7 @@ async def _place(disk: LookingDisk) -> tuple[Index, Term] | None:
     return reader.head.index, reader.head.term
 
 
-async def _from_snapshot(disk: LookingDisk) -> ClusterStateMachine:
+async def _from_snapshot(disk: ReadOnlyDisk) -> ClusterStateMachine:
     try:
         reader = await files.Reader.open(disk, files.PATH)
     except NotFound:
@@ -182,7 +182,7 @@ async def _from_snapshot(disk: LookingDisk) -> ClusterStateMachine:
 
 
 async def newest(survivors: Iterable[Survivor]) -> tuple[Survivor, ClusterStateMachine, dict[BlockId, bytes]]:
-    """The survivor whose log goes furthest, its machine, and the small contents in its log.
+    """The survivor whose log goes furthest, its state machine, and the small contents in its log.
 
     If that log turns out to be damaged, the next one is used. Raises Corrupt if none is left.
     """
@@ -206,7 +206,7 @@ async def newest(survivors: Iterable[Survivor]) -> tuple[Survivor, ClusterStateM
 
 
 def small_wanted(machine: ClusterStateMachine) -> dict[BlockId, None]:
-    """The small contents that the machine refers to."""
+    """The small contents that the state machine refers to."""
     wanted: dict[BlockId, None] = {}
 
     def note(kind: str, record: object) -> None:
@@ -221,7 +221,7 @@ async def small_missing(directories: Iterable[Path], wanted: Iterable[BlockId]) 
     """The small contents in `wanted` that none of the directories holds."""
     missing = set(wanted)
     for directory in directories:
-        async with _looking(directory) as disk:
+        async with _read_only(directory) as disk:
             store = SmallStore(disk, _at_once)
             await store.open()
             missing = {block for block in missing if block not in store or await store.get(block) is None}
@@ -254,7 +254,7 @@ async def add_smalls(directory: Path, contents: Iterable[list[tuple[BlockId, byt
 
 
 async def _copy(store: SmallStore, source: Path, lacking: list[BlockId]) -> None:
-    async with _looking(source) as disk:
+    async with _read_only(source) as disk:
         other = SmallStore(disk, _at_once)
         await other.open()
         for at in range(0, len(lacking), SMALLS_AT_ONCE):
@@ -289,4 +289,13 @@ async def _at_once(work, /):  # type: ignore[no-untyped-def]  # an Offload witho
     return work()
 
 
-__all__ = ["IdunnoError", "Survivor", "look", "newest", "replay", "share_smalls", "small_missing", "small_wanted"]
+__all__ = [
+    "IdunnoError",
+    "Survivor",
+    "newest",
+    "read_survivor",
+    "replay",
+    "share_smalls",
+    "small_missing",
+    "small_wanted",
+]

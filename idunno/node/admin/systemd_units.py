@@ -138,5 +138,7 @@ def _owner(node: Path) -> str:
 def _escaped(path: str) -> str:
     """Settings differ in how they read quotes and backslashes, so those are refused."""
     if not path.isprintable() or any(letter in path for letter in "\"'\\"):
-        raise InvalidArgument(f"a unit cannot name {path!r}: use a path without quotes, \\ and control characters")
+        raise InvalidArgument(
+            f"a systemd unit cannot contain {path!r}: use a path without quotes, \\ and control characters"
+        )
     return path.replace("%", "%%")

@@ -6,7 +6,7 @@
 # Rule 2: if `up` was interrupted while it made a cluster, the next one makes it again from the
 #         start. None of those nodes has ever run.
 # Rule 3: when other nodes of this directory were recovered as a new cluster, a node of the old one
-#         is not started. The others would only tell it about the recovery, and it would end.
+#         is not started. The others would only notify it of the recovery, and it would end.
 # Rule 4: the restarter does not run while `up` or `down` works, so only one of them starts nodes.
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from idunno.node.admin.readiness import ALL_LEFT, raise_version, until_ready
 from idunno.node.admin.restarter import start_restarter, stop_restarter
 from idunno.node.admin.up_directory import (
     UNFINISHED_FILE,
-    alone,
     check_cluster,
     check_no_node,
     empty_directory,
     entries,
+    exclusive,
     existing_nodes,
     half_made,
 )
@@ -48,7 +48,7 @@ NODES_MAX: Final = 64
 WARM_NODES_MAX: Final = 5
 """With more nodes on one machine, none keeps a process ready for its next model."""
 STOP_TIMEOUT_S: Final = 15.0
-"""A node stops within 10 s (commands.md). A process that still runs after this time is killed."""
+"""A node stops within 10 s. A process that still runs after this time is killed."""
 
 
 class LocalCluster(msgspec.Struct, frozen=True):
@@ -73,20 +73,20 @@ def up(
     from `http` on (free ones from 8000 on). Returns {cluster, scheduler, members: [...], seconds,
     started, gone, outlived, machine_version, held_back, restart}. `gone` names the nodes that left
     or were removed, and `outlived` those whose cluster was recovered without them; neither kind
-    runs. `held_back` says why the machine version is not this release's. `restart`: nodes that die
+    runs. `held_back` is why the state machine version is older. `restart`: nodes that die
     are started again, until `down`. Raises InvalidArgument, Conflict, DeadlineExceeded.
     """
     directory = directory.absolute()
     check_no_node(directory, f"`idunno node run --dir {directory}` starts it")
-    with alone(directory):
+    with exclusive(directory):
         restarts = stop_restarter(directory)
         try:
-            answer = _up(directory, nodes, port, http)
+            response = _up(directory, nodes, port, http)
             restarts = restarts or restart
         finally:
             if restarts:
                 start_restarter(directory)
-    return {**answer, "restart": restarts}
+    return {**response, "restart": restarts}
 
 
 def _up(directory: Path, nodes: int | None, port: int | None, http: int | None) -> dict[str, Any]:
@@ -111,7 +111,7 @@ def _up(directory: Path, nodes: int | None, port: int | None, http: int | None) 
         )
     elif http is not None and (now := load_config(found[0]).http) != _http(http, 0):
         raise Conflict(
-            f"{directory} contains a cluster whose first node answers over HTTP at {now.removesuffix('+')}: leave out "
+            f"{directory} contains a cluster whose first node serves HTTP at {now.removesuffix('+')}: leave out "
             f"--http, or set `http` in {CONFIG_FILE} of each node"
         )
     outlived = _outlived(found)
@@ -150,7 +150,7 @@ def _outlived(nodes: list[Path]) -> list[Path]:
     """The nodes that rule 3 does not start.
 
     The survivors' directories tell which ones these are. If an outlived majority were started, it
-    would elect a scheduler before it hears of the recovery.
+    would elect a scheduler before it learns of the recovery.
     """
     past = {succession.cluster for node in nodes for succession in load_succession(node)}
     return [node for node in nodes if load_identity(node).cluster in past]
@@ -242,9 +242,9 @@ def down(directory: Path, purge: bool = False) -> dict[str, Any]:
     check_cluster(directory)
     if not purge:
         return _down(directory)
-    with alone(directory):
+    with exclusive(directory):
         if elsewhere := _elsewhere(directory):
-            return _answer(directory, elsewhere)
+            return _result(directory, elsewhere)
         done = _down(directory)
         try:
             delete_cluster(directory)
@@ -260,7 +260,7 @@ def _elsewhere(directory: Path) -> list[str]:
     return [name for name, holder in holders.items() if holder is not None and holder.pid is None]
 
 
-def _answer(directory: Path, elsewhere: list[str], *, stopped: int = 0, killed: int = 0) -> dict[str, Any]:
+def _result(directory: Path, elsewhere: list[str], *, stopped: int = 0, killed: int = 0) -> dict[str, Any]:
     return {
         "stopped": stopped,
         "killed": killed,
@@ -280,7 +280,7 @@ def _down(directory: Path) -> dict[str, Any]:
     killed = sum(signal_holder(node, pid, signal.SIGKILL) for node, pid in left.items())
     if left:
         run_async(_until_gone(left, 5.0))
-    return _answer(directory, _elsewhere(directory), stopped=len(running) - killed, killed=killed)
+    return _result(directory, _elsewhere(directory), stopped=len(running) - killed, killed=killed)
 
 
 async def _until_gone(running: dict[Path, int], timeout_s: float) -> dict[Path, int]:

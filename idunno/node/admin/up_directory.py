@@ -24,7 +24,7 @@ RESTARTER_FILE: Final = "restarter.pid"
 
 
 @contextlib.contextmanager
-def alone(directory: Path) -> Iterator[None]:
+def exclusive(directory: Path) -> Iterator[None]:
     """Keep other commands from working on `directory`.
 
     Raises Conflict, InvalidArgument if `directory` is not a directory, OSError.
@@ -58,7 +58,7 @@ def existing_nodes(directory: Path) -> list[Path]:
 def half_made(directory: Path) -> frozenset[str]:
     """The directory names of the nodes that an interrupted `up` was making.
 
-    A directory that also holds something else is left out: somebody has used it since.
+    A directory that also holds something else is left out: it has been used since.
     """
     try:
         names = (directory / UNFINISHED_FILE).read_text().split()
@@ -105,6 +105,6 @@ def check_no_node(directory: Path, step: str) -> None:
         return
     if (directory.parent / UP_FILE).exists():
         raise InvalidArgument(
-            f"{directory} is one node of a cluster: give the whole cluster with --dir {directory.parent}"
+            f"{directory} is one node of a cluster: specify the whole cluster with --dir {directory.parent}"
         )
     raise InvalidArgument(f"{directory} is one node, not a cluster of `idunno up`: {step}")

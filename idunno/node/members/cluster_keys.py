@@ -1,8 +1,8 @@
 # The keys of the cluster that this node holds, and their
 # changes while it runs.
 #
-# Rule 1: the leader sends the CA's key, over TLS, to a node that is going to vote. The node answers
-#         only when the key is on its disk, with mode 0600.
+# Rule 1: the leader sends the CA's key, over TLS, to a node that is going to vote. The node
+#         responds only when the key is on its disk, with mode 0600.
 # Rule 2: a new cluster key comes through the log. For a minute both the old and the new key open
 #         datagrams. For the first half of it the old key still seals them, so that a node that gets
 #         the new key late can read them meanwhile. The same holds for each key when several follow

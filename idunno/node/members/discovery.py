@@ -6,7 +6,7 @@
 #         ago itself, and gossip brings the rest.
 # Rule 2: nodes may join while this one is stopped or cut off. The members that it knows tell it
 #         about them (`meet_newcomers`).
-# Rule 3: the seed is asked until it has answered once, because it may start after this node.
+# Rule 3: the seed is asked until it has responded once, because it may start after this node.
 from __future__ import annotations
 
 import asyncio
@@ -38,7 +38,7 @@ AGAIN_S: Final = 1.0
 async def ask_until_answered(
     seed: str, client_tls: SSLContext | None, known: MemberDirectory, learned: Callable[[], None]
 ) -> None:
-    """Repeat `ask_seed` until the seed is no longer needed, or answers; then call `learned`."""
+    """Repeat `ask_seed` until the seed is no longer needed, or responds; then call `learned`."""
     while not known.is_caught_up:
         await asyncio.sleep(AGAIN_S)
         if await ask_seed(seed, client_tls, known):
@@ -56,8 +56,7 @@ async def meet_newcomers(
     learned: Callable[[], None],
     caught_up: Callable[[], None],
 ) -> None:
-    """While this node hears no leader, ask the members that it knows about those that it does not
-    know.
+    """While this node has no leader, ask the known members for any members that it does not know.
 
     `follows` tells whether the leader is in this node's own roster, and all that came from it is
     applied. Then only the roster counts again.
@@ -77,11 +76,11 @@ async def meet_newcomers(
             if member.node == me or has_leader():
                 continue
             try:
-                answer = await peers.to(member.node).call(KNOWN_MEMBERS, Empty(), timeout_s=MEET_S)
+                response = await peers.to(member.node).call(KNOWN_MEMBERS, Empty(), timeout_s=MEET_S)
             except IdunnoError as error:
-                log.debug("a node did not tell its members", extra={"node_id": member.node, "error": str(error)})
+                log.debug("a node did not report its members", extra={"node_id": member.node, "error": str(error)})
                 continue
-            if known.meet_newcomers(answer.members):
+            if known.meet_newcomers(response.members):
                 log.info("met new members", extra={"told_by": member.name})
                 learned()
 
@@ -89,29 +88,29 @@ async def meet_newcomers(
 async def ask_seed(seed: str, client_tls: SSLContext | None, known: MemberDirectory) -> bool:
     """Learn the addresses of the members from the seed.
 
-    Returns False when the seed does not answer. The log says so, and the node starts all the same.
+    Returns False when the seed does not respond. That is logged, and the node starts anyway.
     """
     host, port = parse_address(seed)
     try:
         connection = await connect_tcp(host, port, client_tls, expect=None, timeout_s=SEED_S)
     except IdunnoError as error:
-        log.warning("seed did not answer", extra={"seed": seed, "error": str(error)})
+        log.warning("seed did not respond", extra={"seed": seed, "error": str(error)})
         return False
     try:
         old = {member.node: member for member in known.members()}
         shown = [member for member in old.values() if member.fingerprint == connection.fingerprint]
         known.meet([msgspec.structs.replace(member, address=seed) for member in shown])
-        answer = await connection.call(MEMBERS, Members(), timeout_s=SEED_S)
+        response = await connection.call(MEMBERS, Members(), timeout_s=SEED_S)
         known.meet(
             [
                 MemberAddress(row.id, row.name, row.address, old[row.id].fingerprint, old[row.id].voter)
-                for row in answer.members
+                for row in response.members
                 if row.id in old and old[row.id] not in shown
             ]
         )
         return True
     except IdunnoError as error:
-        log.warning("seed did not answer", extra={"seed": seed, "error": str(error)})
+        log.warning("seed did not respond", extra={"seed": seed, "error": str(error)})
         return bool(shown)
     finally:
         await connection.close()

@@ -1,13 +1,10 @@
-# Finds members that are gone, sooner than the failure
-# detector can be sure of it from their silence.
+# Detects failed members sooner than the failure detector can from their silence.
 #
 # Rule 1: the detector needs about a second of silence, and until then every reply waits for a copy
-#         on a node that is gone. Two events say more than silence, and the leader writes them into
-#         the roster at once: - a connection is refused at the address where the member listened
-#         until now: its own
-#           kernel says that the process has ended;
-#         - the detector also suspects a deposed leader: a majority of the voters has not heard from
-#           it for an election timeout.
+#         on a dead node. The leader writes two stronger signals into the roster at once:
+#         - a connection to the member's address is refused, so its process has exited;
+#         - the detector suspects a deposed leader, from which a majority of the voters has not
+#           heard for an election timeout.
 # Rule 2: both are about one process (boot) and about the present. They hold for HOLDS_S, and by
 #         then the detector has its verdict. If they were wrong (the address went to another
 #         machine, the leader thaws), the detector's verdict counts again after that.
@@ -26,7 +23,7 @@ HOLDS_S: Final = 5.0
 """This is more than twice the time in which the detector finds a dead node."""
 
 
-class _Word(msgspec.Struct, frozen=True):
+class _Evidence(msgspec.Struct, frozen=True):
     boot: int
     until_s: float
     states: tuple[str, ...]  # the states of the detector in which this counts
@@ -38,10 +35,10 @@ class EarlyFailureDetector:
 
     def __init__(self, view: Callable[[], list[MemberView]], now_s: Callable[[], float]) -> None:
         self._detector, self._now_s = view, now_s
-        self._words: dict[NodeId, _Word] = {}  # at most one for each member
+        self._evidence: dict[NodeId, _Evidence] = {}  # at most one for each member
 
     def refused(self, node: NodeId) -> bool:
-        """Note that a connection to this member was refused. Returns whether that is news."""
+        """Note that a connection to this member was refused. Returns whether that is new."""
         reason = "its process has ended: nothing listens at its address any more"
         return self._keep(node, ("active", "suspicious"), reason)
 
@@ -51,26 +48,26 @@ class EarlyFailureDetector:
 
     def connected(self, node: NodeId) -> None:
         """Forget what was noted about this member, because it listens."""
-        self._words.pop(node, None)
+        self._evidence.pop(node, None)
 
     def view(self) -> list[MemberView]:
         """The detector's view, with the members that are gone marked as failed."""
         members = self._detector()
-        return [self._judge(member) for member in members] if self._words else members
+        return [self._judge(member) for member in members] if self._evidence else members
 
     def _keep(self, node: NodeId, states: tuple[str, ...], reason: str) -> bool:
         for member in self._detector():
             if member.node == node and member.state in ("active", "suspicious"):
-                known = self._words.get(node)
-                self._words[node] = _Word(member.boot, self._now_s() + HOLDS_S, states, reason)
+                known = self._evidence.get(node)
+                self._evidence[node] = _Evidence(member.boot, self._now_s() + HOLDS_S, states, reason)
                 return known is None or (known.boot, known.reason) != (member.boot, reason)
         return False
 
     def _judge(self, member: MemberView) -> MemberView:
-        word = self._words.get(member.node)
-        if word is None:
+        evidence = self._evidence.get(member.node)
+        if evidence is None:
             return member
-        if member.boot != word.boot or self._now_s() > word.until_s:
-            del self._words[member.node]
+        if member.boot != evidence.boot or self._now_s() > evidence.until_s:
+            del self._evidence[member.node]
             return member
-        return replace(member, state="failed", reason=word.reason) if member.state in word.states else member
+        return replace(member, state="failed", reason=evidence.reason) if member.state in evidence.states else member

@@ -1,4 +1,4 @@
-# Tells the roster that a process of this node is there.
+# Registers this node's process in the roster.
 from __future__ import annotations
 
 import asyncio
@@ -17,7 +17,7 @@ log = logging.getLogger("idunno.node")
 
 INTRODUCE_S: Final = 10.0
 REFUSALS: Final = (Conflict, Incompatible, InvalidArgument, NotFound, PermissionDenied)
-"""Errors by which the roster refuses this node for good, as it is now. Any other error passes."""
+"""Errors by which the roster refuses this node permanently. Any other error is transient."""
 
 
 async def catch_up(driver: RaftDriver, coordinator: Coordinator) -> None:
@@ -39,8 +39,7 @@ async def catch_up(driver: RaftDriver, coordinator: Coordinator) -> None:
 
 
 async def introduce(command: UpdateNode, coordinator: Coordinator) -> None:
-    """Tell the roster about this process; repeat that until it is written. Raises one of
-    REFUSALS."""
+    """Register this process in the roster, with retries. Raises one of REFUSALS."""
     attempts = Attempts("the introduction", lambda: math.inf, changes=False)
     async for _ in attempts:
         try:

@@ -5,8 +5,8 @@
 #         caught up once.
 # Rule 2: `peers.json` follows the roster. A background task writes it, only when it would change,
 #         and never twice at once.
-# Rule 3: no user's certificate counts before this node has caught up. Until then the roster is one
-#         of the past, and lacks later revocations.
+# Rule 3: no user certificate is accepted before this node has caught up. Until then the roster is
+#         stale, and lacks later revocations.
 from __future__ import annotations
 
 import asyncio
@@ -34,7 +34,7 @@ class MemberDirectory:
         self._roster, self._disk = roster, disk
         self._remembered = {member.node: member for member in remembered.members}
         self._by_fingerprint = {member.fingerprint: member.node for member in remembered.members}
-        self._heard: dict[NodeId, tuple[int, str]] = {}  # (boot, address) as the member itself says
+        self._heard: dict[NodeId, tuple[int, str]] = {}  # (boot, address) as the member itself reports
         self._caught_up = False
         self._written = b""
         self._writing: asyncio.Task[None] | None = None
@@ -44,7 +44,8 @@ class MemberDirectory:
         return self._caught_up
 
     def caught_up(self) -> None:
-        """Note that the machine has applied everything that was acknowledged before this start.
+        """Note that the state machine has applied everything that was acknowledged before this
+        start.
 
         From then on only the roster counts.
         """
@@ -80,16 +81,16 @@ class MemberDirectory:
     def _address(self, node: NodeId, boot: int, address: str) -> str:
         """The current address of a member, for which the roster has `address` and `boot`."""
         heard, remembered = self._heard.get(node), self._remembered.get(node)
-        # The member's own word counts even if the roster has the same boot number. The roster may
+        # The member's own report wins even if the roster has the same boot number. The roster may
         # know that number only from a change of presence, and still have the address from before.
         if heard is not None and heard[0] >= boot:
             return heard[1]
-        if remembered is not None and not self._caught_up:  # the machine may be older than what is remembered
+        if remembered is not None and not self._caught_up:  # the state machine may be staler
             return remembered.address
         return address
 
     def meet(self, members: list[MemberAddress]) -> None:
-        """Take the addresses that another member told at the start (`--seed`).
+        """Take the addresses that another member reported at startup (`--seed`).
 
         They are newer than the remembered ones.
         """
@@ -160,7 +161,7 @@ class MemberDirectory:
     # -- peers.json --------------------------------------------------------------------------------
 
     def remember(self) -> None:
-        """Write a changed roster to `peers.json`, unless the machine may be older than it."""
+        """Write a changed roster to `peers.json`, unless the state machine may be older than it."""
         if self._caught_up and self._writing is None:
             self._writing = tasks.begin(self._write(), "peers.json")
 

@@ -1,8 +1,8 @@
-# The proof that a cluster was recovered as another one,
-# and how a node of the old cluster hears of it.
+# The signed record that a cluster was recovered as another one, and how a node of the old cluster
+# learns of it.
 #
-# Rule 1: the proof is signed with the old cluster's CA key. Without a valid proof this node
-#         believes nothing, because any machine may answer a Hello.
+# Rule 1: the record is signed with the old cluster's CA key. An unsigned one is ignored, because
+#         any machine may respond to a Hello.
 # Rule 2: only a node without a leader ends because of a recovery. A mistaken recovery must not stop
 #         a majority that works.
 # Rule 3: this node believes that it is no longer a member only if a member says so. That member is
@@ -35,9 +35,9 @@ log = logging.getLogger("idunno.node")
 
 RECOVERED_FILE: Final = "recovered.json"
 ASK_S: Final = 5.0
-"""With this pause an old node that comes back alone hears of the recovery within seconds, and no
+"""With this pause an old node that comes back alone learns of the recovery within seconds, and no
 peer is asked often."""
-ANSWER_S: Final = 3.0
+TIMEOUT_S: Final = 3.0
 SUCCESSIONS_MAX: Final = 100
 """How many past recoveries are kept. A cluster that was recovered more often has other problems."""
 
@@ -53,7 +53,7 @@ def signed(succession: Succession, old_ca_key_pem: bytes | None) -> Succession:
     return msgspec.structs.replace(succession, signature=sign_statement(old_ca_key_pem, statement(succession)))
 
 
-def is_proved(succession: Succession, old_ca_pem: bytes) -> bool:
+def is_verified(succession: Succession, old_ca_pem: bytes) -> bool:
     return is_signed_by(old_ca_pem, statement(succession), succession.signature)
 
 
@@ -72,8 +72,7 @@ def encode_succession(past: tuple[Succession, ...]) -> bytes:
 
 
 class RecoveredCluster:
-    """`tls` shows no certificate of ours, because the asked node may not know it. None: nobody is
-    asked."""
+    """`tls` presents no certificate, because the peer may not know ours. None: no peer is asked."""
 
     def __init__(
         self,
@@ -83,11 +82,11 @@ class RecoveredCluster:
         *,
         endpoint: Callable[[NodeId], Endpoint | None],
         leader: Callable[[], NodeId | None],
-        is_no_member: Callable[[], None],
+        on_removed: Callable[[], None],
         fail: Callable[[IdunnoError], None],
     ) -> None:
         self._cluster, self._secrets, self._tls, self._endpoint = cluster, secrets, tls, endpoint
-        self._leader, self._is_no_member, self._fail = leader, is_no_member, fail
+        self._leader, self._on_removed, self._fail = leader, on_removed, fail
         self._tasks = Tasks()
         self._asked_s: dict[NodeId, float] = {}  # holds members only, so it is bounded
         self._told: set[str] = set()  # successors that were reported in the log
@@ -109,30 +108,30 @@ class RecoveredCluster:
         if endpoint is None:
             return
         try:
-            connection = await connect_tcp(endpoint.host, endpoint.port, self._tls, expect=None, timeout_s=ANSWER_S)
+            connection = await connect_tcp(endpoint.host, endpoint.port, self._tls, expect=None, timeout_s=TIMEOUT_S)
             try:
                 ours = fingerprint(self._secrets.certificate_pem)
-                answer = await connection.call(HELLO, Hello(ours), timeout_s=ANSWER_S)
+                response = await connection.call(HELLO, Hello(ours), timeout_s=TIMEOUT_S)
             finally:
                 await connection.close()
         except IdunnoError as error:
             log.info(
-                "an unknown node at a member's address does not say who it is",
+                "an unknown node at a member's address does not identify itself",
                 extra={"node": peer, "error": str(error)},
             )
             return
-        if answer.is_member is False and connection.fingerprint == endpoint.fingerprint:
-            self._is_no_member()
+        if response.is_member is False and connection.fingerprint == endpoint.fingerprint:
+            self._on_removed()
             return
-        self._hear(peer, f"{endpoint.host}:{endpoint.port}", answer.cluster, answer.succeeds)
+        self._hear(peer, f"{endpoint.host}:{endpoint.port}", response.cluster, response.succeeds)
 
     def _hear(self, peer: NodeId, address: str, cluster: str, succeeds: tuple[Succession, ...]) -> None:
         ours = [found for found in succeeds[-SUCCESSIONS_MAX:] if found.cluster == self._cluster]
-        proved = next((found for found in reversed(ours) if is_proved(found, self._secrets.ca_pem)), None)
+        proved = next((found for found in reversed(ours) if is_verified(found, self._secrets.ca_pem)), None)
         if proved is None:
             if cluster != self._cluster:
                 log.warning(
-                    "another cluster answers at a member's address",
+                    "another cluster responds at a member's address",
                     extra={"node": peer, "address": address, "cluster": cluster[:32], "says_it_succeeds": bool(ours)},
                 )
             return

@@ -3,10 +3,10 @@
 #
 # Rule 1: if the others find that a process has an old log, the process ends, and the next one
 #         brings the log up to date (log_readmission.py). If the same node also runs elsewhere, the
-#         process ends for good.
-# Rule 2: if a node's machine differs from the others', the node no longer applies, votes or
-#         answers. It stays up, because its blocks can be checked by their names. It does not start
-#         again with that log.
+#         process ends permanently.
+# Rule 2: if a node's state machine diverges, the node no longer applies, votes or responds. It
+#         stays up, because its blocks can be checked by their names. It does not restart with that
+#         log.
 # Rule 3: a node that left or was removed ends, and does not start again. Together with others like
 #         it, it could take itself for a cluster.
 from __future__ import annotations
@@ -31,12 +31,12 @@ LEFT_PATH: Final = "log/left"
 """This file exists once the node has left or was removed. It goes with the log when the directory
 becomes another node's."""
 LEFT_S: Final = 2.0
-"""The limit for writing that file. The node ends even if its disk does not answer."""
+"""The limit for writing that file. The node ends even if its disk hangs."""
 WHY_BYTES_MAX: Final = 4096
 WRITE_AGAIN_S: Final = 1.0
 
 
-def replaced(name: str) -> str:
+def replacement_steps(name: str) -> str:
     return f"run `idunno remove {name}` on another node while this one is down, then join again with an empty directory"
 
 
@@ -45,7 +45,7 @@ def has_left(directory: Path) -> bool:
     return (directory / LEFT_PATH).exists()
 
 
-def farewell(name: str, cluster: str, directory: str | Path) -> str:
+def left_message(name: str, cluster: str, directory: str | Path) -> str:
     """The last line that a node reports when it is no longer a member, with the next step."""
     return (
         f"node {name} has left cluster {cluster[:8]} or was removed from it: delete {directory}, "
@@ -86,12 +86,12 @@ class SelfFencing:
             )
         )
 
-    def is_no_member(self) -> None:
+    def on_removed(self) -> None:
         """End this node, because the others no longer know it. A node that has a leader is still a
-        member, and goes on."""
+        member, and keeps running."""
         if self._leader() is None:
             directory = os.path.dirname(self._disk.local_path("log"))
-            self._leave(Conflict(farewell(self._name, self._cluster, directory)))
+            self._leave(Conflict(left_message(self._name, self._cluster, directory)))
 
     def has_left(self) -> None:
         """End this node, because the leader said that it has left. That is not an error."""
@@ -131,7 +131,7 @@ class SelfFencing:
         self._end(True)
 
     def differs(self, why: str) -> None:
-        text = f"{why}; {replaced(self._name)}"
+        text = f"{why}; {replacement_steps(self._name)}"
         log.error("node is in quarantine", extra={"node_id": self._me, "problem": text})
         self._refuse(text)
         self._tasks.begin(self._remember(text), "quarantine")

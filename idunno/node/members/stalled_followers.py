@@ -1,13 +1,12 @@
-# Finds members that answer but do not sync the log,
-# because their disk fails, is full, or hangs.
+# Finds members that respond but do not sync the log, because their disk fails, is full, or hangs.
 #
-# Rule 1: if four or fewer nodes are present, an answer to a client waits for the copies of all of
+# Rule 1: if four or fewer nodes are present, a response to a client waits for the copies of all of
 #         them. So a stalled member must not count as present. For the roster it has failed, like a
 #         silent one, until it has the log again.
 # Rule 2: a member is stalled when it lacks entries and has synced nothing for STILL_S. A member
 #         that is only slow is not stalled.
 # Rule 3: the findings hold for one term, because a new leader knows nothing of the others' logs
-#         before they have answered it. They also end when this node itself pauses, because its own
+#         before they have responded. They also end when this node itself pauses, because its own
 #         pause says nothing about the others.
 from __future__ import annotations
 
@@ -24,8 +23,7 @@ from idunno.membership.core.events import MemberView
 STILL_S: Final = 10.0
 """A disk that is only slow takes less than this. A memory card that syncs a block needs 2 s."""
 PAUSE_S: Final = 3.0
-"""If there is more time than this between two looks, this node did not lead, or its loop stood
-still."""
+"""A longer interval between two polls means that this node was not the leader, or stalled."""
 
 
 class _Seen(msgspec.Struct):
@@ -47,15 +45,15 @@ class StalledFollowers:
         """`view`: the members as they are known otherwise. `followers`: empty if this node does not
         lead. `log`: the term, and the index up to which the log is committed."""
         self._view, self._followers, self._log, self._now_s = view, followers, log, now_s
-        self._term, self._looked_s = Term(0), 0.0
+        self._term, self._polled_s = Term(0), 0.0
         self._seen: dict[NodeId, _Seen] = {}
 
     def view(self) -> list[MemberView]:
         members, followers, (term, commit) = self._view(), self._followers(), self._log()
         now_s = self._now_s()
-        if term != self._term or now_s - self._looked_s > PAUSE_S:
+        if term != self._term or now_s - self._polled_s > PAUSE_S:
             self._seen = {}
-        self._term, self._looked_s = term, now_s
+        self._term, self._polled_s = term, now_s
         return [self._judge(member, followers.get(member.node), commit) for member in members]
 
     def _judge(self, member: MemberView, follower: FollowerView | None, commit: Index) -> MemberView:

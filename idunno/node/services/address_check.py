@@ -1,12 +1,12 @@
 # Checks whether the cluster can reach a new node at the
 # address that it is going to advertise.
 #
-# Rule 1: during the check the new node listens on that port, over TCP and UDP. It sends back one
+# Rule 1: during the check the new node listens on that port, over TCP and UDP. It echoes one
 #         nonce and nothing else.
 # Rule 2: a node connects to an address only for a caller with a valid token for a node, and sends
 #         only the nonce there.
-# Rule 3: the answer names the direction and the protocol that fail, because those are what the user
-#         can mend.
+# Rule 3: the error names the direction and the protocol that fail, because those are what the user
+#         can fix.
 from __future__ import annotations
 
 import asyncio
@@ -66,7 +66,7 @@ class _EchoDatagram(asyncio.DatagramProtocol):
             self._transport.sendto(data, addr)
 
 
-class _Asking(asyncio.Protocol, asyncio.DatagramProtocol):
+class _Probe(asyncio.Protocol, asyncio.DatagramProtocol):
     """The end of the node that checks, over TCP or UDP."""
 
     def __init__(self, nonce: bytes) -> None:
@@ -91,8 +91,8 @@ class _Asking(asyncio.Protocol, asyncio.DatagramProtocol):
 
 
 @asynccontextmanager
-async def answering(host: str, port: int, nonce: bytes) -> AsyncIterator[None]:
-    """Answer `nonce` over TCP and UDP on host:port while the context is open.
+async def echoing(host: str, port: int, nonce: bytes) -> AsyncIterator[None]:
+    """Echo `nonce` over TCP and UDP on host:port while the context is open.
 
     Raises Unavailable when the port cannot be used.
     """
@@ -100,12 +100,12 @@ async def answering(host: str, port: int, nonce: bytes) -> AsyncIterator[None]:
     try:
         server = await serve_tcp(lambda: _Echo(nonce, connections), host, port)
     except OSError as error:
-        raise Unavailable(f"cannot listen on {host}:{port}: {reason(error)}; give another --listen") from None
+        raise Unavailable(f"cannot listen on {host}:{port}: {reason(error)}; choose another --listen") from None
     try:
         try:
             endpoint, _ = await open_udp(lambda: _EchoDatagram(nonce), host, port)
         except OSError as error:
-            text = f"cannot listen on UDP {host}:{port}: {reason(error)}; give another --listen"
+            text = f"cannot listen on UDP {host}:{port}: {reason(error)}; choose another --listen"
             raise Unavailable(text) from None
         try:
             yield
@@ -124,12 +124,12 @@ async def check_reachable(cluster: Caller, *, token: str, listen: str, address: 
     Raises Unavailable, which says what fails.
     """
     host, port = parse_address(listen)
-    async with answering(host, port, nonce):
+    async with echoing(host, port, nonce):
         found = await cluster.call(CHECK_ADDRESS, CheckAddress(token, address, nonce), timeout_s=4 * TRY_S)
     if found.tcp and found.udp:
         raise Unavailable(
             f"the cluster cannot reach this machine at {address}, neither over TCP ({found.tcp}) nor over UDP ({found.udp}): "
-            "open the port in the firewall, or give the address that others see with --advertise"
+            "open the port in the firewall, or specify the address that others see with --advertise"
         )
     for failed, why, works in (("TCP", found.tcp, "UDP"), ("UDP", found.udp, "TCP")):
         if why:
@@ -164,17 +164,17 @@ class AddressCheck:
 async def _why_not(attempt: Awaitable[bool]) -> str:
     try:
         async with asyncio.timeout(TRY_S):
-            return "" if await attempt else "another program answers there"
+            return "" if await attempt else "another program listens there"
     except TimeoutError:
-        return f"no answer within {TRY_S:.0f} s"
+        return f"no response within {TRY_S:.0f} s"
     except UnicodeError:  # a part of the name is empty or too long
-        return "this cannot be the name of a host"
+        return "this is not a valid host name"
     except OSError as error:
         return reason(error)
 
 
 async def _try_tcp(host: str, port: int, nonce: bytes) -> bool:
-    transport, asking = await asyncio.get_running_loop().create_connection(lambda: _Asking(nonce), host, port)
+    transport, asking = await asyncio.get_running_loop().create_connection(lambda: _Probe(nonce), host, port)
     try:
         transport.write(nonce)
         return await asking.answered
@@ -184,7 +184,7 @@ async def _try_tcp(host: str, port: int, nonce: bytes) -> bool:
 
 async def _try_udp(host: str, port: int, nonce: bytes) -> bool:
     transport, asking = await asyncio.get_running_loop().create_datagram_endpoint(
-        lambda: _Asking(nonce), remote_addr=(host, port)
+        lambda: _Probe(nonce), remote_addr=(host, port)
     )
     try:
         while True:

@@ -1,7 +1,6 @@
-# Tells a user who runs a node in the foreground where the
-# node is, and what it waits for.
+# Prints the address of a foreground node, and what it is waiting for.
 #
-# Rule: a state is told once, and only if it lasts. A state that passes in a second is not news.
+# Rule: a state is printed once, and only if it lasts for more than a moment.
 from __future__ import annotations
 
 import asyncio
@@ -17,10 +16,9 @@ from idunno.consensus.driver import RaftDriver
 from idunno.membership.detector import Membership
 from idunno.node.members.known_members import MemberDirectory
 
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 LASTS_S: Final = 3.0
-"""A state is told after this time. An election, or a start together with other nodes, takes
-less."""
+"""A state is printed after this time. An election or a joint start takes less."""
 NAMES_MAX: Final = 8
 
 Say = Callable[[str], None]
@@ -39,13 +37,13 @@ def to_terminal(text: str) -> None:
 
 
 def silent(_: str) -> None:
-    """Say nothing. This is for a node in the background, whose log says more."""
+    """Print nothing. This is for a background node, whose log has more detail."""
 
 
 def stopping(name: str) -> str:
     return (
-        f"node {name} is stopping: it finishes or gives back its tasks, which takes up to 10 s; "
-        "press Ctrl-C again to end it at once"
+        f"node {name} is stopping: it finishes or returns its tasks, which takes up to 10 s; "
+        "press Ctrl-C again to exit immediately"
     )
 
 
@@ -56,7 +54,7 @@ def stopped(name: str) -> str:
 def waits_for(me: NodeId, driver: RaftDriver, known: MemberDirectory, membership: Membership) -> str:
     """The reason why this node cannot serve clients yet; "" when it can."""
     if driver.problem:
-        return f"it takes no part in the consensus: {driver.problem}"
+        return f"it does not take part in consensus: {driver.problem}"
     leader = driver.leader
     if leader is not None:
         return "" if known.is_caught_up else f"it is catching up with {known.name(leader)}"
@@ -70,14 +68,14 @@ def waits_for(me: NodeId, driver: RaftDriver, known: MemberDirectory, membership
 
 
 class Announcements:
-    """Decides which of a node's states are told."""
+    """Decides which of a node's states are printed."""
 
     def __init__(self) -> None:
         self._told: str | None = None
         self._state, self._since_s = "", 0.0
 
     def heard(self, state: str, now_s: float) -> str | None:
-        """Returns the text to say now, or None. `state` is what the node waits for."""
+        """Returns the text to print now, or None. `state` is what the node waits for."""
         if state != self._state:
             self._state, self._since_s = state, now_s
         if state == self._told or (state and now_s - self._since_s < LASTS_S):
@@ -87,7 +85,7 @@ class Announcements:
 
 
 async def announce(name: str, address: str, cluster: str, waits: Callable[[], str], say: Say) -> None:
-    """Tell where the node is, when it is ready, and what it waits for, until cancelled."""
+    """Print where the node is, when it is ready, and what it waits for, until cancelled."""
     if say is silent:
         return
     say(f"node {name} is running at {address}, member of cluster {cluster[:8]}; Ctrl-C stops it")
@@ -95,4 +93,4 @@ async def announce(name: str, address: str, cluster: str, waits: Callable[[], st
     while True:
         if text := news.heard(waits(), loop.time()):
             say(f"node {name} {text}")
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)

@@ -1,10 +1,9 @@
-# The list of what needs a decision of a person. The dashboard,
-# `status`, `top` and `doctor` all show this one.
+# The list of issues that need an operator. The dashboard, `status`, `top` and `doctor` all show it.
 #
-# Rule 1: what the cluster mends by itself is not listed: an election, a suspicion, copies that are
-#         being made again, a model that is loading.
-# Rule 2: each entry has the command to type next. People copy it without reading, so it is never
-#         one that cannot be undone.
+# Rule 1: what the cluster fixes by itself is not listed: an election, a suspicion, a running
+#         repair, a loading model.
+# Rule 2: each entry has the command to run next. Users copy it without reading, so it is never
+#         irreversible.
 # Rule 3: many entries of one kind become one, so the list fits on a screen whatever has happened.
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
 
 OF_A_KIND_MAX: Final = 5
 NO_WORKER_S: Final = 30.0
-"""A model that has found no worker in this time will hardly find one by itself."""
+"""A model that has found no worker in this time is unlikely to find one by itself."""
 
 
 class UnreadyModel(NamedTuple):
@@ -26,7 +25,7 @@ class UnreadyModel(NamedTuple):
     has_failed: bool
     reason: str
     since: float  # seconds since 1970
-    serving: int = 0  # the version that answers meanwhile; 0: none
+    serving: int = 0  # the version that serves meanwhile; 0: none
     can_roll_back: bool = False
 
 
@@ -40,14 +39,14 @@ def attention(
     clock_problem: str,
     now: float,
 ) -> list[Attention]:
-    """The urgent entries come first. `since`: when each member came into its state, by name.
-    `shortage`: the limit that the asked node has nearly reached."""
+    """The urgent entries come first. `since`: when each member entered its state, by name.
+    `shortage`: the limit that this node has nearly reached."""
     waiting = [model for model in models if model.has_failed or now - model.since >= NO_WORKER_S]
     found = [
         *_of_the_cluster(status, members, clock_problem),
         *_few(
             [_failed(status, member, since.get(member.name, 0.0)) for member in members if member.state == "failed"],
-            "machines do not answer",
+            "machines do not respond",
             "idunno members",
         ),
         *_few([_unready(model) for model in waiting], "models could not be set up", "idunno models"),
@@ -56,7 +55,7 @@ def attention(
             "machines are stopped",
             "idunno members",
         ),
-        *_few(list(_ailments(status, members, shortage)), "problems of machines", "idunno doctor"),
+        *_few(list(_machine_problems(status, members, shortage)), "machine problems", "idunno doctor"),
     ]
     return sorted(found, key=lambda entry: entry.level != "now")
 
@@ -66,35 +65,35 @@ def _of_the_cluster(status: StatusResponse, members: Sequence[Member], clock_pro
     active = sum(member.state == "active" and member.name in status.voters for member in members)
     if status.scheduler is None and voters and active <= voters // 2:
         why = (
-            f"{active} of {voters} voters answer, and {voters // 2 + 1} are needed. Loaded models go on answering, but "
-            "nothing can be stored, deployed or submitted. Start the others; only if they are lost for good, recover."
+            f"{active} of {voters} voters respond, and {voters // 2 + 1} are needed. Loaded models keep serving, but "
+            "nothing can be stored, deployed or submitted. Start the others; recover only if they are permanently lost."
         )
         yield Attention("now", NO_QUORUM, why, "idunno recover --help")
     if status.problem:
-        title = f"{status.node} takes no part in the consensus"
+        title = f"{status.node} does not take part in consensus"
         yield Attention("now", title, _sentence(status.problem), "idunno doctor", node=status.node)
     if status.blocks_lost and not status.recovering:
-        why = "No machine that answers has a copy of some of their blocks. Bring back the machines that are away."
+        why = "No reachable machine has a copy of some of their blocks. Bring back the machines that are down."
         yield Attention("now", "Some files cannot be read", why, "idunno repair")
     if clock_problem:
         yield Attention("soon", "The cluster's time is wrong", _sentence(clock_problem), "idunno clock")
 
 
 def _failed(status: StatusResponse, member: Member, since: float) -> Attention:
-    why = f"Start the node at {member.address} again."
-    if status.scheduler is not None:  # without one, nothing is copied and nobody can be removed
+    why = f"Restart the node at {member.address}."
+    if status.scheduler is not None:  # without one, nothing is copied and no node can be removed
         why = f"The others have taken over its work. {_start_or_remove(member)}"
     command = f"idunno grep -i {member.name} --since 1h"
-    return Attention("now", f"{member.name} does not answer", why, command, node=member.name, since=since)
+    return Attention("now", f"{member.name} does not respond", why, command, node=member.name, since=since)
 
 
 def _stopped(member: Member, since: float) -> Attention:
-    why = f"It keeps its data and its place. {_start_or_remove(member)}"
+    why = f"It keeps its data and its membership. {_start_or_remove(member)}"
     return Attention("soon", f"{member.name} is stopped", why, "idunno node run --help", node=member.name, since=since)
 
 
 def _start_or_remove(member: Member) -> str:
-    return f"Start it again. Only if it will not come back, `idunno remove {member.name}` takes it out."
+    return f"Restart it. Run `idunno remove {member.name}` only if it will not come back."
 
 
 def _unready(model: UnreadyModel) -> Attention:
@@ -105,27 +104,27 @@ def _unready(model: UnreadyModel) -> Attention:
     level = "soon" if model.serving else "now"
     why = _sentence(model.reason)
     if model.has_failed and not model.serving:
-        why += f" Correct that and deploy it again, or end it with `idunno undeploy {name}`."
+        why += f" Fix that and deploy it again, or remove it with `idunno undeploy {name}`."
     return Attention(level, title, why, command, model=name, since=model.since)
 
 
-def _ailments(status: StatusResponse, members: Sequence[Member], shortage: str) -> Iterator[Attention]:
-    """What is wrong with machines that answer."""
+def _machine_problems(status: StatusResponse, members: Sequence[Member], shortage: str) -> Iterator[Attention]:
+    """What is wrong with machines that respond."""
     for node, problem in sorted(status.disk_problems.items()):
-        yield Attention("now", f"{node} stores nothing more", _sentence(problem), "idunno repair", node=node)
+        yield Attention("now", f"{node} cannot store new data", _sentence(problem), "idunno repair", node=node)
     for node, reason in sorted(status.set_aside.items()):
         why = _sentence(f"it {reason}")
         yield Attention("soon", f"Tasks fail on {node}", why, f"idunno explain {node}", node=node)
     for node, count in sorted(status.blocks_rotten.items()):
-        blocks = "1 damaged block" if count == 1 else f"{count} damaged blocks"
-        why = f"It replaced {blocks} from other copies since its start. If that goes on, replace its disk."
-        yield Attention("soon", f"The disk of {node} damages data", why, f"idunno scrub {node}", node=node)
+        blocks = "1 corrupt block" if count == 1 else f"{count} corrupt blocks"
+        why = f"It replaced {blocks} from other copies since its start. If this continues, replace its disk."
+        yield Attention("soon", f"The disk of {node} corrupts data", why, f"idunno scrub {node}", node=node)
     for member in members:
         if member.problem and member.state == "active":
-            title = f"{member.name} is not set up well"
+            title = f"{member.name} has a configuration problem"
             yield Attention("soon", title, _sentence(member.problem), "idunno doctor", node=member.name)
     if shortage:
-        title = f"{status.node} is near a limit of its system"
+        title = f"{status.node} is near a system limit"
         yield Attention("soon", title, _sentence(shortage), "idunno doctor", node=status.node)
 
 
@@ -134,12 +133,12 @@ def _few(entries: list[Attention], what: str, command: str) -> list[Attention]:
         return entries
     names = list(dict.fromkeys(entry.node or entry.model for entry in entries))
     more = f" and {len(names) - OF_A_KIND_MAX} more" if len(names) > OF_A_KIND_MAX else ""
-    why = f"It concerns {', '.join(names[:OF_A_KIND_MAX])}{more}. {entries[0].title}: {entries[0].why}"
+    why = f"Affected: {', '.join(names[:OF_A_KIND_MAX])}{more}. {entries[0].title}: {entries[0].why}"
     level = "now" if any(entry.level == "now" for entry in entries) else "soon"
     return [Attention(level, f"{len(entries)} {what}", why, command, since=min(entry.since for entry in entries))]
 
 
 def _sentence(text: str) -> str:
-    """A text that begins with a name keeps its small letter."""
+    """A string that begins with a name keeps its case."""
     first = text.partition(" ")[0]
     return f"{text[:1].upper() + text[1:] if first.isalpha() else text}{'' if text.endswith('.') else '.'}"

@@ -1,10 +1,10 @@
 # `cluster.snapshot`: a node streams the metadata as of a
 # linearizable point to an admin.
 #
-# Rule 1: the machine is captured between two entries and sent page by page, while more entries are
-#         applied. That takes memory for a page, and for everything that changes while the caller
-#         reads. So only a few backups run at once, and each has a deadline.
-# Rule 2: only voters hold the CA's key. A node without it passes the whole request on to the
+# Rule 1: the state machine is captured between two entries and sent page by page, while more
+#         entries are applied. That takes memory for a page, and for everything that changes while
+#         the caller reads. So only a few backups run at once, and each has a deadline.
+# Rule 2: only voters hold the CA's key. A node without it forwards the whole request to the
 #         leader.
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SMALLS_AT_ONCE: Final = 48
 """The number of small contents in a record. They fit even if each has its largest size."""
 
 
-class Backups:
+class BackupService:
     """`fetch` gets small contents from other nodes."""
 
     def __init__(
@@ -53,12 +53,12 @@ class Backups:
 
     async def _take(self, call: Call[TakeBackup]) -> BackupTaken:
         if self._running >= AT_ONCE_MAX:
-            raise Exhausted(f"{AT_ONCE_MAX} backups are being taken from this node: wait, or ask another node")
+            raise Exhausted(f"{AT_ONCE_MAX} backups are being taken from this node: wait, or use another node")
         self._running += 1
         try:
             if call.request.keys and self._ca_key_pem() is None:
                 return await self._pass_on(call)
-            with self._small.pinned():  # keeps contents that are deleted for good while this is sent
+            with self._small.pinned():  # keeps contents that are purged while this is sent
                 return await self._stream(call)
         finally:
             self._running -= 1
@@ -66,7 +66,7 @@ class Backups:
     async def _pass_on(self, call: Call[TakeBackup]) -> BackupTaken:
         leader = self._coordinator.driver.leader
         if leader is None or leader == self._coordinator.me or call.peer.node is not None:
-            raise NotReady("this node does not have the CA's key, and no leader is known that has it: ask again later")
+            raise NotReady("this node does not have the CA's key, and no leader is known that has it: try again later")
         caller = self._peers.to(leader, Lane.BULK)
         async with caller.open(TAKE_BACKUP, call.request, timeout_s=call.remaining_s(), actor=call.actor) as stream:
             while (item := await stream.receive()) is not None:
@@ -114,9 +114,9 @@ class Backups:
         for at in range(0, len(wanted), SMALLS_AT_ONCE):
             part = wanted[at : at + SMALLS_AT_ONCE]
             contents = {block: await store.get(block) for block in part}
-            rotten = [block for block, content in contents.items() if content is None]
-            await self._fetch(rotten)  # the store has only just found that they are damaged
-            contents |= {block: await store.get(block) for block in rotten}
+            corrupt = [block for block, content in contents.items() if content is None]
+            await self._fetch(corrupt)  # the store has only just found that they are corrupt
+            contents |= {block: await store.get(block) for block in corrupt}
             found = [b.Small(block, content) for block, content in contents.items() if content is not None]
             missing += len(part) - len(found)
             if found:

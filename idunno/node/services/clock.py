@@ -19,7 +19,7 @@ from idunno.wire.calls import Call, Empty, Registrar
 log = logging.getLogger("idunno.node")
 
 
-class ClockCalls:
+class ClockService:
     def __init__(
         self,
         clocks: Clocks,
@@ -35,7 +35,7 @@ class ClockCalls:
     async def _tell(self, call: Call[Empty]) -> ClockResponse:
         async def here(timeout_s: float) -> ClockResponse:
             await self._coordinator.read(timeout_s)
-            return self._answer(set_back=False)
+            return self._response(set_back=False)
 
         return await self._coordinator.answer_at_leader(CLOCK, call, here)
 
@@ -43,16 +43,16 @@ class ClockCalls:
         async def here(timeout_s: float) -> ClockResponse:
             shown_ms = self._clocks.shown_ms()
             if shown_ms is None or self._clocks.ahead_ms() <= SKEW_TO_TELL_MS:  # or a first attempt has done it already
-                return self._answer(set_back=False)
+                return self._response(set_back=False)
             await self._coordinator.propose_here(
                 SetTimeBack(shown_ms), actor=call.actor, request=call.request.request, timeout_s=timeout_s
             )
             log.warning("the cluster's time was set back", extra={"to": iso_time(shown_ms), "by": call.actor.name})
-            return self._answer(set_back=True)
+            return self._response(set_back=True)
 
         return await self._coordinator.answer_at_leader(SET_CLOCK, call, here)
 
-    def _answer(self, *, set_back: bool) -> ClockResponse:
+    def _response(self, *, set_back: bool) -> ClockResponse:
         skew = self._membership.skew()
         own_ms, shown_ms = self._wall_ms(), self._clocks.shown_ms()
         problems = {member.node: member.problem for member in self._membership.view()}
@@ -62,9 +62,9 @@ class ClockCalls:
             time = iso_time(own_ms + skew.get(record.node, 0)) if is_known else ""
             rows.append(NodeClock(record.name, time, problems.get(record.node, "")))
         if shown_ms is None:
-            why = self._clocks.problem() or "the others' clocks are not known yet: ask again in 10 s"
+            why = self._clocks.problem() or "the others' clocks are not known yet: try again in 10 s"
         else:
-            why = self._clocks.problem() or "the cluster's time is what the nodes' clocks show: there is nothing to do"
+            why = self._clocks.problem() or "the cluster's time matches the nodes' clocks: there is nothing to do"
         return ClockResponse(
             iso_time(self._clocks.now_ms()),
             iso_time(shown_ms) if shown_ms is not None else "",

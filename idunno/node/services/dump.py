@@ -1,11 +1,10 @@
-# `cluster.dump`: collects state for a bug report from all nodes that
-# answer.
+# `cluster.dump`: collects state for a bug report from all reachable nodes.
 #
 # Rule 1: a dump does not wait for anything that may be broken: no leader, no read of the log, and
-#         no other node for longer than NODE_S. Each node tells what it has. The dump names the
-#         nodes that do not answer, and the parts that cannot be told.
-# Rule 2: the size is bounded: PART_BYTES_MAX for a part, MACHINE_BYTES_MAX for the machine, and the
-#         parts of only a few nodes in memory at a time.
+#         no other node for longer than NODE_S. Each node sends what it has. The dump lists the
+#         unreachable nodes and the parts that failed.
+# Rule 2: the size is bounded: PART_BYTES_MAX for a part, MACHINE_BYTES_MAX for the state machine,
+#         and the parts of only a few nodes in memory at a time.
 # Rule 3: a dump holds no secrets: no key, no token or its hash, and no content of any file, not
 #         even a small one.
 from __future__ import annotations
@@ -48,8 +47,8 @@ MACHINE_BYTES_MAX: Final = 64 * 1024 * 1024
 MACHINE_S: Final = 20.0
 MACHINE_FILE: Final = "machine.snapshot"
 CUT_FILE: Final = "machine.cut"
-"""The beginning of a machine that was too large, or took too long. People can look at it, but it
-cannot be loaded."""
+"""The start of a state machine that was too large or too slow to send. It can be inspected, but not
+loaded."""
 AT_ONCE_MAX: Final = 2
 _TOKEN: Final = re.compile(rb"idunno(-|_http_)[a-z2-7]{16,}", re.IGNORECASE)
 
@@ -58,7 +57,7 @@ Parts = dict[str, bytes]
 
 class DumpService:
     """`others` are the ids and names of the other members. `sources` are the parts that this node
-    can tell, by name."""
+    can provide, by name."""
 
     def __init__(
         self,
@@ -78,7 +77,7 @@ class DumpService:
 
     async def _dump(self, call: Call[Dump]) -> Dumped:
         if self._running >= AT_ONCE_MAX:
-            raise Exhausted(f"{AT_ONCE_MAX} dumps are being made by this node: wait, or ask another node")
+            raise Exhausted(f"{AT_ONCE_MAX} dumps are being made by this node: wait, or use another node")
         self._running += 1
         try:
             return await (self._own(call) if call.request.own else self._gather(call))
@@ -103,7 +102,7 @@ class DumpService:
                     async with asyncio.timeout(NODE_S):
                         parts = await self._ask(call, other)
                 except TimeoutError:
-                    missing[name] = f"no answer within {NODE_S:g} s"
+                    missing[name] = f"no response within {NODE_S:g} s"
                 except IdunnoError as error:
                     missing[name] = str(error)[:500]
                 else:
@@ -122,7 +121,7 @@ class DumpService:
             while (item := await stream.receive()) is not None:
                 size += len(item.body)
                 if size > 8 * PART_BYTES_MAX:
-                    raise Exhausted(f"{size} bytes and more: cut off")
+                    raise Exhausted(f"{size} bytes or more: truncated")
                 part = msgspec.msgpack.decode(item.note, type=DumpPart)
                 found.setdefault(part.file, bytearray()).extend(item.body)
             await stream.answer()
@@ -158,7 +157,7 @@ class DumpService:
         return _TOKEN.sub(b"idunno-(a token)", content)
 
     async def _send_machine(self, call: Call[Dump]) -> tuple[int, str, bool]:
-        """Send the machine. Returns its index, its digest, and whether all of it was sent."""
+        """Send the state machine. Returns its index, its digest, and whether all of it was sent."""
         machine = self._machine
         index, hasher, size = int(machine.index), blake3(), 0
         loop = asyncio.get_running_loop()
@@ -218,7 +217,7 @@ def consensus_state(driver: RaftDriver, roster: Roster) -> dict[str, Any]:
     }
 
 
-def work_under_way(
+def work_in_progress(
     server: Server, scheduler: SchedulerService, small: SmallStore, blocks: BlockStore, membership: Membership
 ) -> dict[str, Any]:
     leads = scheduler.leading() is not None

@@ -1,5 +1,5 @@
-# `model.setup`: the node asks some of the workers that set a
-# model up what they are doing, for whoever waits for its deploy.
+# `model.setup`: collects the progress of the workers that are setting up a model, for a client that
+# waits for the deploy.
 from __future__ import annotations
 
 import asyncio
@@ -37,11 +37,11 @@ class ModelSetups:
             return Setup({self._name: step} if step else {})
         record = self._machine.registry.version(model, version)
         nodes = [worker.node for worker in record.workers if worker.state == "assigned"] if record else []
-        answers = await asyncio.gather(*(self._ask(node, model, version) for node in nodes[:ASKED_MAX]))
-        return Setup({name: step for answer in answers for name, step in answer.steps.items()})
+        responses = await asyncio.gather(*(self._ask(node, model, version) for node in nodes[:ASKED_MAX]))
+        return Setup({name: step for response in responses for name, step in response.steps.items()})
 
     async def _ask(self, node: NodeId, model: str, version: int) -> Setup:
         try:
             return await self._peers.to(node).call(SETUP, AskSetup(model, version, own=True), timeout_s=ASK_S)
-        except IdunnoError:  # the state of the model tells of a worker that is gone
+        except IdunnoError:  # the state of the model reports a lost worker
             return Setup()

@@ -27,7 +27,14 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.membership.detector import Membership
 from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.attention import UnreadyModel
-from idunno.node.services.status_report import BLOCKS_TOLD_MAX, LeaderView, Seen, members, state_since_ms, status
+from idunno.node.services.status_report import (
+    BLOCKS_SHOWN_MAX,
+    LeaderView,
+    StatusInputs,
+    members,
+    state_since_ms,
+    status,
+)
 from idunno.scheduler.service import SchedulerService
 from idunno.scheduler.state.views import is_loading, model_info, versions_that_can_serve
 from idunno.sdfs.leader.leader import Leading
@@ -36,13 +43,13 @@ from idunno.wire.calls import Actor, Call, Empty, Peers, Registrar, Role
 log = logging.getLogger("idunno.node")
 
 LEADER_S: Final = 1.0
-"""How long the leader may take to complete the answer. A user waits, and may be asking because the
-leader is frozen."""
+"""The timeout for the leader's part of the status. A user is waiting, possibly because the leader
+is frozen."""
 
 
 class StatusService:
-    """`now_ms`: machine time. `shortage`, `clock_problem` and `loop_late` tell what is wrong with
-    this machine. `http` adds the nodes' addresses for HTTP."""
+    """`now_ms`: state machine time. `shortage`, `clock_problem` and `loop_late` report this
+    machine's problems. `http` adds the nodes' HTTP addresses."""
 
     def __init__(
         self,
@@ -82,22 +89,22 @@ class StatusService:
         return MembersResponse(members(roster, view, driver.me, driver.leader, self._now_ms()))
 
     def job_rates(self) -> dict[str, float]:
-        """Those of the status also count requests, where this node is the scheduler."""
+        """The rates of jobs only: on the scheduler, those in the status include requests."""
         return self._scheduler.job_rates()
 
     def members_since(self) -> dict[str, float]:
-        """When each member came into its state, in seconds since 1970, by name."""
+        """When each member entered its state, in seconds since 1970, by name."""
         view = {member.node: member for member in self._membership.view()}
         return {one.name: state_since_ms(one, view.get(one.node)) / 1000 for one in self._machine.roster.nodes()}
 
     async def _members(self, call: Call[Members]) -> MembersResponse:
-        answer = self.own_members()
-        if not answer.members:  # not even this node: a user would believe an empty table
+        response = self.own_members()
+        if not response.members:  # not even this node: a user would believe an empty table
             raise Unavailable(
                 f"node {self._name} has not heard from the cluster since its start, "
-                "so it does not know the members; ask another node, or see `idunno status`"
+                "so it does not know the members; try another node, or see `idunno status`"
             )
-        return answer if self._http is None else MembersResponse(await self._http(answer.members))
+        return response if self._http is None else MembersResponse(await self._http(response.members))
 
     async def _known_members(self, call: Call[Empty]) -> KnownMembers:
         return KnownMembers(self._known.members())
@@ -125,34 +132,34 @@ class StatusService:
         leader = self._driver.leader
         assert leader is not None
         try:
-            answer = await self._peers.to(leader).call(STATUS, Status(own=True), timeout_s=LEADER_S, actor=actor)
+            response = await self._peers.to(leader).call(STATUS, Status(own=True), timeout_s=LEADER_S, actor=actor)
         except IdunnoError as error:
             log.info("leader did not complete status", extra={"error": str(error)})
             return None
         return LeaderView(
-            answer.copies_missing,
-            answer.lag,
-            answer.recovering,
-            answer.queue.get("waiting", 0),
-            tuple(answer.blocks_lost),
-            answer.disk_problems,
-            answer.blocks_rotten,
-            answer.set_aside,
-            answer.jobs_wait,
-            answer.unconfined,
+            response.copies_missing,
+            response.lag,
+            response.recovering,
+            response.queue.get("waiting", 0),
+            tuple(response.blocks_lost),
+            response.disk_problems,
+            response.blocks_rotten,
+            response.set_aside,
+            response.jobs_wait,
+            response.unconfined,
         )
 
     def _leader_view(self, *, errors: bool) -> LeaderView:
         """`errors`: with the workers' last errors, which may hold a user's data."""
         lag = {self._known.name(follower): behind for follower, behind in self._driver.lag().items()}
         leading = self._files
-        # Until the leader has taken over, its machine may be as old as its start: with an old
+        # Until the leader has taken over, its state machine may be as old as its start: with an old
         # roster, or an empty one.
         recovering = not leading.begun or leading.recovering or self._scheduler.recovering
         missing = 0 if recovering else self._files.copies_missing
-        lost = tuple(self._files.lost()[:BLOCKS_TOLD_MAX])
+        lost = tuple(self._files.lost()[:BLOCKS_SHOWN_MAX])
         disks = {self._known.name(of): why for of, why in self._files.disk_problems().items()}
-        rotten = {self._known.name(of): count for of, count in leading.blocks_rotten().items()}
+        corrupt = {self._known.name(of): count for of, count in leading.blocks_rotten().items()}
         return LeaderView(
             missing,
             lag,
@@ -160,16 +167,16 @@ class StatusService:
             self._scheduler.waiting,
             lost,
             disks,
-            rotten,
+            corrupt,
             self._scheduler.set_aside(errors=errors),
             self._scheduler.jobs_wait(),
             self._scheduler.unconfined(),
         )
 
-    def _seen(self, leader_view: LeaderView | None) -> Seen:
+    def _seen(self, leader_view: LeaderView | None) -> StatusInputs:
         machine = self._machine
         tasks = machine.ledger.unfinished_tasks()
-        return Seen(
+        return StatusInputs(
             cluster=machine.roster.cluster,
             me=self._driver.me,
             leader=self._driver.leader,
@@ -196,8 +203,8 @@ class StatusService:
 
 def unready_models(machine: ClusterStateMachine) -> Iterator[UnreadyModel]:
     for serving in machine.registry.models():
-        trial = machine.registry.trial(serving.model)
-        tried = machine.registry.version(serving.model, trial.version) if trial is not None else None
+        rollout = machine.registry.trial(serving.model)
+        tried = machine.registry.version(serving.model, rollout.version) if rollout is not None else None
         newest = tried or machine.registry.coming(serving.model) or serving
         has_failed = newest.state == "failed"
         if has_failed or (newest.state == "undeployed" and not newest.workers and not newest.unloaded_by):

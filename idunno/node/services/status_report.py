@@ -1,9 +1,9 @@
 # What a node reports about its cluster: the members, whether
 # the cluster is healthy, and if not, why.
 #
-# Rule 1: a node answers at once from what it knows itself. It asks the leader only for what no
-#         other node knows, with a short deadline, and leaves that out if the leader does not
-#         answer. Status must work when nothing else does.
+# Rule 1: a node responds at once from local state. It asks the leader only for what no other node
+#         knows, with a short timeout, and omits that if the leader does not respond. Status must
+#         work when nothing else does.
 from __future__ import annotations
 
 from collections import Counter
@@ -21,7 +21,7 @@ from idunno.coordinator.views import paused
 from idunno.membership.core.messages import MemberView
 from idunno.node.services.attention import UnreadyModel, attention
 
-BLOCKS_TOLD_MAX: Final = 100
+BLOCKS_SHOWN_MAX: Final = 100
 
 
 class LeaderView(msgspec.Struct, frozen=True):
@@ -35,11 +35,11 @@ class LeaderView(msgspec.Struct, frozen=True):
     disk_problems: Mapping[str, str] = msgspec.field(default_factory=dict)  # by node's name
     blocks_rotten: Mapping[str, int] = msgspec.field(default_factory=dict)  # by node's name
     set_aside: Mapping[str, str] = msgspec.field(default_factory=dict)  # why workers get no tasks, by name
-    jobs_wait: Mapping[str, str] = msgspec.field(default_factory=dict)  # why jobs stand still, by model
+    jobs_wait: Mapping[str, str] = msgspec.field(default_factory=dict)  # why jobs are stalled, by model
     unconfined: Mapping[str, str] = msgspec.field(default_factory=dict)  # why workers have no sandbox, by name
 
 
-class Seen(msgspec.Struct, frozen=True):
+class StatusInputs(msgspec.Struct, frozen=True):
     """Everything that a status is made of."""
 
     cluster: str
@@ -54,11 +54,11 @@ class Seen(msgspec.Struct, frozen=True):
     models: dict[str, int]
     tasks: dict[str, int]
     rates: dict[str, float]
-    stopped_applying: str  # the reason why this node takes no part in the consensus; "" when it does
+    stopped_applying: str  # the reason why this node does not take part in consensus; "" when it does
     leader_view: LeaderView | None
     loop_late: dict[str, int] = msgspec.field(default_factory=dict)
     machine_version: int = 0
-    now_ms: int = 0  # machine time
+    now_ms: int = 0  # state machine time
     shortage: str = ""  # the limit that this process has nearly reached
     clock_problem: str = ""  # what is wrong with the cluster's time
     unready: Sequence[UnreadyModel] = ()
@@ -68,8 +68,8 @@ class Seen(msgspec.Struct, frozen=True):
 def members(
     roster: Sequence[NodeRecord], view: Mapping[NodeId, MemberView], me: NodeId, leader: NodeId | None, now_ms: int
 ) -> list[Member]:
-    """The members of the roster, sorted by name, with what gossip says about each. `now_ms`:
-    machine time."""
+    """The members of the roster, sorted by name, with their gossip state. `now_ms`: state machine
+    time."""
     rows = []
     for record in roster:
         seen = view.get(record.node)
@@ -83,7 +83,8 @@ def members(
             Member(
                 name=record.name,
                 id=record.node,
-                # A node that was started at another address says so before the roster can have it.
+                # A node that was started at another address reports that before the roster can have
+                # it.
                 address=seen.address if seen is not None and seen.boot > record.boot else record.address,
                 state=state,
                 role="scheduler" if record.node == leader else "worker",
@@ -105,21 +106,21 @@ def _natural(name: str) -> tuple[str, int, str]:
     return head, int(digits) if digits else -1, name
 
 
-def status(seen: Seen) -> StatusResponse:
+def status(seen: StatusInputs) -> StatusResponse:
     rows = members(seen.roster, seen.view, seen.me, seen.leader, seen.now_ms)
     name: Callable[[NodeId], str] = {record.node: record.name for record in seen.roster}.__getitem__
     known = {record.node for record in seen.roster}
     why = _why(seen, rows)
     extra = seen.leader_view
     disks = dict(extra.disk_problems) if extra is not None else {}
-    rotten = dict(extra.blocks_rotten) if extra is not None else {}
-    set_aside = dict(extra.set_aside) if extra is not None else {}
+    corrupt = dict(extra.blocks_rotten) if extra is not None else {}
+    excluded = dict(extra.set_aside) if extra is not None else {}
     unconfined = dict(extra.unconfined) if extra is not None else {}
     tasks = dict(seen.tasks)
     if extra is not None:
         tasks["waiting"] = extra.waiting
         tasks["ready"] = max(0, tasks.get("ready", 0) - extra.waiting)
-    answer = StatusResponse(
+    response = StatusResponse(
         healthy=not why,
         why="; ".join(why),
         cluster=seen.cluster,
@@ -146,30 +147,27 @@ def status(seen: Seen) -> StatusResponse:
             *([f"{name(seen.me) if seen.me in known else seen.me}: {seen.shortage}"] if seen.shortage else []),
             *((seen.clock_problem,) if seen.clock_problem else ()),
             *(f"{row.name}: {row.problem}" for row in rows if row.problem),
-            *(f"{node} takes no blocks: {problem}" for node, problem in sorted(disks.items())),
+            *(f"{node} accepts no blocks: {problem}" for node, problem in sorted(disks.items())),
             *(
-                f"{node} found {count} {'block' if count == 1 else 'blocks'} damaged or "
-                "unreadable since its start, and replaced them from other copies; if that goes "
-                "on, replace its disk"
-                for node, count in sorted(rotten.items())
+                f"{node} found {count} {'block' if count == 1 else 'blocks'} corrupt or "
+                "unreadable since its start, and replaced them from other copies; if this "
+                "continues, replace its disk"
+                for node, count in sorted(corrupt.items())
             ),
-            *(f"{node} {reason}" for node, reason in sorted(set_aside.items())),
-            *(
-                f"{node} has no sandbox, and runs only code of admins: {why}"
-                for node, why in sorted(unconfined.items())
-            ),
+            *(f"{node} {reason}" for node, reason in sorted(excluded.items())),
+            *(f"{node} has no sandbox, and runs only admins' code: {why}" for node, why in sorted(unconfined.items())),
         ],
         blocks_lost=list(extra.blocks_lost) if extra is not None else [],
         disk_problems=disks,
-        blocks_rotten=rotten,
-        set_aside=set_aside,
+        blocks_rotten=corrupt,
+        set_aside=excluded,
         unconfined=unconfined,
         jobs_wait=dict(extra.jobs_wait) if extra is not None else {},
         paused={row.name: row.paused for row in rows if row.paused},
         loop_late=seen.loop_late,
     )
     entries = attention(
-        answer,
+        response,
         rows,
         seen.unready,
         since={record.name: state_since_ms(record, seen.view.get(record.node)) / 1000 for record in seen.roster},
@@ -177,7 +175,7 @@ def status(seen: Seen) -> StatusResponse:
         clock_problem=seen.clock_problem,
         now=seen.now_ms / 1000,
     )
-    return msgspec.structs.replace(answer, attention=entries)
+    return msgspec.structs.replace(response, attention=entries)
 
 
 def state_since_ms(record: NodeRecord, seen: MemberView | None) -> int:
@@ -187,9 +185,9 @@ def state_since_ms(record: NodeRecord, seen: MemberView | None) -> int:
 
 
 def _degraded(roster: Sequence[NodeRecord]) -> str:
-    """Says why answers have too few copies; "" when they have enough.
+    """Why new data gets too few copies; "" when it gets enough.
 
-    They get as many copies as there are present nodes. They should get COPIES_WANTED, or one on
+    It gets as many copies as there are present nodes. It should get COPIES_WANTED, or one on
     each node of a smaller cluster.
     """
     present, wanted = sum(record.presence == "present" for record in roster), min(COPIES_WANTED, len(roster))
@@ -199,10 +197,10 @@ def _degraded(roster: Sequence[NodeRecord]) -> str:
     return f"new data gets only {max(1, present)} of {wanted} copies: {', '.join(away[:8])}"
 
 
-def _why(seen: Seen, rows: Sequence[Member]) -> list[str]:
+def _why(seen: StatusInputs, rows: Sequence[Member]) -> list[str]:
     why = []
     if seen.stopped_applying:
-        why.append(f"this node takes no part in the consensus: {seen.stopped_applying}")
+        why.append(f"this node does not take part in consensus: {seen.stopped_applying}")
     voters = [record for record in seen.roster if record.voter]
     if seen.leader is None:
         states = {row.id: row.state for row in rows}
@@ -228,7 +226,7 @@ def _why(seen: Seen, rows: Sequence[Member]) -> list[str]:
             why.append(f"{seen.leader_view.copies_missing} block copies are missing")
         if lost := seen.leader_view.blocks_lost:
             text = (
-                f"{len(lost)}{' or more' if len(lost) == BLOCKS_TOLD_MAX else ''} blocks have no copy on a present node"
+                f"{len(lost)}{' or more' if len(lost) == BLOCKS_SHOWN_MAX else ''} blocks have no copy on a live node"
             )
             why.append(f"{text}, the first is {lost[0][:16]}; `idunno repair` names the files")
         if seen.leader_view.recovering:

@@ -1,4 +1,4 @@
-# An admin stops this node from afar, as SIGTERM does.
+# An admin stops this node remotely, as SIGTERM does.
 from __future__ import annotations
 
 import logging

@@ -1,5 +1,4 @@
-# All by which a node runs the code of users: its sandboxes, the
-# packages of models, and trainings.
+# Everything with which a node runs user code: sandboxes, model environments and trainings.
 from __future__ import annotations
 
 from pathlib import Path
@@ -9,7 +8,7 @@ from idunno.base.ids import Index, NodeId
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged, VersionMade
 from idunno.features.training.service.attempt import Attempts
-from idunno.features.training.service.handlers import TrainingCalls
+from idunno.features.training.service.handlers import TrainingService
 from idunno.features.training.service.records import Records
 from idunno.features.training.service.trainer import Coordinator, Trainer
 from idunno.node.directory.config import NodeConfig, parse_size
@@ -23,8 +22,7 @@ from idunno.worker.environments.environments import Environments
 from idunno.worker.hosting.model_code import ModelCode
 
 MEMORY_PERCENT: Final = 80
-"""Of what the node may use, for one process: a model that is tried alone must leave the node
-some."""
+"""One process's share of the node's memory: a model that is tried alone must leave some."""
 ROWS_BYTES: Final = 500 * 10**6
 """What a process may take beyond `model_memory`, for the rows that it computes."""
 
@@ -72,7 +70,7 @@ class UserCode:
                 eligible=self._eligible,
                 takes=environments.takes_code_of,
             )
-            TrainingCalls(cluster, records, peers, server, self._trainer.printout)
+            TrainingService(cluster, records, peers, server, self._trainer.output)
             applier.subscribe(self._follow, VersionMade, RosterChanged)
 
     def start(self) -> None:

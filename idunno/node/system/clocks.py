@@ -1,7 +1,6 @@
-# Gives the time that this node stamps commands with, and says what is
-# wrong with clocks.
+# Provides the timestamps of this node's commands, and reports clock problems.
 #
-# Rule: coordinator/clock.py decides which clocks to believe. This file reads the clocks.
+# Rule: coordinator/clock.py decides which clocks to trust. This file reads the clocks.
 from __future__ import annotations
 
 import asyncio
@@ -17,17 +16,17 @@ from idunno.membership.detector import Membership
 
 log = logging.getLogger("idunno.node")
 
-LOOK_S: Final = 1.0
-AHEAD_TO_TELL_MS: Final = 600_000
-"""From this difference on, users are told. A smaller one disappears within hours, because the
-cluster's time goes slower until then."""
+POLL_S: Final = 1.0
+AHEAD_REPORTED_MS: Final = 600_000
+"""A larger difference is reported. A smaller one disappears within hours, because the cluster's
+time runs slower until then."""
 
 
 class Clocks:
     """The cluster's time as this node knows it.
 
-    `members` counts the members. `wall_ms` is this machine's clock, and `steady_ms` one that cannot
-    be set. None: the loop's.
+    `members` counts the members. `wall_ms` is this machine's clock, and `steady_ms` a monotonic
+    one. None: the loop's.
     """
 
     def __init__(
@@ -42,21 +41,21 @@ class Clocks:
         self._machine, self._membership, self._members = machine, membership, members
         self._wall_ms, self._steady = wall_ms, steady_ms
         self._clock = ClusterClock()
-        self._own_ms: int | None = None  # this machine's clock minus the steady one, at the last look
+        self._own_ms: int | None = None  # this machine's clock minus the steady one, at the last poll
 
     def now_ms(self) -> int:
         """The cluster's time, for the stamp of a command."""
         steady_ms = self._steady_ms()
         if self._clock.shows(steady_ms) is None:
-            self.look()
+            self.poll()
         return self._clock.now_ms(self._machine.now_ms, steady_ms)
 
     async def watch(self) -> None:
         while True:
-            self.look()
-            await asyncio.sleep(LOOK_S)
+            self.poll()
+            await asyncio.sleep(POLL_S)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         clocks, steady_ms = self._membership.clocks(), self._steady_ms()
         own_ms, self._own_ms = self._own_ms, clocks[0] - steady_ms
         if own_ms is not None and abs(set_ms := self._own_ms - own_ms) > SKEW_TO_TELL_MS:
@@ -69,19 +68,19 @@ class Clocks:
         """The problem with the cluster's time; "" when there is none."""
         own_ms = self._wall_ms()
         if self.shown_ms() is None and own_ms < NEVER_SET_MS:
-            return f"no node's clock is set, and this one's shows {iso_time(own_ms)}: set them by NTP"
+            return f"no node's clock is set, and this one's shows {iso_time(own_ms)}: enable NTP"
         set_ms = (self.shown_ms() or 0) - self.now_ms()
-        if set_ms > AHEAD_TO_TELL_MS:
+        if set_ms > AHEAD_REPORTED_MS:
             return (
                 f"the nodes' clocks were set {how_long(set_ms)} ahead; the cluster's time follows "
-                "them if that lasts for a minute: if the clocks are wrong, set them by NTP"
+                "them if that lasts for a minute: if the clocks are wrong, enable NTP"
             )
         ahead_ms = self.ahead_ms()
-        if ahead_ms <= AHEAD_TO_TELL_MS:
+        if ahead_ms <= AHEAD_REPORTED_MS:
             return ""
         return (
             f"the cluster's time is {how_long(ahead_ms)} ahead of the nodes' clocks, because "
-            "clocks were wrong; when they are right again, `idunno clock --mend` sets it back"
+            "clocks were wrong; when they are right again, `idunno clock --fix` sets it back"
         )
 
     def shown_ms(self) -> int | None:
@@ -98,4 +97,4 @@ class Clocks:
 
 
 def _signed(ms: int) -> str:
-    return f"{how_long(abs(ms))} {'forth' if ms > 0 else 'back'}"
+    return f"{how_long(abs(ms))} {'forward' if ms > 0 else 'back'}"

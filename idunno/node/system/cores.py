@@ -21,7 +21,7 @@ def usable_cores(process: Path = OWN) -> int:
 
 
 def _quotas(process: Path) -> Iterator[float]:
-    """The processor time that each control group of the process may use, in cores, if limited."""
+    """The CPU time that each control group of the process may use, in cores, if limited."""
     for folder in control_groups(process, "cpu"):
         with suppress(FileNotFoundError):  # the outermost group has no limit
             quota, period = (folder / "cpu.max").read_text().split()

@@ -1,11 +1,11 @@
-# The real disk below one data directory. A pool of threads carries out
-# its calls.
+# The real disk below one data directory. Its calls run in a thread pool.
 #
 # Rule 1: only the composition root makes one. The log has a pool of its own, so that its sync never
 #         waits for blocks.
 # Rule 2: paths stay inside the root. A path with '..' or an empty part, or an absolute one, is a
 #         bug of the caller.
-# Rule 3: every OSError leaves as DiskFailed (or NotFound), with the system's words and the path.
+# Rule 3: every OSError is raised as DiskFailed (or NotFound), with the system's message and the
+#         path.
 from __future__ import annotations
 
 import asyncio
@@ -37,8 +37,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 MUCH_BYTES: Final = 64 * 1024
-"""The device starts at once on writes of at least this size. Without that, a sync may find 64 MiB
-in memory and hold up the log's syncs for a second."""
+"""Writes of at least this size start writeback at once. Otherwise a sync may find 64 MiB of dirty
+pages and block the log's syncs for a second."""
 PIECE_BYTES: Final = 64 * 1024
 """Space is reserved in pieces of this size. btrfs frees a reservation only as a whole, and the
 log's reserve is freed in steps of this size (disk_reserve.py, LEAST_BYTES). Reserving 33 MiB takes
@@ -79,11 +79,11 @@ class RealFile:
         offload: ThreadOffload,
         descriptor: int,
         path: str,
-        promptness: SyncLatency | None = None,
+        latency: SyncLatency | None = None,
         *,
         direct: bool = False,
     ) -> None:
-        self._offload, self._descriptor, self._path, self._promptness = offload, descriptor, path, promptness
+        self._offload, self._descriptor, self._path, self._latency = offload, descriptor, path, latency
         self._read, self._write = (read_direct, write_direct) if direct else (read, write)
         # A task that is cancelled during a call may close the file while a thread still carries out
         # that call. The lock makes the close wait. Otherwise the descriptor's number could go to
@@ -149,11 +149,11 @@ class RealFile:
             self._in_use.release()
 
     async def write(self, offset: int, data: Sequence[Buffer], *, sync: bool = False, also: Also | None = None) -> None:
-        promptness, length = self._promptness if sync else None, sum(map(len, data))
-        here = promptness is not None and length <= BYTES_MAX and promptness.is_prompt()
+        latency, length = self._latency if sync else None, sum(map(len, data))
+        here = latency is not None and length <= BYTES_MAX and latency.is_fast()
 
         def carry_out() -> None:
-            begun = promptness.clock_s() if promptness is not None else 0.0
+            begun = latency.clock_s() if latency is not None else 0.0
             try:
                 self._write(self._descriptor, offset, data, also)
                 if sync:
@@ -161,8 +161,8 @@ class RealFile:
                 elif length >= MUCH_BYTES and not is_direct(self._descriptor):
                     start_writing(self._descriptor, offset, length)
             finally:
-                if promptness is not None:
-                    promptness.took(promptness.clock_s() - begun, on_loop=here)
+                if latency is not None:
+                    latency.took(latency.clock_s() - begun, on_loop=here)
 
         if here:
             await self._do_here("write", carry_out)
@@ -179,7 +179,7 @@ class RealFile:
         await self._do("truncate", lambda: os.ftruncate(self._descriptor, length))
 
     async def size(self) -> int:
-        return await self._do("look at", lambda: os.fstat(self._descriptor).st_size)
+        return await self._do("stat", lambda: os.fstat(self._descriptor).st_size)
 
     async def close(self) -> None:
         if self._descriptor >= 0:
@@ -208,12 +208,12 @@ def _allocate(descriptor: int, length: int) -> None:
 class RealDisk:
     """The Disk (base/disk.py) of the directory `root`.
 
-    With `promptness`, which the log uses, a small write with a sync runs on the loop itself for as
-    long as the disk is prompt.
+    With `latency`, which the log uses, a small synced write runs on the loop itself for as long as
+    the disk is fast.
     """
 
-    def __init__(self, root: str, offload: ThreadOffload, promptness: SyncLatency | None = None) -> None:
-        self._root, self._offload, self._promptness = os.path.abspath(root), offload, promptness
+    def __init__(self, root: str, offload: ThreadOffload, latency: SyncLatency | None = None) -> None:
+        self._root, self._offload, self._latency = os.path.abspath(root), offload, latency
 
     def local_path(self, path: str) -> str:
         if path.startswith("/") or any(part in ("", "..") for part in path.split("/")):
@@ -235,7 +235,7 @@ class RealDisk:
         except asyncio.CancelledError:
             opening.add_done_callback(_close_unwanted)  # the thread still opens the file
             raise
-        return RealFile(self._offload, descriptor, path, self._promptness, direct=direct)
+        return RealFile(self._offload, descriptor, path, self._latency, direct=direct)
 
     async def read_all(self, path: str, *, bytes_max: int) -> bytes:
         full = self.local_path(path)
@@ -301,11 +301,11 @@ class RealDisk:
         await self._do("sync", path, lambda: sync_directory(full))
 
     async def space(self) -> Space:
-        def look() -> Space:
+        def stat() -> Space:
             found = os.statvfs(self._root)
             return Space(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize)
 
-        return await self._do("look at", ".", look)
+        return await self._do("stat", ".", stat)
 
 
 def _open(full: str, flags: int, *, direct: bool) -> int:

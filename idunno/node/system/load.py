@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 TICKS_MIN: Final = 50
-"""The kernel counts in hundredths of a second, so fewer say little."""
+"""The kernel counts in hundredths of a second, so fewer are too noisy."""
 
 
 class Load:

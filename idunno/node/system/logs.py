@@ -8,8 +8,8 @@
 #         never holds up the loop.
 # Rule 4: other programs (logrotate) may rename or remove the file. The next line goes to a new one,
 #         without a signal.
-# Rule 5: every user may search the log, so it holds no content of a request or response. Whoever
-#         logs a model's error logs its code. The texts of exceptions (base/safe_logs.py) and the
+# Rule 5: every user may search the log, so it holds no content of a request or response. Code that
+#         logs a model's error logs its code. The exception messages (base/safe_logs.py) and the
 #         last lines that a model has printed are left out here.
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class RotatingLog(logging.handlers.RotatingFileHandler):
             self._formatted = None, ""
 
     def format(self, record: logging.LogRecord) -> str:
-        """The base class asks twice for each line."""
+        """The base class calls this twice for each line."""
         return self._formatted[1] if self._formatted[0] is record else super().format(record)
 
     def shouldRollover(self, record: logging.LogRecord) -> bool | int:

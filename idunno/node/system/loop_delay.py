@@ -1,11 +1,9 @@
-# Measures how late the event loop of this process runs, which is
-# how long work has to wait for its turn.
+# Measures the delay of this process's event loop: how long ready work has to wait.
 #
-# Rule 1: if a timer should fire at t and fires at t + d, something held up the loop for d: work,
-#         the interpreter's lock, or too few cores. The timer fires often while blocks are under
-#         way, and seldom otherwise.
-# Rule 2: only counts are kept, by upper bounds, so that an earlier reading can be subtracted from a
-#         later one.
+# Rule 1: if a timer due at t fires at t + d, something blocked the loop for d: work, the GIL, or
+#         too few cores. The timer fires often during block transfers, and rarely otherwise.
+# Rule 2: only histogram counts are kept, so that an earlier reading can be subtracted from a later
+#         one.
 from __future__ import annotations
 
 import asyncio
@@ -16,10 +14,10 @@ from typing import Final
 
 BOUNDS_MS: Final = (1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 70, 100, 200, 500, 1_000)
 BUSY_S: Final = 0.02
-"""The pause between two samples while blocks are under way. A sample then meets a stall as often as
-other work does."""
+"""The pause between samples during block transfers. A sample then meets a stall as often as other
+work does."""
 SNAPSHOT_S: Final = 0.005
-"""The same while a snapshot is under way. Snapshots are few, so each stall comes only once, and its
+"""The same during a snapshot. Snapshots are few, so each stall comes only once, and its
 measured length is short by at most this much."""
 IDLE_S: Final = 0.25
 """The pause at other times, and so the longest until a busy time is noticed. Four wake-ups a second
@@ -45,7 +43,7 @@ class LoopDelay:
 
 
 def percentile_ms(counts: dict[str, int], share: float) -> float:
-    """The bound that `share` of the samples keep: infinite beyond the last, 0 without samples."""
+    """The bound at the quantile `share`: infinite beyond the last, 0 without samples."""
     wanted, seen = share * sum(counts.values()), 0
     for bound in BOUNDS_MS:
         seen += counts.get(str(bound), 0)
@@ -54,10 +52,10 @@ def percentile_ms(counts: dict[str, int], share: float) -> float:
     return math.inf
 
 
-async def watch(lateness: LoopDelay, pause_s: Callable[[], float]) -> None:
+async def watch(loop_delay: LoopDelay, pause_s: Callable[[], float]) -> None:
     """Take samples until cancelled. `pause_s` returns the current pause before the next one."""
     loop = asyncio.get_running_loop()
     while True:
         due = loop.time() + pause_s()
         await asyncio.sleep(due - loop.time())
-        lateness.add(max(0.0, loop.time() - due) * 1000)
+        loop_delay.add(max(0.0, loop.time() - due) * 1000)

@@ -21,7 +21,7 @@ def usable_memory(process: Path = OWN, machine: Path = MACHINE) -> int:
 
 
 def available_memory(process: Path = OWN, machine: Path = MACHINE) -> int:
-    """The bytes of that which can be had now, without swapping."""
+    """The bytes of it that are available without swapping."""
     return max(0, min([_field(machine, "MemAvailable"), *(limit - used for limit, used in _limits(process))]))
 
 

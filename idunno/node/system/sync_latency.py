@@ -1,10 +1,9 @@
-# Decides whether a disk is so fast ("prompt") that the event
-# loop itself can wait for its syncs.
+# Decides whether a disk is so fast that the event loop itself can wait for its syncs.
 #
-# Rule 1: to hand a sync to a thread costs five changes of thread, and at its end the thread waits
-#         for the interpreter lock. That takes longer than the sync itself on a good disk. So the
-#         loop waits for a prompt disk, and a thread waits for any other.
-# Rule 2: the times of the last LOOK_BACK syncs decide whether the disk is prompt now.
+# Rule 1: handing a sync to a thread costs five context switches and a wait for the GIL, which is
+#         longer than the sync itself on a good disk. So the loop waits for a fast disk, and a
+#         thread waits for any other.
+# Rule 2: the times of the last LOOK_BACK syncs decide whether the disk is fast now.
 # Rule 3: a disk may become slow at any time. After a sync that held up the loop for more than
 #         SLOW_S, the loop does not wait for the disk again until RESTS times as long has passed. So
 #         slow syncs take at most a fiftieth of the loop's time, whatever the disk does.
@@ -18,7 +17,7 @@ LOOK_BACK: Final = 32
 FAST_S: Final = 0.001
 FAST_MIN: Final = 8
 """At least this many of the last syncs must take less than FAST_S. The others may have waited for
-the processor, not for the disk."""
+the CPU, not for the disk."""
 SLOW_S: Final = 0.02
 """None of the last syncs may take longer than this, a seventh of a heartbeat."""
 RESTS: Final = 50
@@ -34,7 +33,7 @@ class SyncLatency:
         self._not_before_s = clock_s()
         self._fast = self._slow = 0  # how many of those in `_took` were fast, and slow
 
-    def is_prompt(self) -> bool:
+    def is_fast(self) -> bool:
         return (
             self._fast >= FAST_MIN
             and not self._slow

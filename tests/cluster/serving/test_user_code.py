@@ -128,7 +128,7 @@ def test_a_training_deploys_its_model_with_its_packages(cluster, ann, tmp_path):
     [
         ("print('so far'); 1 / 0", [], r"t.py failed: exit status 1; last lines: .*line 1.*ZeroDivisionError"),
         ("open('other.onnx', 'w')", [], "t.py left no model: it wrote other.onnx"),
-        ("import time; time.sleep(60)", ["--time-limit", "0.2s"], r"did not end within its limit of 0\.2 s"),
+        ("import time; time.sleep(60)", ["--time-limit", "0.2s"], r"limit of 0\.2 s"),
     ],
 )
 def test_a_training_that_fails_says_why(cluster, tmp_path, script, more, told):

@@ -99,7 +99,7 @@ def test_full_disks_are_passed_over_then_said_and_what_is_deleted_frees_them(clu
     assert isinstance(replicas, list)
     assert "n3" not in replicas
     warnings = cluster.json("status")["warnings"]
-    assert any("n3 takes no blocks: " in warning and "bytes free" in warning for warning in warnings), warnings
+    assert any("n3 accepts no blocks: " in warning and "bytes free" in warning for warning in warnings), warnings
 
     # What nobody can take is refused at once, and ends: nodes that start remove nothing while such
     # a put is open.

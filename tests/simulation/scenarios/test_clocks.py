@@ -92,7 +92,7 @@ def test_clocks_that_are_wrong_together_empty_no_trash_and_are_mended() -> None:
         set_clocks(-YEARS_MS)
         await asyncio.sleep(5)
         leader = await world.has_leader()
-        assert "`idunno clock --mend` sets it back" in node_of(leader).clocks.problem()
+        assert "`idunno clock --fix`" in node_of(leader).clocks.problem()
         await propose(cluster, SetTimeBack(leader._true_ms()))
         assert abs(await stamp(cluster, "right")) < NEAR_MS
         await asyncio.sleep(2)

@@ -9,11 +9,11 @@ from idunno.features.drift.core.differences import differences
 from idunno.features.drift.core.profile import Column, Profile, merged
 
 DAYS_KEPT: Final = 8
-"""Today and a whole week."""
+"""Today and a full week."""
 VERSIONS_A_DAY_MAX: Final = 3
 PARTS_MAX: Final = 8
-"""Of ended processes, for today. They are not all merged at once, because a few rows cannot move
-the quantiles of many, and so would be lost."""
+"""The limit on today's profiles of exited processes. They are not merged at once, because a few
+rows cannot move the quantiles of many, and so would be lost."""
 LABELS_SHOWN: Final = 10
 
 

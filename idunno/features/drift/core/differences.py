@@ -1,9 +1,9 @@
-# In which columns a day differs from the days before it.
+# Detects the columns in which a day has drifted from the days before it.
 #
-# Rule 1: a difference must be both certain and large. Chance alone passes each test about once in a
-#         million, so a model with 200 columns has a false alarm once in some years.
-# Rule 2: like is compared with like: inputs that are read by the same rules, and answers of the
-#         same version.
+# Rule 1: drift must be both significant and large. Each test has a false-positive rate of about
+#         1e-6, so a model with 200 columns has one false alarm in several years.
+# Rule 2: inputs are compared only if they were read by the same rules, and outputs only within one
+#         version.
 from __future__ import annotations
 
 import math
@@ -17,20 +17,20 @@ from idunno.features.drift.core.profile import (
     Column,
     Profile,
     column_in,
-    different_rows,
+    distinct_rows,
     least,
     merged_columns,
 )
 
 ROWS_MIN: Final = 50
-"""Different ones, of the day and of those before it."""
+"""The minimum of distinct rows, both on the day and before it."""
 KOLMOGOROV: Final = 2.7
-"""The test of Kolmogorov and Smirnov at 1e-6: sqrt(-ln(1e-6 / 2) / 2)."""
+"""The Kolmogorov-Smirnov threshold at 1e-6: sqrt(-ln(1e-6 / 2) / 2)."""
 SIGMAS: Final = 5.0
 DISTANCE_MIN: Final = 0.2
-"""Between two distribution functions: that of a normal one moved by half its deviation."""
+"""The KS distance of a normal distribution shifted by half a standard deviation."""
 SHARE_MIN: Final = 0.05
-TOLD_MAX: Final = 20
+SHOWN_MAX: Final = 20
 
 
 def differences(day: Profile, before: Sequence[Profile]) -> list[ColumnDifference] | None:
@@ -43,7 +43,7 @@ def differences(day: Profile, before: Sequence[Profile]) -> list[ColumnDifferenc
         ("input", day.inputs, read_alike, [one.inputs for one in read_alike]),
         ("answer", day.answers, same_version, [one.answers for one in same_version]),
     ):
-        rows, earlier_rows = different_rows(day.marks), different_rows(least(m for one in alike for m in one.marks))
+        rows, earlier_rows = distinct_rows(day.marks), distinct_rows(least(m for one in alike for m in one.marks))
         if min(rows, earlier_rows) < ROWS_MIN:
             continue
         is_compared = True
@@ -56,11 +56,11 @@ def differences(day: Profile, before: Sequence[Profile]) -> list[ColumnDifferenc
                 for size, how in changes[-1:]:
                     found.append((size, ColumnDifference(name, side, how)))
     found.sort(key=lambda one: (one[1].side != "input", -one[0]))
-    return [difference for _, difference in found[:TOLD_MAX]] if is_compared else None
+    return [difference for _, difference in found[:SHOWN_MAX]] if is_compared else None
 
 
 def _changes(now: Column, before: Column, size: float, earlier_size: float) -> Iterator[tuple[float, str]]:
-    """For each change the share of rows that it concerns, and its words."""
+    """For each change the share of rows affected, and a description."""
     error = math.sqrt(1 / size + 1 / earlier_size)
     if _are_apart(now.missing, before.missing, error):
         yield (
@@ -87,7 +87,7 @@ def _changes(now: Column, before: Column, size: float, earlier_size: float) -> I
 
 
 def _turned_to_text(now: Column, before: Column, size: float, earlier_size: float) -> Iterator[tuple[float, str]]:
-    """Numbers that come as "1,5" are too many different texts for any to be named."""
+    """Numbers sent as "1,5" are too many distinct strings to appear as labels."""
     share, earlier = (max(0.0, 1 - one.missing - one.numbers) for one in (now, before))
     if _are_apart(share, earlier, math.sqrt(1 / size + 1 / earlier_size)):
         yield abs(share - earlier), f"text in {_percent(share)}, before in {_percent(earlier)}"

@@ -1,9 +1,9 @@
-# A few figures for each column of what a model was asked and
-# answered. Profiles of several processes, nodes and days can be merged.
+# Per-column statistics of a model's inputs and outputs. Profiles of several processes, nodes and
+# days can be merged.
 #
-# Rule 1: a profile holds no rows. It names a text only if several different rows have it, and no
-#         text at all of an input that has many: that may be a name, an id or a sentence.
-# Rule 2: a profile knows how much its sample is worth. Rows that come again and again count once.
+# Rule 1: a profile holds no rows. It records a string only if several distinct rows have it, and
+#         none from a high-cardinality input: it may be a name, an id or a sentence.
+# Rule 2: a profile tracks its effective sample size. Repeated rows count once.
 from __future__ import annotations
 
 import math
@@ -18,13 +18,12 @@ import msgspec
 QUANTILES: Final = 32
 COLUMNS_MAX: Final = 240
 COLUMNS_SAMPLED: Final = 200
-"""Where features/drift/runner.py cuts a row. A profile with fewer columns has all that there
-were."""
+"""Where runner.py truncates a row. A profile with fewer columns is complete."""
 LABELS_MAX: Final = 64
 LABEL_ROWS_MIN: Final = 3
 LABEL_CHARACTERS_MAX: Final = 60
 MARKS: Final = 64
-"""With so many, the number of different rows is known to about an eighth."""
+"""With this many hashes, the estimate of distinct rows is accurate to about an eighth."""
 
 Cell: TypeAlias = float | str | None
 Row: TypeAlias = Mapping[str, Cell]
@@ -34,7 +33,7 @@ class Column(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Shares are those of all rows."""
 
     rows: int
-    sampled: float  # a plain random sample of this size would be as exact
+    sampled: float  # the effective sample size
     missing: float
     numbers: float  # the share of rows with a number
     low: float
@@ -47,10 +46,10 @@ class Column(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
     day: int  # since 1970, in UTC
     version: int
-    rules: str  # of reading: with the same ones, equal rows give equal inputs
+    rules: str  # the input rules: under the same ones, equal rows give equal inputs
     owner: str
     rows: int
-    marks: list[int]  # the least checksums of the different rows, rising
+    marks: list[int]  # the smallest hashes of the distinct rows, ascending
     inputs: dict[str, Column]
     answers: dict[str, Column]
     process: str = ""  # that is still adding to it; "": none
@@ -70,7 +69,7 @@ def least(marks: Iterable[int]) -> list[int]:
     return sorted(set(marks))[:MARKS]
 
 
-def different_rows(marks: Sequence[int]) -> float:
+def distinct_rows(marks: Sequence[int]) -> float:
     """An estimate, from the `least` marks."""
     return len(marks) if len(marks) < MARKS else (MARKS - 1) * 2**32 / (marks[-1] + 1)
 
@@ -78,25 +77,25 @@ def different_rows(marks: Sequence[int]) -> float:
 def _column(cells: list[Cell], marks: Sequence[int], total: int, is_input: bool) -> Column:
     count = len(cells)
     numbers = sorted([cell for cell in cells if isinstance(cell, float) and math.isfinite(cell)])
-    texts = Counter(cell for cell in cells if isinstance(cell, str))
+    strings = Counter(cell for cell in cells if isinstance(cell, str))
     named: dict[str, float] = {}
-    if texts and not (is_input and len(texts) > LABELS_MAX):
+    if strings and not (is_input and len(strings) > LABELS_MAX):
         witnesses = Counter(cell for cell, _ in set(zip(cells, marks, strict=True)))
         named = {
             text: times / count
-            for text, times in texts.most_common(LABELS_MAX)
+            for text, times in strings.most_common(LABELS_MAX)
             if witnesses[text] >= LABEL_ROWS_MIN and len(text) <= LABEL_CHARACTERS_MAX
         }
     return Column(
         rows=total,
         sampled=count,
-        missing=(count - len(numbers) - texts.total()) / count,
+        missing=(count - len(numbers) - strings.total()) / count,
         numbers=len(numbers) / count,
         low=numbers[0] if numbers else 0.0,
         high=numbers[-1] if numbers else 0.0,
         quantiles=[numbers[(2 * at + 1) * len(numbers) // (2 * QUANTILES)] for at in range(QUANTILES) if numbers],
         labels=named,
-        slack=max((times for text, times in texts.items() if text not in named), default=0) / count,
+        slack=max((times for text, times in strings.items() if text not in named), default=0) / count,
     )
 
 

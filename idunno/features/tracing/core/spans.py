@@ -2,7 +2,7 @@
 #
 # Rule 1: an id is a hash of what the span is about. So each node makes its part of a trace alone,
 #         and the parts fit together.
-# Rule 2: the stages of a span are its children, and follow each other without a gap.
+# Rule 2: the stages of a span are its children, and follow each other contiguously.
 from __future__ import annotations
 
 import re
@@ -23,7 +23,7 @@ class Context(NamedTuple):
 
 
 def parse_traceparent(text: str) -> Context | None:
-    """None for a text that is not a `traceparent` of W3C Trace Context."""
+    """None for a string that is not a `traceparent` of W3C Trace Context."""
     match = _TRACEPARENT.fullmatch(text)
     return Context(match[1], match[2]) if match else None
 

@@ -1,8 +1,8 @@
-# Sends traces to the collector that $IDUNNO_OTLP names.
+# Sends traces to the collector that $IDUNNO_OTLP specifies.
 #
-# Rule 1: the caller decides what is sent, by the flag "sampled" of its `traceparent`. The node that
-#         was asked sends a request, and a job when it has ended.
-# Rule 2: nothing is queued. What the collector does not take is lost, and the log says so once.
+# Rule 1: the "sampled" flag of the caller's `traceparent` decides what is exported. The receiving
+#         node exports a request, or a job once it has ended.
+# Rule 2: nothing is queued. What the collector rejects is lost; this is logged once.
 from __future__ import annotations
 
 import asyncio
@@ -45,7 +45,7 @@ async def export_traces(url: str, take: Callable[[], Awaitable[list[Trace]]]) ->
 
 
 def post(url: str, traces: list[Trace]) -> str:
-    """Returns why the collector did not take them; "" if it did. It follows no redirection."""
+    """Returns why the collector did not accept them; "" if it did. Redirects are not followed."""
     import http.client  # most nodes never need it
     from urllib.parse import urlsplit
 
@@ -59,4 +59,4 @@ def post(url: str, traces: list[Trace]) -> str:
         return str(error) or type(error).__name__
     finally:
         connection.close()
-    return "" if status // 100 == 2 else f"the collector answered {status}"
+    return "" if status // 100 == 2 else f"the collector returned {status}"

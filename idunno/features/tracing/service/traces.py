@@ -1,11 +1,10 @@
-# `trace.get`: gathers from all nodes where the time of a job, of a
-# request or of a caller's trace went.
+# `trace.get`: gathers the spans of a job, a request or a caller's trace from all nodes.
 #
-# Rule 1: nothing is recorded for a trace but what workers and gateways keep anyway, in memory.
-#         Spans are made when somebody asks.
-# Rule 2: a user sees only own jobs and requests. The error of a request may quote its data, so a
-#         reader sees only its status.
-# Rule 3: a trace says what it lacks: nodes that did not answer, and tasks that are forgotten.
+# Rule 1: tracing records nothing beyond what workers and gateways already keep in memory. Spans are
+#         built on request.
+# Rule 2: a user sees only their own jobs and requests. The error of a request may quote its data,
+#         so a reader sees only its status.
+# Rule 3: a trace lists what it lacks: unreachable nodes, and tasks that were evicted.
 from __future__ import annotations
 
 import asyncio
@@ -30,12 +29,12 @@ from idunno.scheduler.handlers.jobs import visible
 from idunno.wire.calls import A, Actor, Call, Empty, Method, Peers, Q, Registrar, Role, left_s
 from idunno.worker.core.task_times import TaskTimes
 
-ASK_S: Final = 3.0
+TIMEOUT_S: Final = 3.0
 READ_S: Final = 1.0
 SHOWN_MAX: Final = 200
 """Tasks of a job, or requests, in one trace: the failed ones and the longest."""
 JOBS_MAX: Final = 3
-"""Of one caller's trace. With SHOWN_MAX, the answer then fits into a frame."""
+"""Of one caller's trace. With SHOWN_MAX, the response then fits into a frame."""
 JOINED_MAX: Final = 1_000
 WHAT_CHARACTERS_MAX: Final = 128
 
@@ -100,7 +99,7 @@ def _notable(attempts: Iterable[list[Span]], limit: int) -> list[list[Span]]:
     return sorted(kept, key=lambda spans: spans[0].start)
 
 
-class Traces:
+class TraceService:
     """`read` waits until `machine` is up to date. `requests`: those of this node's gateway.
     `now_ms`: the wall clock."""
 
@@ -188,12 +187,12 @@ class Traces:
                 await self._add_job(traces[-1], record, traceparent, {})
         return traces
 
-    # -- on the node that is asked -----------------------------------------------------------------
+    # -- on the receiving node ---------------------------------------------------------------------
 
     async def _trace(self, call: Call[GetTrace]) -> Trace:
         what, actor = call.request.what.strip(), call.actor
         if not 0 < len(what) <= WHAT_CHARACTERS_MAX:
-            raise InvalidArgument("give the id of a job, of a request (its header X-Request-Id), or of a trace")
+            raise InvalidArgument("specify the id of a job, of a request (its header X-Request-Id), or of a trace")
         if (given := parse_traceparent(what)) is not None:
             what = given.trace
         with contextlib.suppress(IdunnoError):  # without a scheduler, what this node has applied will do
@@ -212,7 +211,7 @@ class Traces:
         if not jobs and not requests:
             if len(what) < BEGINNING_MIN:
                 raise NotFound(f"{what!r} is too short: write at least {BEGINNING_MIN} characters of a job's id")
-            others = f", and {', '.join(sorted(silent)[:8])} gave no answer" if silent else ""
+            others = f", and {', '.join(sorted(silent)[:8])} did not respond" if silent else ""
             raise NotFound(
                 f"no job, request or trace of yours has the id {what}; a node keeps its last {KEPT:,} requests{others}"
             )
@@ -227,7 +226,7 @@ class Traces:
             await self._add_job(trace, job, joined[job.job], silent)
         if len(jobs) > JOBS_MAX or len(requests) >= SHOWN_MAX:
             trace.notes.append(f"a trace shows at most {JOBS_MAX} jobs and {SHOWN_MAX} requests")
-        trace.notes.extend(f"no answer from {name}: {why}" for name, why in sorted(silent.items()))
+        trace.notes.extend(f"no response from {name}: {why}" for name, why in sorted(silent.items()))
         return trace
 
     def _visible(self, jobs: Iterable[str], actor: Actor) -> list[JobRecord]:
@@ -254,23 +253,23 @@ class Traces:
             for stage, stage_s in worker.stages.items():
                 trace.stages[stage] += stage_s
         if not job.finished_ms:
-            trace.notes.append(f"the job is still {job.state}; `idunno explain {job.job[:8]}` says what it waits for")
+            trace.notes.append(f"the job is still {job.state}; `idunno explain {job.job[:8]}` shows what it waits for")
         if (attempts := sum(worker.attempts for worker in workers)) > len(shown):
-            trace.notes.append(f"of {attempts:,} attempts, the {len(shown)} failed or longest ones are spans")
+            trace.notes.append(f"of {attempts:,} attempts, the {len(shown)} failed or longest ones are shown")
         if (lost := done - sum(worker.answered for worker in workers)) > 0:
             trace.notes.append(
-                f"{lost:,} of {done:,} tasks are not known any more: workers keep their last ones, until they restart"
+                f"{lost:,} of {done:,} tasks are no longer known: workers keep only recent ones, until they restart"
             )
 
     async def _ask_all(self, method: Method[Q, A], request: Q, silent: dict[str, str]) -> Sequence[A]:
         async def ask(member: MemberView) -> A | None:
             try:
                 if is_alive(member) and member.name not in silent:
-                    return await self._peers.to(member.node).call(method, request, timeout_s=ASK_S)
+                    return await self._peers.to(member.node).call(method, request, timeout_s=TIMEOUT_S)
                 silent.setdefault(member.name, member.state)
             except IdunnoError as error:
                 silent[member.name] = str(error)[:200]
             return None
 
-        answers = await asyncio.gather(*(ask(member) for member in self._members() if member.state != "left"))
-        return [answer for answer in answers if answer is not None]
+        responses = await asyncio.gather(*(ask(member) for member in self._members() if member.state != "left"))
+        return [response for response in responses if response is not None]

@@ -1,9 +1,8 @@
-# The confined process that finds the model which a script
-# has written, and copies its files into `model/`.
+# The sandboxed process that finds the model written by a script, and copies its files into
+# `model/`.
 #
-# Why: the script may have left links, and files made to break whoever reads them. Here they lead
-# nowhere,
-#      and the node reads only what this process has written.
+# Why: the script may have left symlinks or malicious files. In the sandbox they are harmless, and
+# the node reads only what this process writes.
 from __future__ import annotations
 
 import os
@@ -40,8 +39,8 @@ def main() -> None:
 
 
 def written_model(model: str, work: Path, given: Path) -> FoundModel:
-    """The file or folder below `work` that is called as the model is, with or without a suffix, and
-    that the script has written. Raises InvalidArgument."""
+    """The file or folder that the script wrote below `work` and named after the model, with or
+    without a suffix. Raises InvalidArgument."""
     written = [path for path in sorted(work.rglob("*")) if _is_written(path, given / path.relative_to(work))]
     found: dict[Path, FoundModel] = {}
     refusals = []
@@ -63,7 +62,7 @@ def written_model(model: str, work: Path, given: Path) -> FoundModel:
         )
     names = listed([str(path.relative_to(work)) for path in written if path.is_file()]) or "nothing"
     raise InvalidArgument(
-        refusals[0] if refusals else f"it wrote {names}: let it write a file or folder called {model}, with any suffix"
+        refusals[0] if refusals else f"it wrote {names}: it must write a file or folder named {model}, with any suffix"
     )
 
 

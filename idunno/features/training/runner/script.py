@@ -1,5 +1,5 @@
-# The confined process that runs the script of a training,
-# as `python SCRIPT` would in a folder with all its files.
+# The sandboxed process that runs a training script, as `python SCRIPT` would in a folder with all
+# its files.
 from __future__ import annotations
 
 import os
@@ -19,7 +19,7 @@ can only read."""
 def main() -> None:
     os.dup2(2, 1)
     script, given = sys.argv[1], Path(os.environ["HOME"]).with_name("given")
-    if not sys.stdin.readline():  # the node says when the files are there
+    if not sys.stdin.readline():  # the node signals when the files are there
         sys.exit(1)
     copied = 0
     for size, path in sorted((path.stat().st_size, path) for path in given.rglob("*") if path.is_file()):

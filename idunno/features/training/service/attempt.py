@@ -16,7 +16,7 @@ from idunno.base.os_errors import reason
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.training.service import starvation
-from idunno.features.training.service.output import Printout
+from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Training
 from idunno.ipc.spawn import ending
 from idunno.models import requirements
@@ -31,7 +31,7 @@ from idunno.worker.storage import stored_files
 from idunno.worker.storage.stored_files import Files, on_disk
 
 NICE: Final = 19
-TELL_S: Final = 0.5
+PROGRESS_S: Final = 0.5
 
 
 class Attempts:
@@ -47,24 +47,24 @@ class Attempts:
         self._sandboxes, self._environments, self._files, self._machine = sandboxes, environments, files, machine
         self._threads = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(cores))
 
-    async def run(self, training: Training, printout: Printout) -> tuple[str, list[FileVersion]]:
+    async def run(self, training: Training, output: OutputBuffer) -> tuple[str, list[FileVersion]]:
         """Returns the kind and the stored files of the model. Raises ModelFailed or InvalidArgument
-        for what another attempt would not mend, and other IdunnoErrors."""
+        for what another attempt would not fix, and other IdunnoErrors."""
         files = [self._stored(file) for file in training.files]
         async with AsyncExitStack() as stack:
             progress = Progress()
-            telling = asyncio.create_task(_tell(progress, printout))
+            reporting = asyncio.create_task(_report_progress(progress, output))
             try:
                 environment = await stack.enter_async_context(self._environments.held(files, progress))
             finally:
-                telling.cancel()
+                reporting.cancel()
             sandbox = await self._start(training.script, environment)
             stack.push_async_callback(sandbox.close)
-            stack.callback(asyncio.create_task(starvation.watch(sandbox.transport.get_pid(), printout)).cancel)
+            stack.callback(asyncio.create_task(starvation.watch(sandbox.transport.get_pid(), output)).cancel)
             for file in files:
                 if not is_wheel(file.path):
                     await stored_files.fetch(self._files, file, f"{sandbox.given}/{file.path}")
-            await _to_its_end(sandbox, training, printout)
+            await _run_script(sandbox, training, output)
             return await self._store(sandbox, training, has_packages=bool(environment))
 
     def _stored(self, file: FileVersion) -> ModelFile:
@@ -106,7 +106,7 @@ class Attempts:
         return kind, list(made.values())
 
 
-async def _to_its_end(sandbox: Sandbox, training: Training, printout: Printout) -> None:
+async def _run_script(sandbox: Sandbox, training: Training, output: OutputBuffer) -> None:
     """Raises ModelFailed."""
     stdin, stderr = sandbox.pipes.stdin, sandbox.pipes.stderr
     assert stdin is not None
@@ -117,21 +117,21 @@ async def _to_its_end(sandbox: Sandbox, training: Training, printout: Printout) 
     try:
         async with asyncio.timeout(training.limit_s or None):
             while piece := await stderr.read(64 * 1024):
-                printout.add(piece)
+                output.add(piece)
             await sandbox.pipes.exited.wait()
     except TimeoutError:
-        raise ModelFailed(f"{training.script} did not end within its limit of {training.limit_s:g} s") from None
+        raise ModelFailed(f"{training.script} did not finish within its limit of {training.limit_s:g} s") from None
     if status := sandbox.transport.get_returncode():
-        said = f"; last lines: {lines}" if (lines := printout.last_lines()) else ""
+        said = f"; last lines: {lines}" if (lines := output.last_lines()) else ""
         raise ModelFailed(f"{training.script} failed: {sandbox.passed or ending(status)}{said}")
 
 
-async def _tell(progress: Progress, printout: Printout) -> None:
-    told = ""
+async def _report_progress(progress: Progress, output: OutputBuffer) -> None:
+    reported = ""
     while True:
-        await asyncio.sleep(TELL_S)
-        if str(progress) not in ("", told):
-            printout.say(told := str(progress))
+        await asyncio.sleep(PROGRESS_S)
+        if str(progress) not in ("", reported):
+            output.say(reported := str(progress))
 
 
 def _found(own: Path) -> tuple[str, list[str]]:

@@ -1,7 +1,7 @@
-# The calls about trainings. Any node answers them from the
-# store, and asks the worker of a running one for what it has printed.
+# The training RPCs. Any node serves them from the file store, and fetches the output of a running
+# training from its worker.
 #
-# Rule 1: as with jobs, a user sees only the own ones, and only the owner or an admin cancels one.
+# Rule 1: as with jobs, users see only their own, and only the owner or an admin cancels one.
 from __future__ import annotations
 
 import asyncio
@@ -31,18 +31,18 @@ from idunno.features.training.api import (
     TrainingResponse,
     Trainings,
 )
-from idunno.features.training.service.output import Printout, rest_of
+from idunno.features.training.service.output import OutputBuffer, rest_of
 from idunno.features.training.service.records import OPEN_MAX, Records, Training
 from idunno.features.training.service.turns import GRACE_MS, worker_of
 from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role, left_s
 
 PRINTED: Final = Method("training.printed", GetTraining, Printed, Role.NODE, provisional=True)
 WAIT_S: Final = 2.0
-"""For more of what a training prints."""
+"""How long to wait for more output."""
 AGAIN_S: Final = 0.3
 """The same for one that has no worker at the moment."""
 REASON_S: Final = 0.5
-"""For a worker to say why its training is slow."""
+"""The timeout for a worker to report why its training is slow."""
 NO_TEXT: Final = 1 << 62
 """An offset beyond all that a script prints."""
 WAITS_FOR: Final = (
@@ -51,8 +51,8 @@ WAITS_FOR: Final = (
 )
 
 
-class TrainingCalls:
-    """`printout`: of a training that this node runs."""
+class TrainingService:
+    """`output`: of a training that this node runs."""
 
     def __init__(
         self,
@@ -60,9 +60,9 @@ class TrainingCalls:
         records: Records,
         peers: Peers,
         server: Registrar,
-        printout: Callable[[str], Printout | None],
+        output: Callable[[str], OutputBuffer | None],
     ) -> None:
-        self._cluster, self._records, self._peers, self._printout = cluster, records, peers, printout
+        self._cluster, self._records, self._peers, self._output = cluster, records, peers, output
         server.register(TRAIN, self._train)
         server.register(GET_TRAINING, self._get)
         server.register(TRAININGS, self._list)
@@ -76,7 +76,7 @@ class TrainingCalls:
         others = await self._records.all()
         if all(one.training != request.training for one in others):
             if sum(not one.has_ended for one in others) >= OPEN_MAX:
-                raise Exhausted(f"{OPEN_MAX} trainings have not ended, which is the limit: wait, or cancel one")
+                raise Exhausted(f"{OPEN_MAX} trainings are unfinished, which is the limit: wait, or cancel one")
             model = machine.registry.find(request.model)
             if model is not None and model.owner != actor.name and not actor.may(Role.ADMIN):
                 raise PermissionDenied(f"model {model.model} belongs to {model.owner}; choose another name")
@@ -106,7 +106,7 @@ class TrainingCalls:
             printed = await self._records.printed(training.training)
             return TrainingResponse(self._info(training), rest_of(printed, request.attempt, request.offset))
         heard = await self._ask_worker(training, request, 2 * WAIT_S)
-        if heard is None:  # the record will tell what has become of it
+        if heard is None:  # the record will show what happened
             await asyncio.sleep(min(AGAIN_S, request.wait_s))
             heard = Printed(request.attempt, request.offset)
         return TrainingResponse(self._info(training, heard.reason), heard)
@@ -116,7 +116,7 @@ class TrainingCalls:
         return self._info(training, heard.reason if heard is not None else "")
 
     async def _ask_worker(self, training: Training, request: GetTraining, timeout_s: float) -> Printed | None:
-        """None: it has no worker that answers."""
+        """None: it has no worker that responds."""
         worker = worker_of(training, self._cluster.machine.roster, self._cluster.now_ms())
         try:
             return await self._peers.to(worker.node).call(PRINTED, request, timeout_s=timeout_s) if worker else None
@@ -125,10 +125,10 @@ class TrainingCalls:
 
     async def _printed_here(self, call: Call[GetTraining]) -> Printed:
         request = call.request
-        printout = self._printout(request.training)
-        if printout is None:
+        output = self._output(request.training)
+        if output is None:
             raise NotFound(f"training {request.training} does not run here")
-        return await printout.after(request.attempt, request.offset, min(WAIT_S, request.wait_s))
+        return await output.after(request.attempt, request.offset, min(WAIT_S, request.wait_s))
 
     async def _list(self, call: Call[ListTrainings]) -> Trainings:
         await self._cluster.read(left_s(call))
@@ -155,12 +155,12 @@ class TrainingCalls:
         return found
 
     def _info(self, one: Training, reason: str = "") -> TrainingInfo:
-        """`reason`: what its worker says."""
+        """`reason`: what its worker reports."""
         roster = self._cluster.machine.roster
         worker = worker_of(one, roster, self._cluster.now_ms())
         waits = not one.has_ended and worker is None
         if worker is not None and worker.presence == "failed":
-            reason = f"{worker.name} has failed: unless it is back within {GRACE_MS // 1000} s, the script begins again"
+            reason = f"{worker.name} has failed: unless it is back within {GRACE_MS // 1000} s, the script is restarted"
         return TrainingInfo(
             training=one.training,
             model=one.model,
@@ -191,6 +191,6 @@ def _check(request: Train) -> None:
     check_label("model", request.model)
     paths = [check_file_name(file.path) for file in request.files]
     if len(paths) > FILES_MAX or len(set(paths)) < len(paths) or request.script not in paths:
-        raise InvalidArgument(f"a training has 1 to {FILES_MAX} files of different names, and one is its script")
+        raise InvalidArgument(f"a training has 1 to {FILES_MAX} files with distinct names, and one is its script")
     if not (math.isfinite(request.limit_s) and request.limit_s >= 0):
-        raise InvalidArgument(f"the time limit is {request.limit_s:g} s: give more than 0, or none")
+        raise InvalidArgument(f"the time limit is {request.limit_s:g} s: use a positive number, or no limit")

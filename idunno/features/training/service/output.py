@@ -1,4 +1,4 @@
-# What a running training has printed, for those who follow it.
+# The buffered output of a running training.
 from __future__ import annotations
 
 import asyncio
@@ -12,10 +12,10 @@ from idunno.features.training.api import Printed
 from idunno.ipc.last_lines import SHOWN
 
 KEPT_BYTES: Final = 500_000
-"""The newest ones. They fit into one answer."""
+"""The newest ones. They fit into one response."""
 
 
-class Printout:
+class OutputBuffer:
     def __init__(self, attempt: int) -> None:
         self._attempt, self._offset, self._text = attempt, 0, bytearray()
         self._more = asyncio.Event()
@@ -53,6 +53,6 @@ class Printout:
 
 
 def rest_of(printed: Printed, attempt: int, offset: int) -> Printed:
-    """What somebody lacks who has `offset` bytes of that attempt."""
+    """The output that a reader with `offset` bytes of that attempt is missing."""
     skipped = max(0, offset - printed.offset) if attempt == printed.attempt else 0
     return Printed(printed.attempt, printed.offset + skipped, printed.text[skipped:])

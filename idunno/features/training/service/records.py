@@ -1,7 +1,7 @@
 # The state of each training, which is a file in the store.
 #
-# Rule 1: every change names the version that it replaces. So of two workers that take a training,
-#         or of its end and a cancel, exactly one counts.
+# Rule 1: every change is a compare-and-swap on the file's version. So of two workers that claim a
+#         training, or of its completion and a cancel, exactly one wins.
 # Rule 2: a training that has ended never changes again.
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ log = logging.getLogger("idunno.worker")
 
 OPEN_MAX: Final = 100
 ENDED_MAX: Final = 200
-"""So many trainings that have ended are kept."""
+"""This many finished trainings are kept."""
 
 
 class Files(stored_files.Files, Protocol):
@@ -71,7 +71,7 @@ class Records:
             raise Corrupt(f"the record of training {training} cannot be read: {error}") from error
 
     async def all(self) -> list[Training]:
-        """Those that this node's machine knows, the oldest first."""
+        """Those that this node's state machine knows, the oldest first."""
         known: dict[str, Training] = {}
         for name in self._machine.namespace.below(TRAININGS):
             current = self._machine.namespace.find(name)

@@ -1,5 +1,4 @@
-# Tells when a script hardly runs, because everything else on
-# its machine goes first.
+# Detects a script that is starved of CPU by other work on its machine.
 from __future__ import annotations
 
 import asyncio
@@ -7,47 +6,47 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from idunno.features.training.service.output import Printout
+from idunno.features.training.service.output import OutputBuffer
 
-LOOK_S: Final = 10.0
-"""Also on a very busy machine the script gets a turn in this time, and only then is its wait
+POLL_S: Final = 10.0
+"""Even on a very busy machine the script is scheduled within this time; only then is its wait
 counted."""
 STARVES_BELOW: Final = 0.25
-"""Of the time for which it wants a processor."""
+"""The share of the CPU time that it wants."""
 
 
 class Times(NamedTuple):
-    """Of a thread: on a processor, and waiting for one."""
+    """Of a thread: on a CPU, and waiting for one."""
 
     ran_s: float
     waited_s: float
 
 
 def starvation(before: Times, after: Times) -> str:
-    """In words; "" if the script has got enough in LOOK_S, or has wanted little."""
+    """A warning; "" if the script got enough CPU time in POLL_S, or wanted little."""
     ran_s, waited_s = after.ran_s - before.ran_s, after.waited_s - before.waited_s
-    if waited_s < LOOK_S / 2 or (share := ran_s / (ran_s + waited_s)) >= STARVES_BELOW:
+    if waited_s < POLL_S / 2 or (share := ran_s / (ran_s + waited_s)) >= STARVES_BELOW:
         return ""
     return (
-        f"it gets only {100 * share:.1f} % of the processor time that it wants, because its machine is busy and a "
-        "training comes last: it speeds up when there is less other work"
+        f"it gets only {100 * share:.1f} % of the CPU time that it wants, because its machine is busy and a "
+        "training has the lowest priority: it speeds up when there is less other work"
     )
 
 
-async def watch(pid: int, printout: Printout) -> None:
-    """Keeps `printout.reason` true until it is cancelled. The first one is printed, too."""
-    before, has_said = Times(0.0, 0.0), False
+async def watch(pid: int, output: OutputBuffer) -> None:
+    """Keeps `output.reason` up to date until it is cancelled. The first one is printed, too."""
+    before, has_printed = Times(0.0, 0.0), False
     try:
         with suppress(OSError):  # the script has ended, or the kernel does not count
             while True:
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
                 after = _times(pid)
-                printout.reason, before = starvation(before, after), after
-                if printout.reason and not has_said:
-                    printout.say(printout.reason)
-                    has_said = True
+                output.reason, before = starvation(before, after), after
+                if output.reason and not has_printed:
+                    output.say(output.reason)
+                    has_printed = True
     finally:
-        printout.reason = ""
+        output.reason = ""
 
 
 def _times(pid: int) -> Times:

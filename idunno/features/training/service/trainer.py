@@ -1,11 +1,10 @@
-# Takes trainings for this worker, one at a time, and sees each
-# to its end.
+# Claims trainings for this worker, one at a time, and runs each to completion.
 #
-# Rule 1: a worker takes a training by changing its record (records.py). Workers try in the order of
-#         turns.py, a moment apart, so that they seldom meet.
-# Rule 2: a script that fails ends the training. If its worker fails, another one begins it again,
+# Rule 1: a worker claims a training by changing its record (records.py). Workers try in the order
+#         of turns.py, a moment apart, so that they rarely collide.
+# Rule 2: a script that fails ends the training. If its worker fails, another one restarts it,
 #         up to ATTEMPTS_MAX times in all. A model that is stored is not trained again.
-# Rule 3: the model is deployed in the name of the training's owner, with the rights that the owner
+# Rule 3: the model is deployed on behalf of the training's owner, with the rights that the owner
 #         has then.
 from __future__ import annotations
 
@@ -25,7 +24,7 @@ from idunno.coordinator.ports import Cluster, Coordination
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.features.training.service import turns
 from idunno.features.training.service.attempt import Attempts
-from idunno.features.training.service.output import Printout
+from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Records, Training
 from idunno.scheduler.api.calls import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
 from idunno.wire.calls import Caller
@@ -35,13 +34,13 @@ log = logging.getLogger("idunno.worker")
 ATTEMPTS_MAX: Final = 5
 TURN_S: Final = 0.2
 TURNS_MAX: Final = 10
-LOOK_S: Final = 5.0
-"""While there is a training that has not ended, because pauses and the grace of workers end by the
-clock."""
+CHECK_S: Final = 5.0
+"""The poll interval while a training is unfinished, because pauses and grace periods expire without
+an event."""
 CALL_S: Final = 60.0
 POLL_S: Final = 10.0
 FINAL: Final = (ModelFailed, InvalidArgument, PermissionDenied, NotFound)
-"""The errors that no other attempt would mend."""
+"""The errors that no other attempt would fix."""
 
 
 class Coordinator(Cluster, Coordination, Protocol):
@@ -49,7 +48,7 @@ class Coordinator(Cluster, Coordination, Protocol):
 
 
 class Trainer:
-    """`here`: calls this node. `eligible`: the nodes that work. `takes`: whether this node runs the
+    """`here`: calls this node. `eligible`: the worker nodes. `takes`: whether this node runs the
     code of that owner."""
 
     def __init__(
@@ -66,39 +65,39 @@ class Trainer:
     ) -> None:
         self._me, self._boot, self._cluster, self._here = me, boot, cluster, here
         self._records, self._attempts, self._eligible, self._takes = records, attempts, eligible, takes
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._tasks = tasks.Tasks()
         self._work: asyncio.Task[None] | None = None
         self._mine: Training | None = None
-        self._printout = Printout(0)
+        self._output = OutputBuffer(0)
 
     def start(self) -> None:
-        self._tasks.begin(self._look_for_ever(), "trainings")
+        self._tasks.begin(self._watch(), "trainings")
 
     async def stop(self) -> None:
         await self._tasks.end()
 
     def wake(self) -> None:
         """A record or the roster has changed."""
-        self._news.set()
+        self._changed.set()
 
-    def printout(self, training: str) -> Printout | None:
+    def output(self, training: str) -> OutputBuffer | None:
         """Of the training that this worker has, or had last."""
-        return self._printout if self._mine is not None and self._mine.training == training else None
+        return self._output if self._mine is not None and self._mine.training == training else None
 
-    async def _look_for_ever(self) -> None:
+    async def _watch(self) -> None:
         while True:
-            self._news.clear()
+            self._changed.clear()
             try:
-                is_quiet = await self._look()
+                is_quiet = await self._check()
             except IdunnoError as error:
-                log.info("trainings not looked at", extra={"error": str(error)})
+                log.info("trainings could not be checked", extra={"error": str(error)})
                 is_quiet = False
             with suppress(TimeoutError):
-                async with asyncio.timeout(None if is_quiet else LOOK_S):
-                    await self._news.wait()
+                async with asyncio.timeout(None if is_quiet else CHECK_S):
+                    await self._changed.wait()
 
-    async def _look(self) -> bool:
+    async def _check(self) -> bool:
         """Returns whether all trainings have ended."""
         unfinished = [one for one in await self._records.all() if not one.has_ended]
         if self._work is not None and self._mine is not None and not self._work.done():
@@ -106,7 +105,7 @@ class Trainer:
             if now.state == "cancelled" or now.attempt != self._mine.attempt:
                 await tasks.end(self._work)
                 if now.state == "cancelled":
-                    await self._records.keep_printed(now.training, self._printout.whole())
+                    await self._records.keep_printed(now.training, self._output.whole())
                 self.wake()
         elif unfinished:
             await self._cluster.read(CALL_S)
@@ -124,50 +123,50 @@ class Trainer:
                 continue
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(free.index(self._me), TURNS_MAX) * TURN_S):
-                    await self._news.wait()
+                    await self._changed.wait()
                     return
             with suppress(Conflict):  # another worker was faster, or it was cancelled
                 await self._take(one, now_ms)
             return
 
     def _as_it_is(self, training: Training) -> Training:
-        """This worker runs nothing now, whatever a record says."""
+        """This worker runs nothing now, whatever a record claims."""
         return msgspec.structs.replace(training, state="waiting") if training.node == self._me else training
 
     async def _take(self, training: Training, now_ms: int) -> None:
         if training.attempt >= ATTEMPTS_MAX:
             why = training.reason or "its worker was lost"
             await self._records.end(
-                training, "failed", now_ms, reason=f"it was begun {ATTEMPTS_MAX} times; at last {why}"
+                training, "failed", now_ms, reason=f"it was started {ATTEMPTS_MAX} times; last error: {why}"
             )
             return
         state, attempt = "deploying" if training.made else "running", training.attempt + 1
         self._mine = await self._records.change(
             training, state=state, node=self._me, boot=self._boot, attempt=attempt, reason=""
         )
-        self._printout = Printout(attempt)
-        self._work = self._tasks.begin(self._see_through(self._mine), f"training {training.training}")
+        self._output = OutputBuffer(attempt)
+        self._work = self._tasks.begin(self._run(self._mine), f"training {training.training}")
         self._work.add_done_callback(self._work_ended)
 
     def _work_ended(self, work: asyncio.Task[None]) -> None:
-        self._printout.wake()
+        self._output.wake()
         self.wake()
 
-    async def _see_through(self, training: Training) -> None:
+    async def _run(self, training: Training) -> None:
         fields = {"training": training.training, "model": training.model, "attempt": training.attempt}
         log.info("training began", extra=fields)
         version, failure = 0, None
         try:
             try:
                 if not training.made:
-                    kind, made = await self._attempts.run(training, self._printout)
+                    kind, made = await self._attempts.run(training, self._output)
                     training = await self._records.change(training, state="deploying", kind=kind, made=made)
-                self._printout.say(f"deploying {training.model}")
+                self._output.say(f"deploying {training.model}")
                 version = await self._deploy(training)
             except IdunnoError as error:
                 failure = error
             why = one_line(str(failure or ""), characters_max=1000)
-            await self._records.keep_printed(training.training, self._printout.whole())
+            await self._records.keep_printed(training.training, self._output.whole())
             if failure is None or isinstance(failure, FINAL):
                 state = "success" if failure is None else "failed"
                 await self._records.end(training, state, self._cluster.now_ms(), reason=why, model_version=version)
@@ -178,7 +177,7 @@ class Trainer:
             log.info("end of a training not written", extra={**fields, "error": str(error)})
 
     async def _deploy(self, training: Training) -> int:
-        """Returns the version when it serves. It has the settings of the one before."""
+        """Returns the version once it is serving. It inherits the previous version's settings."""
         machine = self._cluster.machine
         request = DeployModel(training.model, training.kind, training.made, request=training.training)
         if (old := machine.registry.find(training.model)) is not None:

@@ -1,5 +1,5 @@
-# Which worker may take which training. All nodes work it out
-# alike, from the roster and the records.
+# Which worker may claim which training. All nodes compute the same result from the roster and the
+# records.
 #
 # Rule 1: a machine runs one training at a time. Nodes with the same host in their address are one
 #         machine.
@@ -31,7 +31,7 @@ def worker_of(training: Training, roster: Roster, now_ms: int) -> NodeRecord | N
 def free_workers(
     training: Training, all_trainings: Sequence[Training], eligible: Sequence[NodeId], roster: Roster, now_ms: int
 ) -> list[NodeId]:
-    """Those that may take it now, in an order that is another for each attempt."""
+    """Those that may take it now, in an order that differs for each attempt."""
     busy = {_host(node) for one in all_trainings if (node := worker_of(one, roster, now_ms)) is not None}
     nodes = [node.node for node in map(roster.node, eligible) if may_work(node, now_ms) and _host(node) not in busy]
     return sorted(nodes, key=lambda node: (node == training.node, zlib.crc32(f"{training.training}{node}".encode())))

@@ -112,7 +112,7 @@ def test_one_node_is_no_cluster_to_take_down(idunno: Terminal, cluster: Path) ->
         assert (refused.status, f"is one node, not a cluster of `idunno up`: {step}" in refused.error) == (1, True)
     (cluster / "cluster.json").write_text("{}")
     refused = idunno("down", "--cluster", str(cluster / "n1"))
-    assert f"is one node of a cluster: give the whole cluster with --dir {cluster}" in refused.error
+    assert f"whole cluster with --dir {cluster}" in refused.error
 
 
 def test_an_address_that_is_every_one_names_the_option_that_is_missing(idunno: Terminal, tmp_path: Path) -> None:

@@ -54,7 +54,7 @@ def run_with(
 
     (directory / "logs").mkdir()
     monkeypatch.setattr(background, "spawn", spawn)
-    monkeypatch.setattr(readiness, "look", look)
+    monkeypatch.setattr(readiness, "view_of", look)
     monkeypatch.setattr(node_shell, "run", shell)
     try:
         assert node_shell.run_with_shell(directory, "10.0.0.1:7400", cli) == 0
@@ -81,7 +81,7 @@ def test_a_node_that_has_left_is_not_said_to_stay_a_member(
     monkeypatch.setattr(self_fencing, "has_left", lambda path: path == directory)
     node, _ = run_with(WAITS, directory, monkeypatch)
     assert node.returncode == 0
-    assert capsys.readouterr().err.splitlines()[-1] == self_fencing.farewell("n1", "ab" * 16, directory)
+    assert capsys.readouterr().err.splitlines()[-1] == self_fencing.left_message("n1", "ab" * 16, directory)
 
 
 def test_a_node_that_cannot_start_says_why_and_no_shell_follows(

@@ -65,5 +65,5 @@ def test_a_file_of_somebody_else_stays(idunno, node):
 
 def test_a_path_that_would_add_a_line_to_the_unit_is_refused(idunno, node, tmp_path):
     moved = node.rename(tmp_path / "a\nUser=root")
-    assert "cannot name" in idunno("service", "install", "--dir", str(moved), "--units", str(tmp_path / "units")).err
+    assert "without quotes" in idunno("service", "install", "--dir", str(moved), "--units", str(tmp_path / "units")).err
     assert not (tmp_path / "units").exists()

@@ -9,7 +9,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.tracing.api import TRACE, GetTrace
 from idunno.features.tracing.cli import drawn
 from idunno.features.tracing.core.spans import parse_traceparent
-from idunno.features.tracing.service.traces import Traces
+from idunno.features.tracing.service.traces import TraceService
 from idunno.gateway.inference.core.history import PastRequest, Stages
 from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import Actor, Role
@@ -48,7 +48,7 @@ class Node:
         members = [
             MemberView(name, name, "a:1", state, 0, 1, 0, "") for name, state in (("n1", "active"), ("n3", "failed"))
         ]
-        self.traces = Traces(
+        self.traces = TraceService(
             "n1",
             SimpleNamespace(register=lambda method, it: self.handlers.update({method.name: it})),
             SimpleNamespace(to=lambda node: SimpleNamespace(call=call)),
@@ -66,7 +66,7 @@ class Node:
 
 async def test_a_request_is_drawn_stage_by_stage_below_the_span_of_its_caller():
     trace = await Node(past(1, "alice")).trace("r1")
-    assert (trace.trace, trace.spans[0].parent, trace.notes) == (TRACE_ID, PARENT, ["no answer from n3: failed"])
+    assert (trace.trace, trace.spans[0].parent, trace.notes) == (TRACE_ID, PARENT, ["no response from n3: failed"])
     lines = list(drawn(trace, 59))
     assert lines[1] == "request to digits  n1>n2     2.50 s |<<....~~##########>>|"
     assert lines[3] == "# computing      1.25 s  50%"

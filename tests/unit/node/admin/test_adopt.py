@@ -79,7 +79,7 @@ def check(directory: Path, old: Remains, done: dict[str, Any]) -> None:
 def test_blocks_are_kept_by_content_and_the_rest_is_put_aside(tmp_path: Path, token: str) -> None:
     old = old_node(tmp_path)
     seen: list[tuple[int, int]] = []
-    done = adopt("127.0.0.1:901", token, old.directories[0], heard=lambda *of: seen.append(of))
+    done = adopt("127.0.0.1:901", token, old.directories[0], on_progress=lambda *of: seen.append(of))
     check(old.directories[0], old, done)
     assert (done["blocks"], done["quarantined"], seen) == (1, 1, [(1, 2), (2, 2)])
     assert load_config(old.directories[0]).listen == "127.0.0.1:901"

@@ -17,7 +17,7 @@ from idunno.coordinator.state_machine.schema.commands import AddToken, BeginPut,
 from idunno.coordinator.state_machine.schema.records import TokenRecord
 from idunno.node.admin.recover import Report, recover
 from idunno.node.directory.identity import DECIDED, DirectoryLock, load_identity, load_peers, load_secrets
-from idunno.node.members.recovered_cluster import is_proved, load_succession
+from idunno.node.members.recovered_cluster import is_verified, load_succession
 from idunno.node.run import run
 from idunno.node.system import disk
 from idunno.wire.certificates import fingerprint, is_key_of, is_signed_by
@@ -128,11 +128,11 @@ def test_an_old_node_believes_the_proof_and_nobody_elses(five: Remains, tmp_path
     (proof,) = load_succession(five.directories[3])
     old_ca = load_secrets(five.directories[0]).ca_pem
     assert (proof.cluster, proof.successor) == (five.cluster, done["cluster"])
-    assert is_proved(proof, old_ca)
-    assert not is_proved(msgspec.structs.replace(proof, successor="f" * 32), old_ca)
-    assert not is_proved(msgspec.structs.replace(proof, signature=b""), old_ca)
+    assert is_verified(proof, old_ca)
+    assert not is_verified(msgspec.structs.replace(proof, successor="f" * 32), old_ca)
+    assert not is_verified(msgspec.structs.replace(proof, signature=b""), old_ca)
     stranger = load_secrets(Remains(tmp_path / "other", 1).directories[0]).ca_pem
-    assert not is_proved(proof, stranger)
+    assert not is_verified(proof, stranger)
     assert not is_signed_by(old_ca, b"anything", b"no signature")
 
 
@@ -210,7 +210,7 @@ def test_half_of_it_is_not_begun_anew_unless_that_is_asked_for(five: Remains) ->
         recover([four, other], yes, step=stop_at_the_second)
     with pytest.raises(Conflict, match="prepared for a recover together with n4") as caught:
         recover([other], yes)
-    assert "--anew" in str(caught.value)
+    assert "--again" in str(caught.value)
     finished = recover([four], yes)
     assert finished["unfinished"] == ["n5"]
     again = recover([four, other], yes)
@@ -227,9 +227,9 @@ def test_anew_makes_a_cluster_that_the_first_one_cannot_meet(five: Remains) -> N
 
     with pytest.raises(Crash):
         recover([four, other], yes, step=stop)
-    alone = recover([other], yes, anew=True)
+    alone = recover([other], yes, again=True)
     assert alone["nodes"] == ["n5"]
-    recover([four], yes, anew=True)
+    recover([four], yes, again=True)
     assert load_secrets(four).ca_pem != load_secrets(other).ca_pem
 
 
@@ -307,7 +307,7 @@ def test_a_machine_that_differed_from_the_others_is_not_gone_on_with(five: Remai
     (four / "log" / "quarantine").write_bytes(b"its digest at entry 5 was another")
     report = look([four, other])
     assert (report.last.index, report.survivors[0].index) == (7, 0)
-    assert "differed" in report.survivors[0].problem
+    assert "diverged" in report.survivors[0].problem
     assert report.logs_not_seen == ["n1", "n2", "n3", "n4"]
     recover([four, other], yes)
     assert not (four / "log" / "quarantine").exists()

@@ -112,7 +112,7 @@ def test_what_is_no_nodes_directory_is_refused_with_what_to_give(backup: Path, t
     for node in ("n1", "n2"):
         (tmp_path / "up" / node).mkdir(parents=True)
     (tmp_path / "up" / UP_FILE).write_text("{}")
-    with pytest.raises(InvalidArgument, match=r"give the directory of each, --dir .*/up/n1 --dir .*/up/n2"):
+    with pytest.raises(InvalidArgument, match=r"--dir .*/up/n1 --dir .*/up/n2"):
         restore(backup, [tmp_path / "up"])
 
 

@@ -16,7 +16,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.api import STATUS, UPGRADE, Member, StatusResponse, Succession, UpgradeResponse
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.node.admin import init_and_join, readiness, up_and_down
-from idunno.node.admin.background import last_words
+from idunno.node.admin.background import last_output
 from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import BOOT_FILE, MADE, UP_FILE, Identity, load_identity, write_identity
 from idunno.node.members.recovered_cluster import RECOVERED_FILE, encode_succession
@@ -190,7 +190,7 @@ def test_a_node_may_have_a_file_system_of_its_own(
         with pytest.raises(Killed):
             up()
     assert up()["started"] == 3
-    assert mounted.stat().st_ino == inode, "it cannot be removed and made anew"
+    assert mounted.stat().st_ino == inode, "it cannot be removed and made again"
     assert (mounted / "lost+found").exists()
 
 
@@ -207,12 +207,12 @@ class Process:
         self.ended = True
 
 
-def looked(me: str, ids: dict[str, NodeId], *, recovering: bool = False) -> readiness.Looked:
+def looked(me: str, ids: dict[str, NodeId], *, recovering: bool = False) -> readiness.NodeView:
     members = [Member(name, node, "", "active", "worker", 0, "", 1, "") for name, node in ids.items()]
     status = StatusResponse(
         True, "", "c", me, "n1" if ids else None, 1, [], [], {}, 5, 5, 0, 0, {}, {}, {}, recovering=recovering
     )  # fmt: skip
-    return readiness.Looked(members, status)
+    return readiness.NodeView(members, status)
 
 
 def test_a_node_that_left_is_neither_waited_for_nor_left_running(
@@ -226,7 +226,7 @@ def test_a_node_that_left_is_neither_waited_for_nor_left_running(
     roster = {name: ids[name] for name in ("n1", "n2")}
     looks = 0
 
-    async def look(node: Path) -> readiness.Looked:
+    async def look(node: Path) -> readiness.NodeView:
         nonlocal looks
         looks += 1
         if node.name == "n3":
@@ -239,7 +239,7 @@ def test_a_node_that_left_is_neither_waited_for_nor_left_running(
             return msgspec.structs.replace(looked(node.name, roster), members=[])
         return looked(node.name, roster)
 
-    monkeypatch.setattr(readiness, "look", look)
+    monkeypatch.setattr(readiness, "view_of", look)
     processes = {node: Process() for node in nodes}
     started = dict(processes)
     found = asyncio.run(readiness.until_ready(nodes, processes))  # type: ignore[arg-type]
@@ -255,7 +255,7 @@ def test_a_node_that_ends_because_it_left_is_no_failed_start(tmp_path: Path, mon
         write_identity(node, Identity(1, "ab" * 16, ids[node.name]))
     processes = {node: Process() for node in nodes}
 
-    async def look(node: Path) -> readiness.Looked:
+    async def look(node: Path) -> readiness.NodeView:
         if node.name == "n2":  # the others have told it, before any scheduler was asked
             (node / "log").mkdir()
             (node / LEFT_PATH).touch()
@@ -263,7 +263,7 @@ def test_a_node_that_ends_because_it_left_is_no_failed_start(tmp_path: Path, mon
             return looked("n2", {})
         return looked("n1", {"n1": ids["n1"]}, recovering=not has_left(nodes[1]))
 
-    monkeypatch.setattr(readiness, "look", look)
+    monkeypatch.setattr(readiness, "view_of", look)
     found = asyncio.run(readiness.until_ready(nodes, dict(processes)))  # type: ignore[arg-type]
     assert ([member.name for member in found[0]], found[3]) == (["n1"], ["n2"])
 
@@ -301,8 +301,8 @@ def test_nodes_that_find_no_scheduler_are_not_said_to_be_silent(
     monkeypatch.setattr(readiness, "connect_unix", connect)
     told: list[str] = []
     monkeypatch.setattr(readiness, "to_terminal", told.append)
-    monkeypatch.setattr(readiness, "STANDS_S", 0.0)
-    monkeypatch.setattr(readiness, "LOOK_AGAIN_S", 0.001)
+    monkeypatch.setattr(readiness, "STALLED_S", 0.0)
+    monkeypatch.setattr(readiness, "POLL_S", 0.001)
     monkeypatch.setattr(readiness, "READY_TIMEOUT_S", 0.05)
     node = tmp_path / "n1"
     node.mkdir()
@@ -350,9 +350,9 @@ def test_a_directory_that_was_made_for_nothing_goes_again(tmp_path: Path) -> Non
 
 
 def test_a_node_whose_disk_had_no_room_for_its_last_words(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert last_words(tmp_path) == f"it wrote no reason; see {tmp_path}/logs/"
+    assert last_output(tmp_path) == f"it wrote no reason; see {tmp_path}/logs/"
     monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=4096))
-    assert last_words(tmp_path) == f"the disk of {tmp_path} is full (4,096 bytes free); free some space there"
+    assert last_output(tmp_path) == f"the disk of {tmp_path} is full (4,096 bytes free); free some space there"
 
 
 def test_who_was_not_part_of_a_recovery_is_not_started(up: Callable[[], dict[str, Any]], tmp_path: Path) -> None:
@@ -384,11 +384,11 @@ def test_up_raises_the_machine_version_once_all_nodes_know_it(tmp_path: Path, mo
     async def connect(path: str, *, timeout_s: float) -> Node:
         return Node()
 
-    async def look(node: Path) -> readiness.Looked:
+    async def look(node: Path) -> readiness.NodeView:
         found = looked("n1", {})
         return msgspec.structs.replace(found, status=msgspec.structs.replace(found.status, machine_version=version))
 
-    monkeypatch.setattr(readiness, "look", look)
+    monkeypatch.setattr(readiness, "view_of", look)
     monkeypatch.setattr(readiness, "connect_unix", connect)
     kept, why = asyncio.run(readiness.raise_version(tmp_path))
     assert (kept, "n3: idunno 0.1" in why) == (old, True)
@@ -413,7 +413,7 @@ def test_each_node_gets_its_own_port_for_http(up: Callable[[], dict[str, Any]], 
     assert https == ["127.0.0.1:8000+", "127.0.0.1:8001+", "127.0.0.1:8002+"]
     up_and_down.up(tmp_path / "other", 2, 7400, 9000)
     assert load_config(tmp_path / "other" / "n2").http == "127.0.0.1:9001"
-    with pytest.raises(Conflict, match=r"answers over HTTP at 127\.0\.0\.1:9000: leave out --http"):
+    with pytest.raises(Conflict, match=r"HTTP at 127\.0\.0\.1:9000: leave out --http"):
         up_and_down.up(tmp_path / "other", http=9100)
 
 

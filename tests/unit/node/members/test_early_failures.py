@@ -13,41 +13,41 @@ N2 = NodeId("n2")
 class Detector:
     def __init__(self) -> None:
         self.state, self.boot, self.now_s = "active", 3, 0.0
-        self.vacant = EarlyFailureDetector(self.view, lambda: self.now_s)
+        self.early = EarlyFailureDetector(self.view, lambda: self.now_s)
 
     def view(self) -> list[MemberView]:
         return view(self.state, boot=self.boot)
 
     def said(self) -> str:
-        return next(member.state for member in self.vacant.view() if member.node == N2)
+        return next(member.state for member in self.early.view() if member.node == N2)
 
 
 def test_a_refused_connection_is_the_end_of_a_process_until_it_listens_again() -> None:
     detector = Detector()
     assert detector.said() == "active"
-    assert detector.vacant.refused(N2)
-    assert not detector.vacant.refused(N2)  # no news
+    assert detector.early.refused(N2)
+    assert not detector.early.refused(N2)  # no news
     assert detector.said() == "failed"
-    detector.vacant.connected(N2)
+    detector.early.connected(N2)
     assert detector.said() == "active"
 
 
 def test_the_word_is_about_one_process_and_about_now() -> None:
     detector = Detector()
-    detector.vacant.refused(N2)
+    detector.early.refused(N2)
     detector.boot = 4
     assert detector.said() == "active"
-    detector.vacant.refused(N2)
+    detector.early.refused(N2)
     detector.now_s = HOLDS_S + 1
     assert detector.said() == "active"
     detector.state = "stopped"
-    assert not detector.vacant.refused(N2)
+    assert not detector.early.refused(N2)
     assert detector.said() == "stopped"
 
 
 def test_a_deposed_leader_is_failed_once_the_detector_accuses_it_too() -> None:
     detector = Detector()
-    detector.vacant.deposed(N2)
+    detector.early.deposed(N2)
     assert detector.said() == "active"  # it may have handed over
     detector.state = "suspicious"
     assert detector.said() == "failed"

@@ -23,7 +23,7 @@ PEER = NodeId("1" * 16)
 
 def a_node(leader: str | None, **more: Any) -> tuple[RecoveredCluster, list[Exception]]:
     failed: list[Exception] = []
-    asked = {"endpoint": lambda peer: Endpoint("10.0.0.4", 7400, b"peer"), "is_no_member": lambda: None} | more
+    asked = {"endpoint": lambda peer: Endpoint("10.0.0.4", 7400, b"peer"), "on_removed": lambda: None} | more
     secrets = Secrets(ca_pem=CA, certificate_pem=CA, key_pem=b"", cluster_key=b"")
     return RecoveredCluster(OLD, secrets, None, leader=lambda: cast(Any, leader), fail=failed.append, **asked), failed
 
@@ -95,6 +95,6 @@ def test_only_a_member_is_believed_that_this_node_is_none_any_more(
         return Answers()
 
     monkeypatch.setattr(module, "connect_tcp", connect)
-    lineage, failed = a_node(None, is_no_member=lambda: told.append("no member"))
+    lineage, failed = a_node(None, on_removed=lambda: told.append("no member"))
     asyncio.run(lineage._ask(PEER))
     assert (told, failed) == (["no member"] if believed else [], [])

@@ -116,15 +116,15 @@ def member(directory: Path, leader: NodeId | None, *, fails: bool = False) -> An
     node.disk = Disk(directory, fails=fails)
     node.driver = SimpleNamespace(leader=leader)
     node.fail = lambda error: (node.errors.append(error), node.failed.set())
-    node.outcast = outcast_of(node)
+    node.fencing = outcast_of(node)
     return node
 
 
 def test_a_node_that_was_removed_ends_and_does_not_start_again(tmp_path: Path) -> None:
     async def story() -> None:
         node = member(tmp_path, None)
-        node.outcast.is_no_member()
-        node.outcast.is_no_member()  # several members say it
+        node.fencing.on_removed()
+        node.fencing.on_removed()  # several members say it
         await asyncio.wait_for(node.failed.wait(), 5)
         (error,) = node.errors
         assert str(error).startswith("node n1 has left cluster abababab or was removed from it: delete /")
@@ -140,7 +140,7 @@ def test_a_node_that_was_removed_ends_and_does_not_start_again(tmp_path: Path) -
 
 async def test_a_node_that_has_a_leader_is_a_member_whatever_is_said(tmp_path: Path) -> None:
     node = member(tmp_path, NodeId("2" * 16))
-    node.outcast.is_no_member()
+    node.fencing.on_removed()
     await asyncio.sleep(0)
     assert (node.errors, node.failed.is_set(), has_left(tmp_path)) == ([], False, False)
 
@@ -152,7 +152,7 @@ async def test_only_the_scheduler_tells_a_node_that_it_has_left(tmp_path: Path, 
     node.departures = SimpleNamespace(has_left=lambda: None)
     for sender in (None, NodeId("3" * 16)):
         with pytest.raises(Conflict, match="only the scheduler"):
-            await Node._told_of_leaving(node, cast(Any, SimpleNamespace(peer=SimpleNamespace(node=sender))))
-    await Node._told_of_leaving(node, cast(Any, SimpleNamespace(peer=SimpleNamespace(node=node._led))))
+            await Node._on_left(node, cast(Any, SimpleNamespace(peer=SimpleNamespace(node=sender))))
+    await Node._on_left(node, cast(Any, SimpleNamespace(peer=SimpleNamespace(node=node._led))))
     await asyncio.wait_for(node.failed.wait(), 5)
     assert (node.errors, has_left(tmp_path)) == ([], not fails)

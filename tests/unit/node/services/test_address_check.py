@@ -11,7 +11,7 @@ import pytest
 from idunno.base.errors import Unauthenticated, Unavailable
 from idunno.coordinator.state_machine.schema.records import TokenRecord
 from idunno.node.services import address_check
-from idunno.node.services.address_check import NONCE_BYTES, AddressCheck, answering, check_reachable
+from idunno.node.services.address_check import NONCE_BYTES, AddressCheck, check_reachable, echoing
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.server import Server
@@ -67,7 +67,7 @@ async def test_the_direction_that_fails_is_named() -> None:
         seen = int(other.getsockname()[1])
         loop = asyncio.get_running_loop()
         tcp_only = await loop.create_server(lambda: address_check._Echo(NONCE, set()), "127.0.0.1", seen)
-        with pytest.raises(Unavailable, match=r"over TCP, but not over UDP \(no answer within"):
+        with pytest.raises(Unavailable, match=r"over TCP, but not over UDP \(no response"):
             await check(f"127.0.0.1:{port}", f"127.0.0.1:{seen}")
         tcp_only.close()
 
@@ -81,7 +81,7 @@ def test_only_who_holds_a_token_has_a_node_call_anywhere() -> None:
 
 
 def test_a_name_that_no_host_can_have_is_a_reason_and_not_a_bug() -> None:
-    with pytest.raises(Unavailable, match="cannot be the name of a host"):
+    with pytest.raises(Unavailable, match="host name"):
         asyncio.run(check(f"127.0.0.1:{free_port()}", "a..b:7400"))
 
 
@@ -97,7 +97,7 @@ async def test_whoever_connects_and_says_nothing_is_cut_at_the_end_and_holds_up_
         accepted.set()
 
     monkeypatch.setattr(address_check._Echo, "connection_made", connection_made)
-    async with answering("127.0.0.1", port, NONCE):
+    async with echoing("127.0.0.1", port, NONCE):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         async with asyncio.timeout(2):
             await accepted.wait()
@@ -112,14 +112,14 @@ async def test_a_port_that_is_taken_is_told() -> None:
     loop = asyncio.get_running_loop()
     taken: Any = await loop.create_server(asyncio.Protocol, "127.0.0.1", port)
     with pytest.raises(Unavailable, match="cannot listen on"):
-        async with answering("127.0.0.1", port, NONCE):
+        async with echoing("127.0.0.1", port, NONCE):
             pass
     taken.close()
 
 
 async def test_garbage_gets_no_answer() -> None:
     port = free_port()
-    async with answering("127.0.0.1", port, NONCE):
+    async with echoing("127.0.0.1", port, NONCE):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"x" * NONCE_BYTES)
         assert await reader.read() == b""

@@ -34,7 +34,7 @@ def waits(leader: NodeId | None, *active: NodeId, caught_up: bool = True, proble
         (waits(N2, caught_up=False), "it is catching up with n2"),
         (waits(None, N1, N3), "the voters are electing a scheduler"),
         (waits(None, N1), "2 of 3 voters are needed, and n2 (10.0.0.2:7400), n3 (10.0.0.3:7400) cannot be reached"),
-        (waits(N2, problem="disk full"), "it takes no part in the consensus: disk full"),
+        (waits(N2, problem="disk full"), "it does not take part in consensus: disk full"),
     ],
 )
 def test_what_a_node_waits_for(told: str, text: str) -> None:

@@ -36,18 +36,18 @@ def test_the_urgent_entries_come_first_and_each_has_its_command():
     )
     assert listed(facts) == [
         ("now", "Some files cannot be read", "idunno repair"),
-        ("now", "n5 does not answer", "idunno grep -i n5 --since 1h"),
+        ("now", "n5 does not respond", "idunno grep -i n5 --since 1h"),
         ("now", "b could not be set up", "idunno rollback b"),
-        ("now", "n2 stores nothing more", "idunno repair"),
+        ("now", "n2 cannot store new data", "idunno repair"),
         ("soon", "Version 2 of a could not be set up", "idunno explain a"),
         ("soon", "n4 is stopped", "idunno node run --help"),
-        ("soon", "The disk of n3 damages data", "idunno scrub n3"),
+        ("soon", "The disk of n3 corrupts data", "idunno scrub n3"),
     ]
     dead, model = status(facts).attention[1:3]
     assert (dead.node, dead.since) == ("n5", 7.0)
-    assert "Only if it will not come back, `idunno remove n5`" in dead.why
+    assert "`idunno remove n5`" in dead.why
     assert [line.strip() for line in lines([model])][1:] == [
-        "n1: no file. Correct that and deploy it again, or end it with `idunno undeploy b`.",
+        "n1: no file. Fix that and deploy it again, or remove it with `idunno undeploy b`.",
         "next: idunno rollback b",
     ]
 
@@ -63,5 +63,5 @@ def test_without_a_quorum_no_removal_is_advised():
 def test_a_rack_that_fails_is_one_entry():
     facts = seen(*THREE, *(record(i, "failed", voter=False) for i in range(4, 44)))
     [entry] = status(facts).attention
-    assert entry.title == "40 machines do not answer"
+    assert entry.title == "40 machines do not respond"
     assert "n4, n5, n6, n7, n8 and 35 more" in entry.why

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from idunno.base.errors import WHEN_LOST
 from idunno.coordinator.api import StatusResponse
 from idunno.coordinator.state_machine.schema.records import Pause
-from idunno.node.services.status_report import LeaderView, Seen, status
+from idunno.node.services.status_report import LeaderView, StatusInputs, status
 from tests.support.status import record, seen
 
 
@@ -18,13 +18,13 @@ def test_all_is_well() -> None:
     assert (answer.voters, answer.learners, answer.lag) == (["n1", "n2", "n3"], ["n4"], {"n2": 0, "n3": 12})
 
 
-def test_rotten_blocks_are_a_warning_and_no_illness() -> None:
+def test_corrupt_blocks_are_only_a_warning() -> None:
     told = LeaderView(0, {}, recovering=False, waiting=0, blocks_rotten={"n3": 2, "n2": 1})
     answer = status(replace(seen(record(1), record(2), record(3)), leader_view=told))
     assert (answer.healthy, answer.blocks_rotten) == (True, {"n2": 1, "n3": 2})
     assert [text.partition(" or unreadable")[0] for text in answer.warnings] == [
-        "n2 found 1 block damaged",
-        "n3 found 2 blocks damaged",
+        "n2 found 1 block corrupt",
+        "n3 found 2 blocks corrupt",
     ]
 
 
@@ -36,7 +36,7 @@ def test_a_pause_is_told_while_it_holds_and_is_no_illness() -> None:
     assert status(replace(seen(record(1), paused, record(3)), now_ms=5_000)).paused == {}
 
 
-def three_of_four() -> Seen:
+def three_of_four() -> StatusInputs:
     return seen(record(1), record(2), record(3), record(4, "failed"))
 
 
@@ -54,13 +54,13 @@ WAITS = "it has just started, and 1 of 3 voters"
         ),
         (seen(record(1), record(2), record(3), leader=None), "no scheduler is elected yet"),
         (seen(record(1)), "there is only one voter"),
-        (replace(three_of_four(), stopped_applying=WAITS), f"this node takes no part in the consensus: {WAITS}"),
+        (replace(three_of_four(), stopped_applying=WAITS), f"this node does not take part in consensus: {WAITS}"),
         (replace(three_of_four(), leader_view=LeaderView(0, {}, True, 0)), "recovering: the new scheduler"),
         (replace(three_of_four(), leader_view=LeaderView(5, {}, False, 0)), "5 block copies are missing"),
         (replace(three_of_four(), models={"failed": 1}), "1 model has failed; see `idunno models`"),
     ],
 )
-def test_what_is_wrong_is_said(what: Seen, words: str) -> None:
+def test_what_is_wrong_is_said(what: StatusInputs, words: str) -> None:
     answer: StatusResponse = status(what)
     assert not answer.healthy
     assert words in answer.why

@@ -19,43 +19,43 @@ class Clock:
         return self.now_s
 
 
-def look(promptness: SyncLatency, seconds: float = FAST_S / 2) -> None:
+def look(latency: SyncLatency, seconds: float = FAST_S / 2) -> None:
     for _ in range(LOOK_BACK):
-        promptness.took(seconds, on_loop=False)
+        latency.took(seconds, on_loop=False)
 
 
 def test_a_disk_is_prompt_once_it_has_shown_it() -> None:
-    promptness = SyncLatency(Clock())
+    latency = SyncLatency(Clock())
     for _ in range(LOOK_BACK):
-        assert not promptness.is_prompt()
-        promptness.took(FAST_S / 2, on_loop=False)
-    assert promptness.is_prompt()
+        assert not latency.is_fast()
+        latency.took(FAST_S / 2, on_loop=False)
+    assert latency.is_fast()
     for _ in range(LOOK_BACK - FAST_MIN):
-        promptness.took(SLOW_S / 2, on_loop=True)  # the processor was busy elsewhere
-        assert promptness.is_prompt()
-    promptness.took(SLOW_S / 2, on_loop=True)
-    assert not promptness.is_prompt()
+        latency.took(SLOW_S / 2, on_loop=True)  # the CPU was busy elsewhere
+        assert latency.is_fast()
+    latency.took(SLOW_S / 2, on_loop=True)
+    assert not latency.is_fast()
 
 
 def test_a_disk_that_took_long_in_a_thread_is_waited_for_again_as_soon_as_it_is_fast() -> None:
-    promptness = SyncLatency(Clock())
-    look(promptness)
-    promptness.took(1.0, on_loop=False)
+    latency = SyncLatency(Clock())
+    look(latency)
+    latency.took(1.0, on_loop=False)
     for _ in range(LOOK_BACK):
-        assert not promptness.is_prompt()
-        promptness.took(FAST_S / 2, on_loop=False)
-    assert promptness.is_prompt()
+        assert not latency.is_fast()
+        latency.took(FAST_S / 2, on_loop=False)
+    assert latency.is_fast()
 
 
 def test_the_loop_stands_still_for_a_small_part_of_the_time_however_often_a_disk_takes_long() -> None:
     clock = Clock()
-    promptness = SyncLatency(clock)
+    latency = SyncLatency(clock)
     still_s, began_s = 0.0, clock.now_s
     while clock.now_s < began_s + 1_000:
-        look(promptness)
+        look(latency)
         clock.now_s += 0.05
-        if promptness.is_prompt():
-            promptness.took(0.1, on_loop=True)
+        if latency.is_fast():
+            latency.took(0.1, on_loop=True)
             still_s += 0.1
     assert 15 < still_s < 1_000 / RESTS + 0.1
 
@@ -63,7 +63,7 @@ def test_the_loop_stands_still_for_a_small_part_of_the_time_however_often_a_disk
 async def test_a_prompt_disk_syncs_on_the_loop_and_what_is_large_or_fails_does_as_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    offload, promptness = ThreadOffload(1, "test"), SyncLatency(Clock())
+    offload, latency = ThreadOffload(1, "test"), SyncLatency(Clock())
     threads: list[str] = []
 
     def fdatasync(descriptor: int) -> None:
@@ -71,7 +71,7 @@ async def test_a_prompt_disk_syncs_on_the_loop_and_what_is_large_or_fails_does_a
 
     monkeypatch.setattr("os.fdatasync", fdatasync)
 
-    file = await RealDisk(str(tmp_path), offload, promptness).open("a", create=True)
+    file = await RealDisk(str(tmp_path), offload, latency).open("a", create=True)
     for at in range(LOOK_BACK + 1):
         await file.write(at, [b"x"], sync=True)
     await file.write(0, [bytes(BYTES_MAX + 1)], sync=True)
@@ -79,11 +79,11 @@ async def test_a_prompt_disk_syncs_on_the_loop_and_what_is_large_or_fails_does_a
     monkeypatch.setattr("os.fdatasync", _refuse)
     with pytest.raises(DiskFailed, match="Input/output error"):
         await file.write(0, [b"x"], sync=True)
-    assert promptness.is_prompt()
-    monkeypatch.setattr(promptness, "clock_s", iter([0.0, 0.0, 1.0, 1.0, 2.0]).__next__)
+    assert latency.is_fast()
+    monkeypatch.setattr(latency, "clock_s", iter([0.0, 0.0, 1.0, 1.0, 2.0]).__next__)
     with pytest.raises(DiskFailed, match="Input/output error"):
         await file.write(0, [b"x"], sync=True)
-    assert not promptness.is_prompt()  # it held the loop up for a second, and failed
+    assert not latency.is_fast()  # it held the loop up for a second, and failed
     await file.close()
     offload.close()
 
