@@ -9,6 +9,7 @@ from idunno import __version__
 from idunno.base.os_errors import naming
 from idunno.cli.commands import (
     applications,
+    docs,
     files,
     jobs,
     local_nodes,
@@ -80,6 +81,7 @@ for _module in (
     upkeep,
     logs,
     trace,
+    docs,
 ):
     for _command in _module.COMMANDS:
         cli.add_command(_command)

@@ -106,7 +106,7 @@ class Terminals:
         # These would override the terminal's own size and abilities.
         overrides = ("COLUMNS", "LINES", "NO_COLOR", "FORCE_COLOR", "TTY_COMPATIBLE", "TTY_INTERACTIVE")
         variables = {name: value for name, value in environment.items() if name not in overrides}
-        variables |= {"TERM": "xterm", "LC_ALL": "C.UTF-8", "PROMPT_TOOLKIT_NO_CPR": "1"}
+        variables |= {"TERM": "xterm", "LC_ALL": "C.UTF-8", "PROMPT_TOOLKIT_NO_CPR": "1", "PAGER": "cat"}
         self._server, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._server.settimeout(TIMEOUT_S)
         with theirs:

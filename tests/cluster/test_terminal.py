@@ -63,6 +63,8 @@ LARGE = "datasets/customers/2026/part-0001.bin"
 
 ANY_CLUSTER = [
     Step("--help", r"(?s)deploy.*members|members.*deploy"),
+    Step("docs", r"reference/errors +Errors"),
+    Step("docs platforms", r"(?s)Supported platforms.*───"),
     in_shell("", ("status", "healthy"), ("quit", "")),
     table("up", r"n1 .*127.0.0.1:{port} +active"),
     Step("down --purge", "nothing was changed", 1, dialog=((r"\[y/N\]", "n\r"),)),
