@@ -54,31 +54,36 @@ CHOICES: Final[dict[str, tuple[str, ...]]] = {
 }
 EXPECTED: Final = {
     "batch": "true: rows are independent, so that requests may share a call; false: one row a call",
-    "timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long one call may take",
-    "load_timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long loading may take",
+    "timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long one call may take (default {CALL_S:g})",
+    "load_timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long loading may take (default {LOAD_S:g})",
     "labels": 'a list of strings, or the name of a text file in the model\'s folder, such as "labels.txt"',
-    "example": 'the name of an input file in the model\'s folder, such as "rows.csv"',
+    "example": 'an input file in the model\'s folder, such as "rows.csv", on which a new version must succeed',
     "top_k": "an integer from 0: return only this many labels; 0 returns all values",
     "name": 'a string: the name of an input or output, as in name = "x"',
     "batch_axis": "an integer from 0: the batch axis; false: there is none",
     "columns": 'a list of distinct strings: the names of a row\'s values, as in columns = ["age", "income"]',
     "shape": "the shape of one row, with -1 for any length, as in shape = [3, 224, 224]",
     "missing": 'a string: the marker for a missing string, as in missing = "nan"',
+    "type": "the data type, if the model does not specify it",
+    "meaning": "what the input represents",
     "inputs": "a table for each input, each below a line [[inputs]]",
     "outputs": "a table for each output, each below a line [[outputs]]",
     "image": "a table: a line [image], and its keys below",
-    "shortest_edge": "an integer, in pixels",
-    "longest_edge": "an integer, in pixels",
-    "size": "[height, width] in pixels",
-    "letterbox": "[height, width] in pixels",
-    "crop": "[height, width] in pixels",
+    "channels": "the colour channels to convert to (L is greyscale)",
+    "shortest_edge": "an integer, in pixels: resize proportionally to this shorter edge",
+    "longest_edge": "an integer, in pixels: resize to this longer edge; with shortest_edge, a maximum",
+    "size": "[height, width] in pixels: stretch to this size; 0 keeps the aspect ratio",
+    "letterbox": "[height, width] in pixels: resize to fit into this size, and pad the rest",
+    "resample": "the filter for resizing (default bilinear)",
+    "crop": "[height, width] in pixels: crop the centre; smaller images are padded with black",
     "crop_down": "true or false: whether an odd margin is rounded down, as Hugging Face does",
-    "fill": "a grey level from 0 to 255",
-    "scale": "a number above 0, such as 0.00392156862745098 for 1/255",
-    "mean": "one number, or a list with one for each channel",
-    "std": "one number above 0, or a list with one for each channel",
+    "fill": "a grey level from 0 to 255: the padding of a letterbox (default 114)",
+    "scale": "a number above 0, such as 0.00392156862745098 for 1/255: multiplies the pixel values",
+    "mean": "one number, or a list with one for each channel: subtracted after scaling",
+    "std": "one number above 0, or a list with one for each channel: the divisor after that",
+    "layout": "the order of the axes, if the input's shape does not show it",
 }
-"""For errors, and for the comments of a written file."""
+"""For errors, for the comments of a written file, and for the reference."""
 
 SYNONYMS: Final = {
     "stddev": "std",
@@ -127,6 +132,7 @@ _TOP: Final = (
 )
 _INPUT: Final = ("name", "batch_axis", "columns", "meaning", "missing", "type", "shape")
 _OUTPUT: Final = ("name", "batch_axis")
+KEYS: Final = {"": _TOP, "[[inputs]]": _INPUT, "[[outputs]]": _OUTPUT, "[image]": _IMAGE}
 _OF_THE_ONLY_INPUT: Final = ("batch_axis", "columns", "meaning", "type", "shape")
 
 

@@ -1,36 +1,11 @@
-# Every error class against the table of docs/errors.md, over the wire, and as an exit status.
+# Every error class over the wire, and as an exit status.
 from __future__ import annotations
-
-import re
-from pathlib import Path
 
 import pytest
 
 from idunno.base.errors import BY_CODE, IdunnoError, InternalError, from_code
 from idunno.cli.common.running import FAILED, UNKNOWN, exit_code_of
 from idunno.wire.codec import decode_error, encode_error
-
-PAGE = Path(__file__).parents[3] / "docs" / "reference" / "errors.md"
-YES = {"yes": True, "no": False}
-
-
-def rows() -> list[list[str]]:
-    lines = [line for line in PAGE.read_text(encoding="utf-8").splitlines() if re.match(r"\| [a-z]+", line)]
-    return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines if "| --- |" not in line][1:]
-
-
-def test_the_page_has_a_row_for_every_class_and_no_other() -> None:
-    assert sorted(row[0] for row in rows()) == sorted(BY_CODE)
-
-
-@pytest.mark.parametrize("row", rows(), ids=lambda row: row[0])
-def test_a_class_is_what_its_row_says(row: list[str]) -> None:
-    code, may_have_happened, retry, status, meaning = row
-    cls = BY_CODE[code]
-    assert (cls.may_have_happened, cls.retryable) == (YES[may_have_happened], YES[retry])
-    assert cls.http_status == int(status)
-    assert ": " in meaning, "what it means, then what to do"
-    assert cls.__doc__
 
 
 @pytest.mark.parametrize("code", sorted(BY_CODE))

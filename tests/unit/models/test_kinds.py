@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 import tomllib
 import zlib
@@ -15,7 +16,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models import kinds
 from idunno.models.kinds import find_model
 from idunno.scheduler.state.kinds import check_kind
-from tests.models.reader import blocks
+from tests.models.reader import DOCS
 from tests.support.python_models import serve, write  # noqa: F401
 from tests.support.worker import zipped
 
@@ -153,8 +154,8 @@ def test_onnx_is_the_only_built_in_kind_that_runs_no_code():
 
 
 def install_example(site: Path) -> Path:
-    """The plug-in of docs/reference/plugins.md, as pip would leave it, beside one that is broken."""
-    module, project = blocks("reference/plugins.md", "An example")
+    """The plug-in of docs/reference/plugins.md, as pip installs it, and a broken one."""
+    module, project = re.findall(r"```\w+\n(.*?)```", (DOCS / "reference/plugins.md").read_text(), re.DOTALL)[:2]
     ((name, where),) = tomllib.loads(project)["project"]["entry-points"][kinds.GROUP].items()
     points = f"[{kinds.GROUP}]\n{name} = {where}\nbroken = absent:KIND\n"
     about = {
