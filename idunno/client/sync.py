@@ -74,12 +74,15 @@ def _finishes(
 
 def _iterates(
     method: Callable[Concatenate[Original, P], AsyncGenerator[T, None]],
-    in_batches: Callable[Concatenate[Original, P], AsyncGenerator[list[T], None]],
+    in_batches: Callable[Concatenate[Original, P], AsyncGenerator[list[T], None]] | None = None,
 ) -> Callable[Concatenate[_Mirror[Original], P], Iterator[T]]:
     """The method that yields the items of `method`. They are fetched `in_batches`, because each
     fetch costs a switch between the threads."""
 
     def call(self: _Mirror[Original], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
+        if in_batches is None:
+            yield from self._thread.iterate(method(self._original, *args, **kwargs))
+            return
         for batch in self._thread.iterate(in_batches(self._original, *args, **kwargs)):
             yield from batch
 
@@ -167,6 +170,7 @@ class Cluster(_Mirror[api.Cluster]):
     signature = contract = _waits(api.Cluster.signature)
     drift = quality = _waits(api.Cluster.drift)
     predict = _waits(api.Cluster.predict)
+    stream = _iterates(api.Cluster.stream)
     batch_size = _waits(api.Cluster.batch_size)
     rates = _waits(api.Cluster.rates)
     times = _waits(api.Cluster.times)

@@ -18,19 +18,19 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from idunno.base.errors import Unavailable
 from idunno.base.malloc import give_back_free_memory, give_back_large_blocks
 from idunno.base.open_files import raise_limit
 from idunno.base.safe_logs import text_of, trace_of
 from idunno.base.tasks import Tasks
 from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.channels.node_link import NodeLink
-from idunno.gateway.control import rpc_requests
-from idunno.gateway.control.messages import GRPC, Invitation, Invite, Listen, Look, Routes, RpcRequest, Seen
+from idunno.gateway.control.messages import GRPC, Invitation, Invite, Listen, Look, Routes, RpcControl, RpcRequest, Seen
 from idunno.gateway.http.tls import follow, http_context
-from idunno.gateway.inference.core.history import NodeRequest
 from idunno.gateway.inference.core.request import InferenceRequest
 from idunno.gateway.inference.dispatcher import Dispatcher
-from idunno.gateway.protocols.common.models import Models
+from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.protocols.rpc import RpcRequests
 from idunno.gateway.reader_process import ReaderProcess
 from idunno.gateway.server import HttpServer
 from idunno.ipc.packets import Packets
@@ -69,7 +69,8 @@ class Process:
         self.ended = asyncio.Event()
         self.dispatcher = Dispatcher(loop, link)
         self.reader = ReaderProcess()
-        self.models = Models(self.dispatcher, time.monotonic, self.reader.read)
+        self.models = InferenceService(self.dispatcher, time.monotonic)
+        self._rpcs = RpcRequests(self.models, link.answer)
         self._link, self._keys = link, Keys()
         self._servers: list[HttpServer] = []
         self._tasks = Tasks(self.fail)
@@ -87,7 +88,7 @@ class Process:
                 address=address,
                 models=self.models,
                 keys=self._keys,
-                node=self._link.calls,
+                read_large=self.reader.read,
                 connect=self._link.connect,
                 share=len(sockets),
             )
@@ -119,17 +120,14 @@ class Process:
         history, node = self.models.history, self.dispatcher.node
         return Seen(look.id, history.last(node, after=look.after, limit=look.limit, only_traced=look.only_traced))
 
-    def count(self, ended: NodeRequest) -> None:
-        self.models.count(ended)
-
     def invite(self, invite: Invite) -> None:
         self._tasks.begin(self._invite(invite), "invitation")
 
     def invited(self, node: str, invitation: Invitation) -> None:
         self.dispatcher.neighbours.invited(node, invitation)
 
-    def ask_application(self, asked: RpcRequest, data: bytes, reply: rpc_requests.Reply) -> None:
-        rpc_requests.answer(self.models.applications, asked, data, reply)
+    def serve_rpc(self, message: RpcRequest | RpcControl, data: bytes) -> None:
+        self._rpcs.receive(message, data)
 
     def drain(self, grace_s: float) -> None:
         self.dispatcher.guests.leave()
@@ -147,7 +145,11 @@ class Process:
         self._link.answer(Seen(invite.id, invitation=await self.dispatcher.guests.invite(invite.node)))
 
     async def _drain(self, grace_s: float) -> None:
+        stopping = Unavailable("this node is stopping: send the request to another one")
+        # Before the connections are closed, so that clients of streams get the error.
+        asyncio.get_running_loop().call_later(grace_s / 2, self.models.streams.fail_all, stopping)
         await asyncio.gather(*(server.close(grace_s) for server in self._servers))
+        self.models.streams.fail_all(stopping)
         self.ended.set()
 
 

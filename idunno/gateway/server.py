@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
-from idunno.base.errors import Unavailable
 from idunno.features.dashboard.routes.data import Dashboard
 from idunno.features.durable.routes import Durable
 from idunno.gateway.access.access import Access, OwnUser
@@ -20,27 +19,20 @@ from idunno.gateway.http import config, request
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.router import HttpRoute, Router
 from idunno.gateway.http.server import Server
-from idunno.gateway.inference.core.request import Predictions
+from idunno.gateway.inference.core.request import Backend
+from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.interface import dialect
-from idunno.gateway.protocols.common.models import Models
 from idunno.gateway.protocols.common.starting import until_caught_up
 from idunno.gateway.protocols.native.openapi import with_document
 from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.native.scrapes import scrape
-from idunno.gateway.protocols.oip.repository import Node, Repository
-from idunno.gateway.protocols.oip.routes import OipRoutes
-from idunno.wire.calls import A, Actor, Method, Q, Role
+from idunno.gateway.protocols.oip.repository import Repository
+from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, read_here
+from idunno.wire.calls import Role
 
 OTHER_DESCRIPTORS: Final = 64
 """For doors to models, and what else the process has open."""
 OWN: Final = Address()
-
-
-class NoNode:
-    """Implements Node for a server without one."""
-
-    async def call(self, method: Method[Q, A], request: Q, person: Actor, timeout_s: float) -> A:
-        raise Unavailable("this server has no node, so nothing can be changed here")
 
 
 class HttpServer(Server):
@@ -49,30 +41,32 @@ class HttpServer(Server):
 
     def __init__(
         self,
-        predictions: Predictions,
+        predictions: Backend,
         clock: Callable[[], float] = time.monotonic,
         wall_time: Callable[[], float] = time.time,
         hosts: Collection[str] = (),
         *,
         address: Address = OWN,
-        models: Models | None = None,
+        models: InferenceService | None = None,
         keys: Keys | None = None,
-        node: Node | None = None,
+        read_large: ReadLarge = read_here,
         connect: Connect = no_node,
         own_user: OwnUser = own_user,
         share: int = 1,
     ) -> None:
-        models = models or Models(predictions, clock)
+        models = models or InferenceService(predictions, clock)
         access = Access(keys or Keys(), clock, own_user, models.check_knows)
         people, refusal = UserClients(access, connect), request.refusal
         durable = Durable(access, connect)
-        if address.dialect not in ("", GRPC):
+        if address.dialect == GRPC:
+            from idunno.gateway.protocols.grpc.routes import GrpcRoutes  # its libraries are an extra
+
+            routes = list(GrpcRoutes(models, read_large, people).routes())
+        elif address.dialect:
             spoken = dialect(address.dialect)
             routes, refusal = [*spoken.routes(models, people), durable.route()], spoken.refusal
         else:
-            routes = own_routes(models, people, node or NoNode(), durable)
-        if connect is not no_node:
-            models.durably = durable.submit
+            routes = own_routes(models, people, durable, read_large)
         dashboard = None
         if connect is not no_node and not address.dialect:
             dashboard = Dashboard(models, people, is_open=address.is_open)
@@ -101,17 +95,16 @@ class HttpServer(Server):
             bytes_max=max(config.BODY_BYTES_MAX, min(config.MEMORY_BYTES_MAX, memory) // share),
         )
         self._site.refusal = refusal
+        self._site.durably = None if connect is no_node else durable.submit
         if address.dialect == GRPC:
-            from idunno.gateway.protocols.grpc.connection import GrpcConnection  # its libraries are an extra
+            from idunno.gateway.protocols.grpc.connection import GrpcConnection
 
             self._connection = GrpcConnection
 
 
-def own_routes(models: Models, people: UserClients, node: Node, durable: Durable) -> list[HttpRoute]:
-    routes = [
-        *NativeRoutes(models).routes(),
-        *OipRoutes(models).routes(),
-        *Repository(people, node).routes(),
-        durable.route(),
-    ]
+def own_routes(
+    models: InferenceService, people: UserClients, durable: Durable, read_large: ReadLarge = read_here
+) -> list[HttpRoute]:
+    oip = OipRoutes(models, read_large)
+    routes = [*NativeRoutes(models).routes(), *oip.routes(), *Repository(people, oip.reply).routes(), durable.route()]
     return with_document(routes)

@@ -7,7 +7,7 @@
 # Rule 3: neither side trusts the other: what comes is decoded by its type, and lengths are checked.
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -52,6 +52,23 @@ class BodyRequest(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
     apart: bool = False
 
 
+Step: TypeAlias = Literal["open", "try", "next", "close"]
+""""try" is "open", but what cannot be streamed gets an ordinary response instead of an error."""
+
+
+class StreamRequest(BodyRequest, frozen=True, gc=False, kw_only=True, tag="stream"):
+    """One step of a stream, which returns at most one chunk. Only the first step has data."""
+
+    stream: int
+    step: Step
+    sequence: int
+    """The number of the chunk. A repeated request gets the same chunk again."""
+    keep_s: float
+    """If no further step comes within this time, the stream is closed."""
+    process: int = 0
+    """The number of the channel whose process has the stream. 0: the first step, for any."""
+
+
 class Refusal(msgspec.Struct, frozen=True, gc=False):
     request: int
     code: str
@@ -71,7 +88,7 @@ class Output(msgspec.Struct, frozen=True, gc=False):
     """In bytes."""
 
 
-class BatchResponse(msgspec.Struct, frozen=True, gc=False):
+class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The data has a line of JSON for each row, or the `outputs` one after another."""
 
     id: int
@@ -89,9 +106,13 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False):
     apart: bool = False
     """Each request that is not refused has `outputs` of its own, since their types or shapes
     differ."""
+    streamed: bool = False
+    """The one row is a chunk of a stream. Without a row, the stream is complete."""
+    open_streams: int = 0
+    """In the process, after this response."""
 
 
-BatchRequest: TypeAlias = RowsRequest | BodyRequest
+BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[BatchRequest]] = msgspec.msgpack.Decoder(BatchRequest)

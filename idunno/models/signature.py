@@ -126,6 +126,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     missing_apart: bool = False  # rows are batched, but each row with a missing value runs alone
     timeout_s: float = 0.0  # for one call, from model.toml; 0: the default
     load_timeout_s: float = 0.0  # likewise
+    streams: bool = False  # the model can return the output for one input in chunks
 
     @property
     def image(self) -> ImagePreprocessing | None:

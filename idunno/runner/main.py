@@ -316,6 +316,7 @@ class Work:
             has_worked = bool(arrived)
             if not arrived:
                 self._free_memory()
+                has_worked = self._channel is not None and self._channel.expire_streams()
                 continue
             is_agents = self._pipe.fileno() in dict(arrived)
             if self._channel is not None and len(arrived) > is_agents:

@@ -49,6 +49,7 @@ from idunno.ipc.inference import (
     Output,
     Refusal,
     RowsRequest,
+    StreamRequest,
     decode_request,
     encode,
 )
@@ -57,6 +58,7 @@ from idunno.models.signature import TEXT, Signature, batching_note, rules_of
 from idunno.runner import merging, tensors
 from idunno.runner.interface.model import Model, RowOutput
 from idunno.runner.merging import Groups
+from idunno.runner.streams import Streams
 from idunno.runner.turns import CHUNK_S
 
 BYTES_MAX: Final = 64 * 1024 * 1024
@@ -117,7 +119,7 @@ class RequestHandler:
         self._checked: tuple[Signature, Signature] | None = None  # a contract, and what requests made of it
         self._passes = 0.0
         self._ends_s = math.inf  # of the present question
-        self._speed = ChunkSize()
+        self._speed, self._streams = ChunkSize(), Streams()
         self._json = msgspec.json.Encoder()
 
     def fileno(self) -> int:
@@ -133,12 +135,26 @@ class RequestHandler:
         question = decode_request(packet.head)
         began_s = time.monotonic()
         self._activity.begin(began_s)
-        answered, data = self._answered(question, packet.data, began_s)
+        if type(question) is StreamRequest:
+            answered, data = self._step(question, packet.data, began_s)
+        else:
+            answered, data = self._answered(question, packet.data, began_s)
+        if self._streams:
+            self._streams.expire(began_s)
+            answered = msgspec.structs.replace(answered, open_streams=len(self._streams))
         self._activity.end(time.monotonic() - began_s)
         # A gateway that reads nothing has ended or hangs. Its clients have lost their answers
         # anyway.
         self._packets.send(encode(answered), data)
         return True
+
+    def expire_streams(self) -> bool:
+        """Call this now and then while no request comes. Returns whether any stream is open."""
+        if self._streams:
+            self._activity.begin(time.monotonic())  # the code that closes one may hang
+            self._streams.expire(time.monotonic())
+            self._activity.end(0.0)
+        return bool(self._streams)
 
     # -- inside ------------------------------------------------------------------------------------
 
@@ -167,6 +183,32 @@ class RequestHandler:
             rows = [0 if at in errors else count for at, count in enumerate(rows)]
         took_s, apart = time.monotonic() - began_s, len(outputs) > len(stored.outputs)
         return BatchResponse(question.id, rows, took_s, refused, outputs, batch.notes, apart=apart), parts
+
+    def _step(self, request: StreamRequest, data: memoryview, began_s: float) -> tuple[BatchResponse, Sequence[Bytes]]:
+        model, notes, chunk = self._model(), dict[int, str](), None
+        try:
+            if request.step in ("open", "try"):
+                batch = _read(request, data, model)
+                if batch.errors:
+                    raise batch.errors[0]
+                if model.signature.streams and batch.rows == [1]:
+                    self._streams.open(request.stream, model.stream(batch.groups[0][0]), began_s)
+                    notes = batch.notes
+                elif request.step == "try":
+                    return self._answered(request, data, began_s)
+                elif model.signature.streams:
+                    raise InvalidArgument(f"a stream takes one input, but the request has {batch.rows[0]}")
+                else:
+                    raise InvalidArgument("the model does not stream: it has no `stream` generator")
+            if request.step == "close":
+                self._streams.close(request.stream)
+            else:
+                chunk = self._streams.chunk(request.stream, request.sequence, began_s + request.keep_s)
+        except IdunnoError as error:
+            refusal = Refusal(0, error.code, one_line(str(error), characters_max=1000))
+            return BatchResponse(request.id, [0], time.monotonic() - began_s, [refusal]), ()
+        rows, lines = ([0], []) if chunk is None else ([1], [chunk, b"\n"])
+        return BatchResponse(request.id, rows, time.monotonic() - began_s, notes=notes, streamed=True), lines
 
     def _keep(self, stored: Signature, checked: Signature, took_s: float) -> None:
         """Remember what a check has shown. One request's few rows may pass by chance, so a pass

@@ -12,22 +12,23 @@ from idunno.gateway.http.connection import Site
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.router import Router
-from idunno.gateway.protocols.common.models import Models
+from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.protocols.oip.routes import read_here
 from idunno.gateway.server import own_routes
-from tests.support.fake_models import FakeNode, FakePredictions
+from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 
 
 class World:
     """A server, and one client of it."""
 
-    def __init__(self, *, holds: bool = False) -> None:
+    def __init__(self, *, holds: bool = False, read_large=read_here) -> None:
         self.now = 100.0
         self.predictions = FakePredictions(holds=holds)
-        models = self.models = Models(self.predictions, lambda: self.now)
+        models = self.models = InferenceService(self.predictions, lambda: self.now)
         access = Access(Keys(), lambda: self.now, lambda client, server: None)
         router = Router(
-            own_routes(models, UserClients(access, no_node), FakeNode(self.predictions), Durable(access, no_node)),
+            own_routes(models, UserClients(access, no_node), Durable(access, no_node), read_large),
             Guard(["gpu-box"]),
         )
         self.site = Site(router, Memory(10**9), lambda: self.now)

@@ -3,9 +3,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import sys
 import tempfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from ssl import SSLContext
 from typing import Any
@@ -22,10 +24,11 @@ from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.signature import Signature, TensorSpec
 from idunno.scheduler.api.applications import SPREAD_NEWS
-from idunno.scheduler.api.calls import LOAD, ModelInfo
+from idunno.scheduler.api.calls import GET_MODEL, LOAD, ModelInfo
 from idunno.wire import certificates
-from idunno.wire.calls import Actor, Empty, Method, Role
+from idunno.wire.calls import Actor, Call, Empty, Method, Peer, Role
 from idunno.wire.http_keys import hash_key, make_key
+from idunno.wire.rpc import Connection, Server, connect_socket
 
 DIGITS = Signature(
     "onnx",
@@ -149,14 +152,22 @@ class FakeNode:
 
     def __init__(self, predictions: FakePredictions) -> None:
         self._routes = predictions.routes
-        self.asked: list[tuple[Actor, Any]] = []
+        self.asked: list[tuple[str, Any]] = []
         self._unapplied: dict[str, str] = {}  # it is not the scheduler, so it knows of a change after a read
 
-    async def call(self, method: Method[Any, Any], request: Any, person: Actor, timeout_s: float) -> Any:
+    async def connect(self, user: str, timeout_s: float) -> Connection:
+        server, (here, there) = Server(lambda fingerprint: None, name="n1"), socket.socketpair()
+        for method in (LOAD, GET_MODEL, SPREAD_NEWS):
+            server.register(method, partial(self._serve, method))
+        await server.serve_socket(there, lambda: Peer(Actor(user, Role.USER)))
+        return await connect_socket(here, "this node", timeout_s)
+
+    async def _serve(self, method: Method[Any, Any], call: Call[Any]) -> Any:
+        request = call.request
         if method is SPREAD_NEWS:
             return Empty()
         if method is LOAD:
-            self.asked.append((person, request))
+            self.asked.append((call.actor.name, request))
         if request.model not in self._routes:
             raise NotFound(f"there is no model {request.model!r}")
         route = self._routes[request.model]
@@ -179,13 +190,13 @@ def _opened(folder: Path, keys: Keys) -> SSLContext:
 
 async def serve(port: int, dialect: str = "", folder: str = "") -> None:
     """With a `folder` as for other machines: the authority and a key are written there."""
-    import socket
-
     from idunno.gateway.control.messages import Address
     from idunno.gateway.server import HttpServer
 
     predictions, keys = FakePredictions(), Keys()
-    server = HttpServer(predictions, node=FakeNode(predictions), address=Address(dialect, bool(folder)), keys=keys)
+    server = HttpServer(
+        predictions, connect=FakeNode(predictions).connect, address=Address(dialect, bool(folder)), keys=keys
+    )
     listener = socket.create_server(("127.0.0.1", port))
     await server.listen(listener, _opened(Path(folder), keys) if folder else None)
     sys.stdout.write(f"{listener.getsockname()[1]}\n")

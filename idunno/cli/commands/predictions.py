@@ -1,30 +1,39 @@
-# Asks a model about a few values or files at once (`idunno predict`).
+# `idunno predict`: one online request for a few values or files.
 from __future__ import annotations
 
 import json
 import os
+import sys
 import time
 from pathlib import Path
 from typing import Any
 
 import click
 
-from idunno.cli.common.options import MODEL, Section, command
-from idunno.cli.common.running import note, result, seconds_since, usage, work
+from idunno.cli.common import render
+from idunno.cli.common.options import MODEL, Section, command, settings
+from idunno.cli.common.running import note, printing, result, seconds_since, usage, work
 
 
 @command("predict", section=Section.MODELS, brief="get a prediction", example="idunno predict digits seven.png")
 @click.argument("model", type=MODEL)
 @click.argument("data", nargs=-1, required=True, metavar="VALUE|FILE...")
-def predict(model: str, data: tuple[str, ...]) -> None:
-    """Have MODEL, or an application, answer at once, and print an answer a line.
+@click.option("--no-stream", is_flag=True, help="Print the whole output at the end, even if the model streams.")
+def predict(model: str, data: tuple[str, ...], no_stream: bool) -> None:
+    """Send one request to MODEL, or to an application, and print one output on each line.
 
-    VALUE is JSON: a row such as '[5.1, 3.5, 1.4, 0.2]', or a list of rows; other text is a text.
-    FILE is a picture, a table or an array. For many rows use `idunno infer`.
+    VALUE is JSON: a row such as '[5.1, 3.5, 1.4, 0.2]', or a list of rows. Anything else is a
+    string. FILE is an image, a table or an array. For many rows, use `idunno infer`.
+
+    If the model streams and there is one input, its chunks are printed as they arrive.
     """
-    given = _given(data)
+    given, chunks = _given(data), _Chunks()
     began = time.monotonic()
-    found = work(lambda cluster: cluster.predict(model, given))
+    on_chunk = None if no_stream or settings().json else chunks.print
+    try:
+        found = work(lambda cluster: cluster.predict(model, given, on_chunk=on_chunk))
+    finally:
+        chunks.end_line()
     if found.request:
         note(f"request {found.request}")
     if found.note:
@@ -41,21 +50,45 @@ def predict(model: str, data: tuple[str, ...]) -> None:
     }
     document |= {"variants": found.variants} if found.variants else {}
     document |= {"default": True, "why": found.default} if found.default else {}
-    result(document, lambda: click.echo("\n".join(json.dumps(output, ensure_ascii=False) for output in found.outputs)))
+    lines = "".join(json.dumps(output, ensure_ascii=False) + "\n" for output in found.outputs)
+    result(document, lambda: click.echo(lines, nl=False))
+
+
+class _Chunks:
+    """Strings are printed as running text, and other values as lines of JSON."""
+
+    def __init__(self) -> None:
+        self._is_in_line = False
+
+    def print(self, chunk: Any) -> None:
+        if not isinstance(chunk, str):
+            self.end_line()
+            chunk = json.dumps(chunk, ensure_ascii=False) + "\n"
+        elif sys.stdout.isatty():  # a model must not control the terminal
+            chunk = "\n".join(map(render.printable, chunk.split("\n")))
+        if chunk:
+            self._is_in_line = False  # in case it cannot be written
+            with printing():
+                click.echo(chunk, nl=False, color=True)
+            self._is_in_line = not chunk.endswith("\n")
+
+    def end_line(self) -> None:
+        if self._is_in_line:
+            self.print("\n")
 
 
 def _given(data: tuple[str, ...]) -> Any:
-    """What the client gets: a file, a list of pictures, or a value."""
+    """What the client gets: a file, a list of images, or a value."""
     from idunno.client.serving.job_input import kind_of_file
     from idunno.inputs.common.detection import kind_of_name
 
     files = [one for one in data if os.path.exists(one)]
     if files and len(files) < len(data):
         missing = next(one for one in data if one not in files)
-        raise usage(f"{files[0]} is a file, {missing[:80]} is none: give values or files, not both")
+        raise usage(f"{files[0]} is a file, but {missing[:80]} does not exist: give values or files, not both")
     if files:
         if len(files) > 1 and (other := [one for one in files if kind_of_file(Path(one)) != "image"]):
-            raise usage(f"{other[0]} is no picture: give several pictures, or one file of another kind")
+            raise usage(f"{other[0]} is not an image: give several images, or one file of another kind")
         return files[0] if len(files) == 1 else files
     values = []
     for one in data:

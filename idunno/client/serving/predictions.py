@@ -1,32 +1,38 @@
-# Has a model answer a few rows at once, without a job.
+# Client methods for online predictions: a few rows at once, or one input as a stream.
 from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import AsyncGenerator, Callable
+from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, NotFound, TooLarge
+from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, InvalidArgument, NotFound, TooLarge
 from idunno.base.structs import AsDataclass
 from idunno.client.connection.base import Deadline
 from idunno.client.serving.applications import Applications
 from idunno.client.serving.job_input import stored_name
 from idunno.client.serving.python_input import open_path, open_value
 from idunno.models.signature import Signature
-from idunno.scheduler.api.calls import GET_MODEL, PREDICT, GetModel, PredictFile
+from idunno.scheduler.api.calls import CHUNK_NOTE, GET_MODEL, PREDICT, GetModel, PredictFile
 from idunno.scheduler.api.calls import Prediction as Predicted
 from idunno.wire.attempts import Attempts, may_pass
-from idunno.wire.calls import BODY_BYTES_MAX
+from idunno.wire.calls import BODY_BYTES_MAX, Item, Stream
 
 BYTES_MAX: Final = 64 * 1024 * 1024
 """What a node takes at once. `infer` is made for more."""
+STREAM_S: Final = 24 * 3600.0
+"""For a whole stream. The client's timeout is for each chunk."""
+REPORT_S: Final = 3.0
+"""After a chunk's timeout, the node has this long to report what the request waited for."""
 
 
 class Prediction(msgspec.Struct, AsDataclass, frozen=True):
-    """A model's answer to a few rows."""
+    """A model's predictions for a few rows."""
 
     model: str
     version: int
@@ -35,7 +41,7 @@ class Prediction(msgspec.Struct, AsDataclass, frozen=True):
     note: str = ""
     """What had to be guessed to read the rows, if anything had."""
     variants: list[str] = []
-    """Of an application or a trial: the models that have answered, each as NAME@VERSION."""
+    """Of an application or a rollout: the models that served it, each as NAME@VERSION."""
     default: str = ""
     """Why the outputs are an application's default. "": they are not."""
     request: str = ""
@@ -43,12 +49,16 @@ class Prediction(msgspec.Struct, AsDataclass, frozen=True):
 
 
 class Predictions(Applications):
-    async def predict(self, model: str, data: Any, *, version: int = 0) -> Prediction:
-        """Have the model or application answer `data` at once, without a job.
+    async def predict(
+        self, model: str, data: Any, *, version: int = 0, on_chunk: Callable[[Any], object] | None = None
+    ) -> Prediction:
+        """Get the predictions of a model or application for `data` at once, without a job.
 
-        `data` is one row or a list of rows (numbers, text, lists, dicts), or what `infer` takes:
-        the path of a picture or another file, an array, a table, a picture, a list of pictures.
+        `data` is one row or a list of rows (numbers, strings, lists, dicts), or what `infer` takes:
+        the path of an image or another file, an array, a table, an image, a list of images.
         It may have 4,096 rows and 64 MiB. `version` is the one that must serve; 0 means any.
+        If `on_chunk` is given, the model streams and `data` is one input, then `on_chunk` gets each
+        chunk as it arrives, and `outputs` is empty.
         Raises NotFound, NotReady, InvalidArgument, TooLarge, ModelFailed, OSError.
 
         >>> (await cluster.predict("digits", "seven.png")).outputs[0]["label"]
@@ -56,34 +66,82 @@ class Predictions(Applications):
         """
         deadline = self._deadline()
         content, kind = await self._content(model, data, deadline)
+        request = PredictFile(model, version, kind, streaming="no" if on_chunk is None else "preferred")
+        async with aclosing(self._responses(request, content, deadline)) as responses:
+            async for response in responses:
+                if isinstance(response, Prediction):
+                    return response
+                assert on_chunk is not None
+                on_chunk(response)
+        raise AssertionError("the last response is a Prediction")
+
+    async def stream(self, model: str, data: Any, *, version: int = 0) -> AsyncGenerator[Any, None]:
+        """Yield the chunks of a model's output for one input, as the model produces them.
+
+        `data` is what `predict` takes, except that a string is always the input itself: give a file
+        as a `pathlib.Path`. The timeout is for each chunk. Closing the iterator stops the model's
+        work. If the stream breaks, the iterator raises after the chunks that have arrived.
+        Raises InvalidArgument if the model does not stream, and what `predict` raises.
+
+        >>> async for chunk in cluster.stream("writer", "Once upon a time"):
+        ...     print(chunk, end="")
+        """
+        deadline = self._deadline()
+        if isinstance(data, str):
+            content, kind = msgspec.json.encode([data]), "json"
+        else:
+            content, kind = await self._content(model, data, deadline)
+        request = PredictFile(model, version, kind, streaming="required")
+        async with aclosing(self._responses(request, content, deadline)) as responses:
+            async for response in responses:
+                if not isinstance(response, Prediction):
+                    yield response
+                elif response.outputs:
+                    raise Incompatible("this node runs an earlier release, which cannot stream: upgrade it")
+
+    async def _responses(self, request: PredictFile, content: bytes, deadline: Deadline) -> AsyncGenerator[Any, None]:
+        """The chunks, if any, and then the Prediction."""
         if len(content) > BYTES_MAX:
             raise TooLarge(f"the input has {len(content)} bytes, and may have {BYTES_MAX}: use `infer` for it")
-        request = PredictFile(model, version, kind, os.environ.get("TRACEPARENT", "").strip(), self._timeout_s is None)
-        done, lines = await self._insist(request, content, deadline)
-        if done.needs_s:
-            done, lines = await self._insist(replace(request, may_wait=False), content, self._deadline(done.needs_s))
+        traceparent = os.environ.get("TRACEPARENT", "").strip()
+        request = replace(request, traceparent=traceparent, may_wait=self._timeout_s is None)
+        async with AsyncExitStack() as call:
+            stream, item = await self._begin(call, request, content, deadline)
+            if item is None and (needs_s := (await stream.answer()).needs_s):
+                deadline = self._deadline(needs_s)
+                stream, item = await self._begin(call, replace(request, may_wait=False), content, deadline)
+            lines = bytearray()
+            while item is not None:
+                lines += item.body
+                if item.note == CHUNK_NOTE and lines.endswith(b"\n"):
+                    yield msgspec.json.decode(lines)
+                    lines.clear()
+                item = await _receive(stream, deadline.total_s)
+            done = await stream.answer()
         outputs = [msgspec.json.decode(line) for line in lines.splitlines()]
-        return Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
+        yield Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
 
-    async def _insist(self, request: PredictFile, content: bytes, deadline: Deadline) -> tuple[Predicted, bytearray]:
-        attempts = Attempts(PREDICT.name, deadline.left_s, changes=False)
+    async def _begin(
+        self, call: AsyncExitStack, request: PredictFile, content: bytes, deadline: Deadline
+    ) -> tuple[Stream[Predicted], Item | None]:
+        """Send the request until the first item of its response arrives. `call` closes it."""
+        attempts, view = Attempts(PREDICT.name, deadline.left_s, changes=False), memoryview(content)
         async for left_s in attempts:
+            timeout_s = left_s if request.streaming == "no" else STREAM_S
             try:
-                return await self._predict(request, content, left_s)
+                async with AsyncExitStack() as attempt:
+                    opened = self.session.open(PREDICT, replace(request, step_s=left_s), timeout_s=timeout_s)
+                    stream = await attempt.enter_async_context(opened)
+                    for at in range(0, len(view), BODY_BYTES_MAX):
+                        await stream.send(view[at : at + BODY_BYTES_MAX])
+                    await stream.end()
+                    item = await _receive(stream, left_s)
+                    await call.enter_async_context(attempt.pop_all())
+                    return stream, item
             except IdunnoError as error:
-                # Near the end a node says what the request waited for. Another try would hide it.
+                # Near the end a node reports what the request waited for. A retry would hide that.
                 attempts.failed(error, passes=may_pass(error) and not isinstance(error, DeadlineExceeded))
         raise attempts.late()
-
-    async def _predict(self, request: PredictFile, content: bytes, timeout_s: float) -> tuple[Predicted, bytearray]:
-        view, answer = memoryview(content), bytearray()
-        async with self.session.open(PREDICT, request, timeout_s=timeout_s) as stream:
-            for at in range(0, len(view), BODY_BYTES_MAX):
-                await stream.send(view[at : at + BODY_BYTES_MAX])
-            await stream.end()
-            while (item := await stream.receive()) is not None:
-                answer += item.body
-            return await stream.answer(), answer
 
     async def _content(self, model: str, data: Any, deadline: Deadline) -> tuple[bytes, str]:
         """`data` as a file, and its kind."""
@@ -104,7 +162,7 @@ class Predictions(Applications):
             return await asyncio.to_thread(file.read), kind
 
     async def _first_signature(self, name: str, deadline: Deadline) -> Signature | None:
-        """Of the model, or of the first one that the application asks."""
+        """Of the model, or of the first one that the application calls."""
         try:
             info = await self._ask(GET_MODEL, GetModel(name), deadline)
         except NotFound:
@@ -115,6 +173,14 @@ class Predictions(Applications):
         return await self._stored_signature(info, deadline)
 
 
+async def _receive(stream: Stream[Predicted], timeout_s: float) -> Item | None:
+    try:
+        async with asyncio.timeout(timeout_s + REPORT_S):
+            return await stream.receive()
+    except TimeoutError:
+        raise DeadlineExceeded(f"the node has sent nothing for {timeout_s:g} s") from None
+
+
 def _read(path: Path, *, any_files: bool = False) -> tuple[bytes, str]:
     file, kind = open_path(path, any_files=any_files)
     with file:
@@ -122,7 +188,7 @@ def _read(path: Path, *, any_files: bool = False) -> tuple[bytes, str]:
 
 
 def _is_json(data: Any) -> bool:
-    """Whether `data` is a row, or rows, of plain values. A list of texts may be one of paths."""
+    """Whether `data` is a row, or rows, of plain values. A list of strings may be one of paths."""
     if isinstance(data, dict):
         return all(isinstance(name, str) and (isinstance(part, str) or _is_json(part)) for name, part in data.items())
     if isinstance(data, list):

@@ -18,7 +18,7 @@ from idunno.gateway.applications.core.runs import LATE, ApplicationResponse
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.request import Body
-from idunno.gateway.protocols.common.models import KEY, HttpPrediction, wants_no_wait
+from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, wants_no_wait
 from idunno.scheduler.api.calls import JOB_ID_CHARS, JobInfo
 
 WAITING_MAX: Final = 256
@@ -64,7 +64,7 @@ class Durable:
                 headers = location(info.job) + b"preference-applied: respond-async\r\n"
                 return request.answer(msgspec.json.encode(_state(info)), 202, headers=headers)
             try:
-                async with asyncio.timeout(prediction.known.deadline_s):
+                async with asyncio.timeout(prediction.endpoint.deadline_s):
                     found = await stored_answer(cluster, info)
             except (TimeoutError, IdunnoError) as error:
                 why = f" ({error})" if str(error) else ""

@@ -13,6 +13,7 @@ import logging
 import math
 import random
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final, Protocol
@@ -24,6 +25,7 @@ from idunno.base.errors import (
     DeadlineExceeded,
     DecodeError,
     DiskFailed,
+    Exhausted,
     IdunnoError,
     InvalidArgument,
     ModelFailed,
@@ -33,15 +35,35 @@ from idunno.base.errors import (
 from idunno.base.safe_logs import kind_of
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
 from idunno.gateway.inference.core.queue import Line
-from idunno.gateway.inference.core.request import Body, InferenceRequest, Outputs, Relayed, Tensor, Trip
+from idunno.gateway.inference.core.request import (
+    Body,
+    Chunk,
+    InferenceRequest,
+    Outputs,
+    Pin,
+    Relayed,
+    StreamStep,
+    Tensor,
+    Trip,
+)
 from idunno.gateway.inference.core.routing import Pace, Slowest
-from idunno.ipc.inference import BatchRequest, BatchResponse, BodyRequest, Output, RowsRequest, decode_response, encode
+from idunno.ipc.inference import (
+    BatchRequest,
+    BatchResponse,
+    BodyRequest,
+    Output,
+    RowsRequest,
+    StreamRequest,
+    decode_response,
+    encode,
+)
 from idunno.ipc.packets import Bytes, Ended, Packets, close_all
 
 log = logging.getLogger("idunno.gateway")
 
 REFUSALS: Final = frozenset(
-    cls.code for cls in (InvalidArgument, DecodeError, ModelFailed, TooLarge, DeadlineExceeded, DiskFailed, Conflict)
+    cls.code
+    for cls in (InvalidArgument, DecodeError, ModelFailed, TooLarge, DeadlineExceeded, DiskFailed, Conflict, Exhausted)
 )
 """The errors with which a process may refuse a request."""
 LISTS: Final = ("text", "json")
@@ -123,7 +145,7 @@ class Channel:
         self.is_stuck = True
         self.pace.stuck += 1
         first = self.asked[0]  # what has its second try is asked alone
-        self._is_relieved = not first.deaths and not isinstance(first, RelayedRequest)
+        self._is_relieved = not first.deaths and first.pin is None and not isinstance(first, RelayedRequest)
         return [one for one in self.asked if not one.over] if self._is_relieved else []
 
     def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
@@ -198,6 +220,9 @@ class LocalChannel(Channel):
         self.number = number
         self._packets = packets
         self._has_answered = False  # the last question
+        self.steps: deque[InferenceRequest] = deque()  # of streams in this process, waiting for it
+        self.was_step = False  # the last request was one of these
+        self.has_streams = False
 
     def fileno(self) -> int:
         return self._packets.fileno()
@@ -215,7 +240,7 @@ class LocalChannel(Channel):
                 answered = decode_response(packet.head)
                 self.death = answered.died[:1000]
                 if answered.id == self._id and self.asked:  # else it is for a gateway that has ended
-                    self._has_answered = True
+                    self._has_answered, self.has_streams = True, answered.open_streams > 0
                     self._owner.has_computed(self, sum(answered.rows), answered.took_s)
                     self._answered(answered, packet.head, packet.data)
         except Ended:
@@ -229,7 +254,9 @@ class LocalChannel(Channel):
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
 
     def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
-        has_answered, self._has_answered = self._has_answered, False
+        has_answered, self._has_answered, self._trip.process = self._has_answered, False, self.number
+        if type(question) is StreamRequest:
+            self.has_streams = True
         try:
             sent = self._packets.send(encode(question), data, all_are_read=has_answered)
         except Ended:
@@ -263,6 +290,8 @@ def _question(number: int, batch: list[InferenceRequest], now: float) -> tuple[B
         return msgspec.structs.replace(content.question, id=number, left_s=left_s), [content.data]
     tensors = not first.values
     if isinstance(content, Body):
+        if isinstance(content, StreamStep):
+            return _step(number, content, first.pin, left_s), [content.content]
         files = list(map(_FILE, batch))
         return BodyRequest(number, content.kind, list(map(len, files)), tensors, left_s, True), files
     if len(batch) == 1:
@@ -272,6 +301,17 @@ def _question(number: int, batch: list[InferenceRequest], now: float) -> tuple[B
     columns = list(zip(*map(_INPUTS, batch), strict=True))
     sizes = [sum(map(len, column)) for column in columns]
     return RowsRequest(number, content.digest, list(map(_ROWS, batch)), sizes, tensors, left_s, True), sum(columns, ())
+
+
+def _step(number: int, step: StreamStep, pin: Pin | None, left_s: float) -> StreamRequest:
+    return StreamRequest(
+        *(number, step.kind, [len(step.content)], False, left_s),
+        stream=step.stream,
+        step=step.step,
+        sequence=step.sequence,
+        keep_s=step.keep_s,
+        process=pin.process if pin else 0,
+    )
 
 
 def _outputs(answered: BatchResponse, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:
@@ -295,8 +335,9 @@ def _outputs(answered: BatchResponse, data: bytes, count: int, version: int) -> 
         *lines, rest = data.split(b"\n", sum(rows))
         if rest or len(lines) != sum(rows):
             raise ValueError(f"the lines are not those of {sum(rows)} rows")
+        kind = Chunk if answered.streamed else Outputs
         for number in rows:
-            found.append(Outputs(version, tuple(lines[first : first + number])))
+            found.append(kind(version, tuple(lines[first : first + number])))
             first += number
     for request, note in answered.notes.items():
         if isinstance(outputs := found[request], Outputs):

@@ -17,9 +17,7 @@ from typing import Final, Protocol, TypeAlias
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, from_code
 from idunno.gateway.access.core.keys import Key
 from idunno.gateway.channels.channel import Channel, ChannelOwner, RelayedRequest
-from idunno.gateway.control import rpc_requests
 from idunno.gateway.control.messages import (
-    Called,
     ChannelCloses,
     ChannelFree,
     ChannelOpened,
@@ -37,18 +35,18 @@ from idunno.gateway.control.messages import (
     Predict,
     Predicted,
     Routes,
+    RpcControl,
     RpcRequest,
+    RpcResponse,
     Said,
     Seen,
     ValidKeys,
     encode,
     from_node,
 )
-from idunno.gateway.control.node_calls import NodeCalls
 from idunno.gateway.control.outbox import Outbox
-from idunno.gateway.inference.core.history import NodeRequest
-from idunno.gateway.inference.core.request import DEADLINE_MAX_S, InferenceRequest, Relayed
-from idunno.ipc.inference import BatchRequest, decode_request, decode_response
+from idunno.gateway.inference.core.request import DEADLINE_MAX_S, InferenceRequest, Pin, Relayed
+from idunno.ipc.inference import BatchRequest, StreamRequest, decode_request, decode_response
 from idunno.ipc.inference import encode as encode_question
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, close_all
 from idunno.scheduler.core.common.messages import Demand
@@ -56,7 +54,7 @@ from idunno.wire.rpc import Connection, connect_socket
 
 log = logging.getLogger("idunno.gateway")
 
-QUESTIONS: Final = (Predict, Predicted, RpcRequest, Called, Look, NodeRequest)
+QUESTIONS: Final = (Predict, Predicted, RpcRequest, RpcControl, Look)
 """Messages that concern one request. A bug in handling one must not end the others."""
 AT_ONCE: Final = 16
 """Messages read in one turn of the loop, because requests wait meanwhile."""
@@ -73,11 +71,9 @@ class Gateway(Protocol):
     def submit(self, prediction: InferenceRequest) -> None: ...
     def drain(self, grace_s: float) -> None: ...
     def look(self, look: Look) -> Seen: ...
-
-    def count(self, ended: NodeRequest) -> None: ...
     def invite(self, invite: Invite) -> None: ...
     def invited(self, node: str, invitation: Invitation) -> None: ...
-    def ask_application(self, asked: RpcRequest, data: bytes, reply: rpc_requests.Reply) -> None: ...
+    def serve_rpc(self, message: RpcRequest | RpcControl, data: bytes) -> None: ...
     def has_no_node(self) -> None: ...
     def fail(self, name: str, error: BaseException) -> None: ...
 
@@ -90,7 +86,6 @@ class NodeLink:
         # The node may still answer what an earlier gateway asked: nobody here may have its number.
         self._numbers = itertools.count(random.getrandbits(48))
         self._passed: dict[int, RelayChannel] = {}
-        self.calls = NodeCalls(self._tell, self._numbers)
         self._answers: Outbox[FromGateway] = Outbox(self._tell)
         self.gateway: Gateway | None = None
 
@@ -127,11 +122,14 @@ class NodeLink:
     def channel_is_free(self, number: int) -> None:
         self._tell(ChannelFree(number))
 
+    def channel_has_streams(self, number: int) -> None:
+        self._tell(ChannelFree(number, later=True))
+
     def meet(self, node: str) -> None:
         self._tell(Meet(node))
 
-    def answer(self, seen: Seen) -> None:
-        self._answers.put(seen)
+    def answer(self, response: Seen | RpcResponse, data: Sequence[Bytes] = ()) -> None:
+        self._answers.put(response, data)
 
     def tell_demands(self, demands: list[Demand]) -> None:
         self._tell(Demands(demands))
@@ -140,7 +138,7 @@ class NodeLink:
         """Have another node answer. Raises Exhausted."""
         number = next(self._numbers)
         model, version = passage.key
-        if not self._tell(Predict(number, model, version, encode_question(question)), data):
+        if not self._tell(Predict(number, model, version, encode_question(question), node=passage.node), data):
             raise Exhausted("this node passes on as many requests as it can: try again, or ask a node with the model")
         self._passed[number] = passage
 
@@ -164,8 +162,6 @@ class NodeLink:
                     gateway.listen(told, sockets)
                 case ValidKeys() as valid:
                     gateway.change_keys(valid.keys)
-                case Called() as called:
-                    self.calls.answered(called)
                 case Routes() as routes:
                     gateway.change_routes(routes)
                 case ChannelOpened() as channel:
@@ -177,14 +173,12 @@ class NodeLink:
                     gateway.drain(drain.grace_s)
                 case Look() as look:
                     self.answer(gateway.look(look))
-                case NodeRequest() as ended:
-                    gateway.count(ended)
                 case Invite() as invite:
                     gateway.invite(invite)
                 case Met() as met:
                     gateway.invited(met.node, met.invitation)
-                case RpcRequest() as question:
-                    gateway.ask_application(question, bytes(packet.data), self._answers.put)
+                case RpcRequest() | RpcControl():
+                    gateway.serve_rpc(message, bytes(packet.data))
                 case Predict() as asked:
                     accept_batch(asked, bytes(packet.data), self._now(), self, self._answers.put, gateway.submit)
                 case Predicted() as answer:
@@ -215,15 +209,17 @@ def accept_batch(
 
 
 class InboundRequest(RelayedRequest):
-    __slots__ = ("_number", "_reply")
+    __slots__ = ("_number", "_reply", "pin")
 
     def __init__(self, asked: Predict, content: Relayed, client: Hashable, deadline: float, reply: Reply) -> None:
         values = not content.question.tensors
         super().__init__(asked.model, content, client=client, deadline=deadline, version=asked.version, values=values)
         self._number, self._reply = asked.id, reply
+        process = content.question.process if isinstance(content.question, StreamRequest) else 0
+        self.pin = Pin(None, process) if process else None
 
     def answered(self, answer: bytes, data: bytes) -> None:
-        self._reply(Predicted(self._number, answer), [data])
+        self._reply(Predicted(self._number, answer, process=self.trip.process if self.trip else 0), [data])
 
     def failed(self, error: IdunnoError) -> None:
         self._reply(Predicted(self._number, code=error.code, text=str(error)), ())
@@ -237,7 +233,7 @@ class RemoteChannel(Channel):
 
     def came(self, answer: Predicted, data: bytes | memoryview) -> None:
         """What the other side says to the question."""
-        self._trip.worker = answer.worker or self._trip.worker
+        self._trip.worker, self._trip.process = answer.worker or self._trip.worker, answer.process
         if answer.died:
             self.death = answer.text
             self._owner.has_died(self, self._unanswered())
@@ -253,11 +249,11 @@ class RemoteChannel(Channel):
 
 
 class RelayChannel(RemoteChannel):
-    """Through this node to another one that holds the model."""
+    """Through this node to another one that holds the model. `node`: only to this one."""
 
-    def __init__(self, key: tuple[str, int], owner: ChannelOwner, link: NodeLink) -> None:
+    def __init__(self, key: tuple[str, int], owner: ChannelOwner, link: NodeLink, node: str = "") -> None:
         super().__init__(key, owner)
-        self._link = link
+        self._link, self.node = link, node
 
     def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
         self._trip.worker = ""  # until one has answered

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
-from idunno.base.errors import Exhausted, NotFound, NotReady, Unavailable
+from idunno.base.errors import DecodeError, Exhausted, NotFound, NotReady, Unavailable
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
 from idunno.gateway.channels.channel import ChannelOwner
@@ -39,8 +39,8 @@ MEET_MAX: Final = 8
 """At once, because each link costs two handshakes."""
 AVOIDED_S: Final = 0.5
 """So long a replica that has refused a question gets no other one."""
-NOT_HERE: Final = frozenset(cls.code for cls in (NotReady, NotFound, Unavailable, Exhausted))
-"""Refusals that say nothing of other replicas."""
+NOT_HERE: Final = frozenset(cls.code for cls in (NotReady, NotFound, Unavailable, Exhausted, DecodeError))
+"""Errors that say nothing about other replicas. An earlier release cannot decode a stream."""
 
 Key = tuple[str, int]
 
@@ -67,9 +67,10 @@ class PeerChannel(RemoteChannel):
         self._replica.neighbour.ask(self, question, data)
 
     def came(self, answer: Predicted, data: bytes | memoryview) -> None:
-        if answer.died or answer.code in NOT_HERE:
+        try_another = answer.code in NOT_HERE and not any(one.pin for one in self.asked)
+        if answer.died or try_another:
             self._replica.avoided_until = time.monotonic() + AVOIDED_S
-        super().came(Predicted(answer.id, again=True) if answer.code in NOT_HERE else answer, data)
+        super().came(Predicted(answer.id, again=True) if try_another else answer, data)
 
 
 class OutboundPeer:
@@ -79,7 +80,7 @@ class OutboundPeer:
     def __init__(self, node: str, changed: Callable[[Collection[Key]], None]) -> None:
         self.node, self._changed = node, changed
         self.replicas: dict[Key, Replica] = {}
-        self.is_over = False
+        self.is_over = self.is_connected = False
         self._small, self._large = End(self), End(self)
         self._link = Link(self._small, self._large)
         self._numbers = itertools.count()
@@ -122,6 +123,7 @@ class OutboundPeer:
         if isinstance(message, Predicted) and message.id in self._asked:
             self._asked.pop(message.id).came(message, data)
         elif isinstance(message, Holds):
+            self.is_connected = True
             self._hold(message)
 
     def lost(self, end: End) -> None:
@@ -165,6 +167,13 @@ class OutboundPeers:
 
     def replicas(self, key: Key, now: float) -> list[Replica]:
         return [replica for replica in self._replicas.get(key, ()) if replica.avoided_until <= now]
+
+    def replica_at(self, node: str, key: Key) -> Replica | None:
+        """For a stream, whose process may already be leaving. None: there is no link."""
+        peer = self._neighbours.get(node)
+        if peer is None or peer.is_over or not peer.is_connected:
+            return None
+        return peer.replicas.get(key) or Replica(peer)
 
     def meet(self, nodes: Sequence[str], now: float) -> None:
         """Make links to some of these nodes that have none."""

@@ -12,11 +12,11 @@ import msgspec
 
 from idunno.base.errors import DecodeError
 from idunno.gateway.access.core.keys import Key
-from idunno.gateway.inference.core.history import KEPT, NodeRequest, PastRequest
+from idunno.gateway.inference.core.history import KEPT, PastRequest
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
 from idunno.scheduler.api.applications import Application, ApplicationStats
-from idunno.scheduler.api.calls import Prediction
+from idunno.scheduler.api.calls import Prediction, Streaming
 from idunno.scheduler.core.common.messages import Demand
 
 # -- from the node ---------------------------------------------------------------------------------
@@ -57,15 +57,6 @@ class ValidKeys(msgspec.Struct, frozen=True, tag="keys"):
     keys: list[Key]
 
 
-class Called(msgspec.Struct, frozen=True, tag="called"):
-    """The answer to a Call, or its error."""
-
-    id: int
-    answer: bytes = b""
-    code: str = ""
-    text: str = ""
-
-
 class Routes(msgspec.Struct, frozen=True, tag="routes"):
     """Models that are new or have changed, and names of those that are gone."""
 
@@ -83,14 +74,34 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
 
 
 class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):
-    """A client of the node wants the figures of an application, or its answer to the data."""
+    """A client of the node wants a prediction for the data, or an application's statistics."""
 
     id: int
     name: str
-    trial: bool
-    figures: bool = False
+    trial: bool = False
+    """The statistics are those of the model's rollout."""
+    stats: bool = msgspec.field(default=False, name="figures")
     kind: str = ""
     left_s: float = 0.0
+    version: int = 0
+    streaming: Streaming = "no"
+    caller: str = ""
+    sees_output: bool = False
+    is_replay: bool = False
+    traceparent: str = ""
+    read_s: float = 0.0
+    """How long the node took to receive the data."""
+
+
+class RpcControl(msgspec.Struct, frozen=True, tag="rpc-control"):
+    """The client of an RpcRequest has room for the next chunk, or has gone."""
+
+    id: int
+    cancel: bool = False
+
+
+class Obsolete(msgspec.Struct, frozen=True, tag="node-request"):
+    """Ignored. A node of an earlier release sends it if it starts this gateway after an install."""
 
 
 class ChannelOpened(msgspec.Struct, frozen=True, tag="door"):
@@ -152,18 +163,8 @@ class Met(msgspec.Struct, frozen=True, tag="met"):
 
 class ChannelFree(msgspec.Struct, frozen=True, tag="free"):
     number: int
-
-
-class Call(msgspec.Struct, frozen=True, tag="call"):
-    """A call of one of the node's methods on behalf of a person. The node takes it only from its
-    own gateway."""
-
-    id: int
-    method: str
-    request: bytes
-    name: str
-    role: str
-    timeout_s: float
+    later: bool = False
+    """Not yet: its process has open streams. Another ChannelFree follows."""
 
 
 class Seen(msgspec.Struct, frozen=True, tag="seen"):
@@ -195,11 +196,13 @@ class Connect(msgspec.Struct, frozen=True, tag="connect"):
     """Empty for a reader without a name."""
 
 
-class ApplicationResult(msgspec.Struct, frozen=True, tag="application-answered"):
+class RpcResponse(msgspec.Struct, frozen=True, tag="application-answered"):
     """The data has a line of JSON for each row."""
 
     id: int
     prediction: Prediction | None = None
+    chunk: bool = False
+    """The data is one chunk of a stream. The next follows after an RpcControl."""
     figures: ApplicationStats | None = None
     code: str = ""
     text: str = ""
@@ -226,6 +229,8 @@ class Predict(msgspec.Struct, frozen=True, tag="predict"):
     question: bytes
     wake: bool = False
     """Whether to load the model for it. Only one node needs to."""
+    node: str = ""
+    """Only this node can serve it, because it has the stream."""
 
 
 class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
@@ -242,27 +247,27 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
     """The asking node has a process with the model by now."""
     worker: str = ""
     """The node that has answered."""
+    process: int = 0
+    """The number of the channel there."""
 
 
 FromNode: TypeAlias = (
     Listen
     | ValidKeys
-    | Called
     | Routes
     | ChannelOpened
     | ChannelCloses
     | Drain
     | Look
-    | NodeRequest
+    | Obsolete
+    | RpcControl
     | RpcRequest
     | Invite
     | Met
     | Predict
     | Predicted
 )
-FromGateway: TypeAlias = (
-    ChannelFree | Call | Connect | ApplicationResult | Said | Seen | Meet | Demands | Predict | Predicted
-)
+FromGateway: TypeAlias = ChannelFree | Connect | RpcResponse | Said | Seen | Meet | Demands | Predict | Predicted
 
 encode = msgspec.msgpack.Encoder().encode
 _FROM_NODE: Final[msgspec.msgpack.Decoder[FromNode]] = msgspec.msgpack.Decoder(FromNode)

@@ -22,8 +22,6 @@ IDLE_S: Final = 75.0
 """How long a connection stays open between requests. Most clients keep one for a minute."""
 UNSENT_S: Final = 30.0
 """How long a client may read nothing of its answer."""
-STREAM_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of an answer without an end, that its client has not read yet."""
 LINGER_S: Final = 2.0
 """How long the rest of a refused request is read and thrown away. If the connection was closed at
 once, the client's system would throw away the answer as well."""

@@ -15,7 +15,7 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 import httptools
 
@@ -30,6 +30,8 @@ log: Final = logging.getLogger(__name__)
 HEADS_KEPT: Final = 1000
 HEAD_BYTES_KEPT: Final = 1024
 _END: Final = b"\r\n\r\n"
+HTTP_1_0: Final = b":1.0"
+"""Marks the headers of a client that knows no chunked responses. No real header has this name."""
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
@@ -51,6 +53,7 @@ class Site:
         self.connections: set[Connection] = set()
         self.connections_max = 0
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
+        self.durably: Callable[[Any], None] | None = None  # stores a prediction as a durable request
         self.heads: dict[bytes, Head] = {}  # those that came before, by their bytes
         self.is_ending = False
         self.emptied = asyncio.Event()  # no connection is left of a server that ends
@@ -65,7 +68,7 @@ class Site:
 
 class Connection(asyncio.Protocol):
     def __init__(self, site: Site) -> None:
-        self._site = site
+        self.site = site
         self.client = ""  # its address
         self._transport = cast(asyncio.Transport, None)  # until connection_made
         self._parser = httptools.HttpRequestParser(self)
@@ -85,12 +88,13 @@ class Connection(asyncio.Protocol):
         self._has_rest = False  # of a refused request
         self._is_half_closed = False
         self._begun: Request | None = None  # the first byte of its answer has left
+        self._streaming: Request | None = None  # the headers of its streamed response have left
 
     # -- the transport's calls ---------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        site = self._site
+        site = self.site
         site.connections.add(self)
         self.client = self.ends[0][0]
         if len(site.connections) > site.connections_max:
@@ -98,7 +102,7 @@ class Connection(asyncio.Protocol):
             self._transport.close()  # at once, because descriptors are what lacks
 
     def connection_lost(self, error: Exception | None) -> None:
-        site = self._site
+        site = self.site
         site.connections.discard(self)
         if site.is_ending and not site.connections:
             site.emptied.set()
@@ -107,7 +111,7 @@ class Connection(asyncio.Protocol):
         if self._receiving is not None:
             left.append(self._receiving)
             self._receiving = None
-        self._more, self._whole, self._begun = [], None, None
+        self._more, self._whole, self._begun, self._streaming = [], None, None, None
         del self._parser  # it holds this connection, which only the collector would free
         if self._unsent is not None:
             site.memory.free(self._unsent)
@@ -115,7 +119,7 @@ class Connection(asyncio.Protocol):
             site.memory.free(request.size)
             if request.left is not None and not request.is_over:
                 request.left()
-            request.left, request.answered = None, b""
+            request.left, request.drained, request.answered = None, None, b""
 
     def data_received(self, data: bytes) -> None:
         if self._is_last:
@@ -150,6 +154,8 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """The client sends no more, but may still read: True keeps the connection for that."""
+        if self._streaming is not None:  # nobody ends only one side in the middle of a response
+            return False
         self._is_half_closed = self._is_last = True
         if self._receiving is not None:
             self._fail(DecodeError(f"the request is cut off after {self._received} bytes of its body"))
@@ -167,15 +173,17 @@ class Connection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._unsent = self._transport.get_write_buffer_size()
-        self._site.memory.add(self._unsent)
-        self._since = self._site.now
+        self.site.memory.add(self._unsent)
+        self._since = self.site.now
         self._regulate()
 
     def resume_writing(self) -> None:
         unsent, self._unsent = self._unsent, None
-        self._site.memory.free(unsent or 0)
+        self.site.memory.free(unsent or 0)
         self._flush()
         self._regulate()
+        if self._streaming is not None and self._streaming.drained is not None:
+            self._streaming.drained()
 
     # -- the parser's calls ------------------------------------------------------------------------
 
@@ -185,9 +193,9 @@ class Connection(asyncio.Protocol):
         if len(self._under_way) >= config.UNDER_WAY_MAX:  # they came in one piece
             self._is_last = self._has_rest = True
             return
-        self._receiving = Request(self, self._site.clock())
+        self._receiving = Request(self, self.site.clock())
         self._received = self._fed = 0
-        self._since = self._site.now
+        self._since = self.site.now
 
     def on_url(self, part: bytes) -> None:
         if self._receiving is not None:
@@ -214,11 +222,13 @@ class Connection(asyncio.Protocol):
         headers = request.headers
         if b"upgrade" in headers and self._parser.should_upgrade():
             return None  # see _without_upgrade
+        if self._parser.get_http_version() == "1.0":
+            headers[HTTP_1_0] = b""
         size = int(headers.get(b"content-length", 0))
         if size > config.BODY_BYTES_MAX:
             return self._fail(_body_too_large())
         try:
-            request.handler = self._site.router(request)
+            request.handler = self.site.router(request)
             self._whole = request
         except IdunnoError as error:
             if size > config.UNREAD_BYTES_MAX or b"expect" in headers or b"transfer-encoding" in headers:
@@ -228,10 +238,10 @@ class Connection(asyncio.Protocol):
         if b"expect" in headers:
             self._owes_continue = headers[b"expect"].lower() == b"100-continue"
         if size:
-            if self._site.memory.take(size):
+            if self.site.memory.take(size):
                 request.size = size
             else:
-                self._site.memory.wait(size, lambda: self._granted(request, size))
+                self.site.memory.wait(size, lambda: self._granted(request, size))
                 self._waits_for_room = True
                 self._regulate()
         if self._owes_continue:
@@ -248,7 +258,7 @@ class Connection(asyncio.Protocol):
             request.body = part
         self._received += len(part)
         if self._received > request.size and not self._waits_for_room:  # its length was not said before
-            memory = self._site.memory
+            memory = self.site.memory
             memory.add(self._received - request.size)
             request.size = self._received
             if self._received > config.BODY_BYTES_MAX:
@@ -270,7 +280,7 @@ class Connection(asyncio.Protocol):
         self._has_come(request, request.handler)
 
     def _has_come(self, request: Request, handler: Handler) -> None:
-        if self._site.is_ending:
+        if self.site.is_ending:
             self._is_last = True
         self._under_way.append(request)
         if len(self._under_way) >= config.UNDER_WAY_MAX:
@@ -282,12 +292,12 @@ class Connection(asyncio.Protocol):
     def _take_known(self, data: bytes) -> bool:
         """Whether `data` was a whole request with a known head. If it was, it is taken."""
         end = data.find(_END) + len(_END)
-        head = self._site.heads.get(data[:end])
+        head = self.site.heads.get(data[:end])
         if head is None or len(data) != end + head.body_size or len(self._under_way) >= config.UNDER_WAY_MAX:
             return False
-        if not self._site.memory.take(head.body_size):
+        if not self.site.memory.take(head.body_size):
             return False
-        request = Request(self, self._site.clock())
+        request = Request(self, self.site.clock())
         request.method, request.target, request.headers, handler, request.size = head
         request.body = data[end:]
         self._has_come(request, handler)
@@ -299,7 +309,7 @@ class Connection(asyncio.Protocol):
         size, end = int(headers.get(b"content-length", 0)), data.find(_END) + len(_END)
         if end + size != len(data) or end > HEAD_BYTES_KEPT or b"expect" in headers or request.handler is None:
             return
-        heads = self._site.heads
+        heads = self.site.heads
         if len(heads) >= HEADS_KEPT:
             heads.clear()
         heads[data[:end]] = Head(request.method, request.target, headers, request.handler, size)
@@ -320,7 +330,7 @@ class Connection(asyncio.Protocol):
         if not self._under_way:  # the client left
             return
         assert request.answered is None, "a second answer"
-        request.left = None
+        request.left = request.drained = None
         headers += request.id_header
         if self._is_last and self._under_way[-1] is request:
             headers += b"connection: close\r\n"
@@ -328,10 +338,10 @@ class Connection(asyncio.Protocol):
             headers += b"connection: keep-alive\r\n"
         sent = b"" if request.method == b"HEAD" else body
         if status == 200 and kind is JSON:
-            answer = b"%b%d\r\n%b\r\n%b" % (self._site.usual, len(body), headers, sent)
+            answer = b"%b%d\r\n%b\r\n%b" % (self.site.usual, len(body), headers, sent)
         else:
             answer = b"HTTP/1.1 %d %b\r\ncontent-type: %b\r\n%bcontent-length: %d\r\n%b\r\n%b" % (
-                *(status, REASONS.get(status, b""), kind, self._site.common, len(body), headers, sent),
+                *(status, REASONS.get(status, b""), kind, self.site.common, len(body), headers, sent),
             )
         request.answered = answer[1:] if request is self._begun else answer
         if self._under_way[0] is request and self._unsent is None:
@@ -340,29 +350,34 @@ class Connection(asyncio.Protocol):
             self.hold(request, len(answer))
 
     def begin_stream(self, request: Request, kind: bytes, headers: bytes) -> None:
-        if list(self._under_way) != [request]:
-            raise InvalidArgument("an answer without an end needs a connection of its own")
-        self._is_last = True
-        head = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%b%bconnection: close\r\n\r\n"
-        self._transport.write((head[1:] if request is self._begun else head) % (kind, self._site.common, headers))
-        self._begun = request
+        if not self._under_way or self._under_way[0] is not request:
+            raise InvalidArgument("a streamed response cannot be pipelined behind other requests")
+        self._is_last |= HTTP_1_0 in request.headers
+        headers += request.id_header + (b"" if HTTP_1_0 in request.headers else b"transfer-encoding: chunked\r\n")
+        if self._is_last and len(self._under_way) == 1:
+            headers += b"connection: close\r\n"
+        head = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%b%b\r\n" % (kind, self.site.common, headers)
+        self._transport.write(head[1:] if request is self._begun else head)
+        self._begun = self._streaming = request
 
     def stream(self, request: Request, piece: bytes) -> bool:
-        has_left = request.is_over or self._transport.is_closing() or request.method == b"HEAD"
-        if has_left or self._transport.get_write_buffer_size() > config.STREAM_BYTES_MAX:
+        if request.is_over or self._transport.is_closing() or request.method == b"HEAD":
             return False
-        self._transport.write(piece)
-        return True
+        if piece:  # an empty chunk would end the response
+            self._transport.write(piece if HTTP_1_0 in request.headers else b"%x\r\n%b\r\n" % (len(piece), piece))
+        return self._unsent is None
 
     def end_stream(self, request: Request) -> None:
         if not request.is_over:
-            request.left, request.answered = None, b""
+            is_chunked = HTTP_1_0 not in request.headers and request.method != b"HEAD"
+            request.left, request.drained, request.answered = None, None, b"0\r\n\r\n" if is_chunked else b""
+            self._streaming = None
             self._flush()
 
     def hold(self, request: Request, size: int) -> None:
         """Count more bytes for a request, until its answer has left."""
         request.size += size
-        self._site.memory.add(size)
+        self.site.memory.add(size)
 
     def _flush(self) -> None:
         under_way = self._under_way
@@ -373,10 +388,10 @@ class Connection(asyncio.Protocol):
                 break
             under_way.popleft()
             if request.size:
-                self._site.memory.free(request.size)
+                self.site.memory.free(request.size)
             self._transport.write(request.answered)
         if not under_way:
-            self._since = self._site.now
+            self._since = self.site.now
             if self._owes_continue:
                 self._continue()
             if self._is_last:
@@ -414,7 +429,7 @@ class Connection(asyncio.Protocol):
             return False
         request.size = size
         self._waits_for_room = False
-        self._since = self._site.now
+        self._since = self.site.now
         if self._owes_continue:
             self._continue()
         self._regulate()
@@ -433,14 +448,14 @@ class Connection(asyncio.Protocol):
 
     def _end(self) -> None:
         if self._has_rest and not self._is_half_closed and self._transport.can_write_eof():
-            self._since = self._site.now
+            self._since = self.site.now
             self._transport.write_eof()
         else:
             self._transport.close()
 
     @property
     def server_ends(self) -> bool:
-        return self._site.is_ending
+        return self.site.is_ending
 
     @property
     def ends(self) -> tuple[tuple[str, int], tuple[str, int]]:
@@ -451,7 +466,7 @@ class Connection(asyncio.Protocol):
 
     def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
         """Status, body and type of the answer to a refused request."""
-        return self._site.refusal(error)
+        return self.site.refusal(error)
 
     def end_soon(self) -> None:
         """The server stops: answer what has begun to arrive, and nothing later."""
@@ -465,12 +480,12 @@ class Connection(asyncio.Protocol):
 
     def look(self) -> None:
         """End the connection of a client that lets others wait. It is called now and then."""
-        waited = self._site.now - self._since
+        waited = self.site.now - self._since
         if self._unsent is not None:
             unsent = self._transport.get_write_buffer_size()
             if unsent != self._unsent:
-                self._site.memory.add(unsent - self._unsent)
-                self._unsent, self._since = unsent, self._site.now
+                self.site.memory.add(unsent - self._unsent)
+                self._unsent, self._since = unsent, self.site.now
             elif waited > config.UNSENT_S:
                 self._transport.abort()
         elif self._receiving is not None:

@@ -51,7 +51,7 @@ class Request:
 
     __slots__ = (
         *("answered", "began", "body", "connection", "handler", "headers", "id_header", "left", "method", "size"),
-        *("target", "user"),
+        *("drained", "target", "user"),
     )
 
     def __init__(self, connection: Connection, began: float = 0.0) -> None:
@@ -65,6 +65,7 @@ class Request:
         self.body = b""
         self.handler: Handler | None = None
         self.left: Callable[[], object] | None = None  # called if the client leaves before its answer
+        self.drained: Callable[[], object] | None = None  # called when a streamed response may go on
         self.size = 0  # bytes counted for the body
         self.answered: bytes | None = None
 
@@ -73,12 +74,12 @@ class Request:
         self.connection.answer(self, status, body, kind, headers)
 
     def begin_stream(self, kind: bytes, headers: bytes = b"") -> None:
-        """Answer in pieces: `stream` sends each, and `end_stream` ends the connection. Raises
+        """Answer in pieces: `stream` sends each, and `end_stream` ends the response. Raises
         InvalidArgument."""
         self.connection.begin_stream(self, kind, headers)
 
     def stream(self, piece: bytes) -> bool:
-        """Returns False if the client has left, or reads too slowly."""
+        """Returns False if the client has left, or has no room for more until `drained`."""
         return self.connection.stream(self, piece)
 
     def end_stream(self) -> None:

@@ -7,6 +7,8 @@
 # Rule 3: a prediction that is not answered in time fails then, wherever it is.
 # Rule 4: what is stuck in a process (core/routing.py) has its second try as soon as another one is
 #         free. Until then, and where there is no other, it waits for the first.
+# Rule 5: a step of a stream is pinned to its process, where it takes turns with the queue. It fails
+#         with that process. A process that is withdrawn finishes its streams first.
 from __future__ import annotations
 
 import asyncio
@@ -16,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady
+from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
 from idunno.gateway.channels.channel import Channel, LocalChannel, RelayedRequest, end
 from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import Holds
@@ -24,7 +26,7 @@ from idunno.gateway.channels.node_link import NodeLink, RelayChannel
 from idunno.gateway.channels.outbound import OutboundPeers
 from idunno.gateway.inference.core.demand import Meter
 from idunno.gateway.inference.core.parts import Part
-from idunno.gateway.inference.core.request import InferenceRequest, Load, ModelRoute, Relayed, Trip, digest
+from idunno.gateway.inference.core.request import InferenceRequest, Load, ModelRoute, Pin, Relayed, Trip, digest
 from idunno.gateway.inference.core.routing import Slowest
 from idunno.gateway.inference.pool import LONE, ReplicaPool
 from idunno.ipc.packets import Packets
@@ -62,6 +64,9 @@ class Dispatcher:
     # -- what the routes use -----------------------------------------------------------------------
 
     def submit(self, prediction: InferenceRequest) -> None:
+        if prediction.pin is not None:
+            self._submit_step(prediction, prediction.pin)
+            return
         try:
             if self._poison:
                 self._check(prediction)
@@ -120,6 +125,8 @@ class Dispatcher:
         if channel is not None:
             self._remove(channel)
             self._leaving[number] = channel
+            if channel.has_streams:
+                self._link.channel_has_streams(number)
             if not channel.asked:
                 self.is_idle(channel)
         elif number not in self._leaving:
@@ -143,14 +150,19 @@ class Dispatcher:
         if not isinstance(way, LocalChannel):
             served.is_back(way)
         elif way.number in self._leaving:
-            del self._leaving[way.number]
-            self._close(way)
-            self._link.channel_is_free(way.number)
+            served.send_step(way, self._loop.time())
+            if not way.asked and not way.has_streams:
+                self._drop(way)
             return
         else:
             served.idle.append(way)
             if served.said_stuck:
                 self._tell_guests()
+            if way.steps:
+                if way.was_step and served.queue:
+                    way.was_step = False
+                    self._flush(served, has_waited=True)
+                served.send_step(way, self._loop.time())
         if served.queue:
             self._flush(served, has_waited=True)
 
@@ -170,17 +182,16 @@ class Dispatcher:
                 prediction.over = True
                 prediction.died(way.death)
             elif prediction.deaths == len(asked) == 1 and way.death.startswith(TIMED_OUT):  # it would again
-                end(
-                    prediction,
-                    ModelFailed(f"model {way.key[0]} was stopped: {as_told_over_http(way.key[0], way.death)}"),
-                )
+                end(prediction, ModelFailed(f"model {way.key[0]} was stopped{_how(way.death, prediction)}"))
+            elif prediction.pin is not None:
+                said = f"the process of model {way.key[0]} died during this stream"
+                end(prediction, ModelFailed(said + _how(way.death, prediction)))
             elif prediction.deaths == 1:
                 self.submit(prediction)
             else:
-                how = f": {as_told_over_http(way.key[0], way.death)}" if way.death else ""
-                self._remember(prediction, way.key[1], how)
+                self._remember(prediction, way.key[1], way.death)
                 said = f"a process of model {way.key[0]} died of this request, and a second one, too"
-                end(prediction, ModelFailed(said + how))
+                end(prediction, ModelFailed(said + _how(way.death, prediction)))
 
     def is_to_ask(self, way: Channel, asked: list[InferenceRequest]) -> None:
         self._drop(way)
@@ -189,6 +200,23 @@ class Dispatcher:
                 self.submit(prediction)
 
     # -- inside ------------------------------------------------------------------------------------
+
+    def _submit_step(self, step: InferenceRequest, pin: Pin) -> None:
+        pool = self._ways((step.model, step.version))
+        if self._timer is None:
+            self._timer = self._loop.call_later(LOOK_S, self._look)
+        if pin.node is not None and pin.node != self.node:
+            pool.send_to(pin.node, step, self._loop.time())
+            return
+        channel = pool.channels.get(pin.process) or self._leaving.get(pin.process)
+        if channel is None or channel.key != pool.key:
+            end(
+                step, Unavailable(f"the process of model {step.model} ended during this stream: send the request again")
+            )
+            return
+        channel.steps.append(step)
+        if channel in pool.idle or channel.number in self._leaving:
+            pool.send_step(channel, self._loop.time())
 
     def _find(self, prediction: InferenceRequest) -> ReplicaPool:
         """Where the prediction waits. Raises NotFound, NotReady."""
@@ -248,6 +276,8 @@ class Dispatcher:
             if self._leaving.pop(way.number, None) is not None:
                 self._link.channel_is_free(way.number)
             self._close(way)
+            while way.steps:  # they fail, now that the channel is gone
+                self.submit(way.steps.popleft())
         else:
             served = self._ways(way.key)
             served.is_back(way)
@@ -309,18 +339,27 @@ class Dispatcher:
         if served.stuck_channels() != served.said_stuck:
             self._tell_guests()
 
-    def _remember(self, prediction: InferenceRequest, version: int, how: str) -> None:
+    def _remember(self, prediction: InferenceRequest, version: int, death: str) -> None:
         log.warning("request refused from now on: it killed two processes", extra={"model": prediction.model})
         while len(self._poison) >= POISON_MAX:
             del self._poison[next(iter(self._poison))]
         request = prediction.of if isinstance(prediction, Part) else prediction  # it comes again as a whole
-        self._poison[digest(request, version)] = self._loop.time() + POISON_S, how
+        self._poison[digest(request, version)] = self._loop.time() + POISON_S, death
 
     def _check(self, prediction: InferenceRequest) -> None:
         """Raises ModelFailed for a request that killed two processes of this version."""
         route = self.routes.get(prediction.model)
         version = prediction.version or (route.version if route is not None else 0)
-        until_s, how = self._poison.get(digest(prediction, version), (0.0, ""))
+        until_s, death = self._poison.get(digest(prediction, version), (0.0, ""))
         if until_s > self._loop.time():
             refused = f"this request is refused for {POISON_S / 60:g} minutes"
-            raise ModelFailed(f"{refused}, since it killed two processes of model {prediction.model}{how}")
+            raise ModelFailed(
+                f"{refused}, since it killed two processes of model {prediction.model}{_how(death, prediction)}"
+            )
+
+
+def _how(death: str, request: InferenceRequest) -> str:
+    """How a process ended, as far as the sender of `request` may know it."""
+    if not death:
+        return ""
+    return f": {death if request.sees_output else as_told_over_http(request.model, death)}"

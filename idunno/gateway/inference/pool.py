@@ -33,7 +33,7 @@ _RNG: Final = random.Random()
 
 class ReplicaPool:
     def __init__(self, key: tuple[str, int], owner: ChannelOwner, link: NodeLink, neighbours: OutboundPeers) -> None:
-        self.key, self._owner, self._neighbours = key, owner, neighbours
+        self.key, self._owner, self._link, self._neighbours = key, owner, link, neighbours
         self.queue = Queue()
         self.channels: dict[int, LocalChannel] = {}
         self.idle: list[LocalChannel] = []
@@ -57,8 +57,29 @@ class ReplicaPool:
     def is_back(self, way: Channel) -> None:
         """A way to another node has no question any more."""
         self._away.discard(way)
-        if isinstance(way, RelayChannel):
+        if isinstance(way, RelayChannel) and not way.node:
             self._passages.append(way)
+
+    def send_to(self, node: str, step: InferenceRequest, now: float) -> None:
+        """Send the step of a stream to the node that has its process."""
+        replica = self._neighbours.replica_at(node, self.key)
+        channel: Channel
+        if replica is None:
+            channel = RelayChannel(self.key, self._owner, self._link, node)
+        else:
+            channel = PeerChannel(self.key, self._owner, replica)
+        self._away.add(channel)
+        channel.ask([step], None, now)
+
+    def send_step(self, channel: LocalChannel, now: float) -> None:
+        """Give an idle process the next step of one of its streams."""
+        while channel.steps and not channel.asked:
+            step = channel.steps.popleft()
+            if not step.over:
+                if channel in self.idle:
+                    self.idle.remove(channel)
+                channel.was_step = True
+                channel.ask([step], None, now)
 
     def ask_at_once(self, prediction: InferenceRequest, now: float) -> bool:
         """Returns whether a process has it. That saves a turn of the loop."""

@@ -5,7 +5,7 @@
 # Rule 2: `load` is given as a string, so that its library is imported only in the model process.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
@@ -91,6 +91,10 @@ class Predictor:
     counts as knowing that."""
     try_empty: bool = False
     """At deploy, look for bugs by calling a model of JSON values or files with an empty one."""
+    stream: Callable[[Any], Iterator[Any]] | None = None
+    """A generator that takes one item of a batch, and yields its output in chunks."""
+    try_at_load: bool = True
+    """Whether `predict` may be called with synthetic inputs when the model is deployed."""
 
 
 @dataclass(frozen=True, slots=True)

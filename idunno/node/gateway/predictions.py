@@ -1,349 +1,113 @@
-# Finds a process for the rows that somebody wants answered
-# at once, on this node or another one.
-#
-# Rule 1: who has a model is read from this node's own copy of the registry. No question waits for
-#         the scheduler, so models answer during elections.
-# Rule 2: a question may be asked twice, because models change nothing. If a node does not answer,
-#         the next one is asked, until the time is over. Nobody waits for a node that is silent for
-#         much longer than the model takes.
-# Rule 3: a model is loaded for a question only if no node has it loaded.
-# Rule 4: another node never passes a question on.
+# `model.predict`: passes a client's prediction to this node's gateway, whose inference service
+# serves it like a request over HTTP (gateway/protocols/rpc.py).
 from __future__ import annotations
 
 import asyncio
-import logging
-import random
-from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+import itertools
+from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
-import msgspec
-
-from idunno.base.errors import (
-    DeadlineExceeded,
-    Exhausted,
-    IdunnoError,
-    InternalError,
-    NotFound,
-    NotReady,
-    TooLarge,
-    Unavailable,
-    Unconfirmed,
-    from_code,
-)
-from idunno.base.ids import NodeId
-from idunno.base.tasks import Tasks
+from idunno.base.errors import DeadlineExceeded, Unavailable, from_code
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import variants
-from idunno.coordinator.state_machine.schema.records import ModelRecord
-from idunno.coordinator.state_machine.state.registry import reason_of
-from idunno.gateway.control.messages import Predict, Predicted
-from idunno.gateway.inference.core.history import NodeRequest
-from idunno.gateway.inference.core.request import BYTES_MAX, DEADLINE_MAX_S, DEADLINE_S, WAITED, ModelRoute, deadline_s
-from idunno.ipc.inference import BodyRequest, decode_request, decode_response, encode
-from idunno.models.timeouts import TIMED_OUT
-from idunno.node.gateway.applications import RpcApplications
-from idunno.node.gateway.request_records import RequestRecord
-from idunno.scheduler.api.calls import PREDICT, PredictFile, Prediction
-from idunno.scheduler.state.printed_lines import as_told_to
-from idunno.wire.calls import BODY_BYTES_MAX, MARGIN_S, Call, Item, Lane, Method, Peers, Registrar, Role, left_s
+from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
+from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX
+from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, ModelRoute, deadline_s
+from idunno.node.gateway.relay import receive_all, send_all
+from idunno.scheduler.api.calls import CHUNK_NOTE, PREDICT, PredictFile, Prediction
+from idunno.wire.calls import Call, Registrar, Role, left_s
 
-log = logging.getLogger("idunno.gateway")
-
-ASK_MODEL: Final = Method("model.ask", Predict, Predicted, Role.NODE, provisional=True)
-"""The data of question and answer are the streams."""
-AGAIN_S: Final = 0.1
-"""The pause before all are asked again, while a model is being loaded somewhere."""
-SILENT_S: Final = 0.3
-"""After this time without an answer a second node is asked, or later if the model needs longer."""
-LOADING_S: Final = 3.0
-"""The same for a node that is asked to load the model. Where memory is short, a second load pushes
-out what others wait for."""
-SILENT_FOR_S: Final = 5.0
-"""So long a silent node is asked last. If it is dead, the roster says so by then."""
-SILENT_TIMES: Final = 4
-"""So many times the usual time for an answer is silence."""
-PASSED_MAX: Final = 256
-"""Questions that the gateway has with other nodes. Each may hold a whole batch of requests."""
-TOLD_S: Final = 0.5
-"""A shorter wait for a model to be loaded is not worth a note."""
-MISTAKE: Final = "this is a mistake in idunno: the node's log has it"
+STEP_LATE_S: Final = 2.0
+"""After a step's timeout, the gateway has this long to report what the step waited for."""
 
 
-class Here(Protocol):
-    """The gateway of this node (gateway.py)."""
+class Gateway(Protocol):
+    """Implemented by supervisor.py."""
 
-    def check_caught_up(self) -> None:
-        """Raises NotReady while this node's registry is one of the past."""
-        ...
-
-    def has(self, model: str, version: int) -> bool:
-        """Whether a process of this node can answer."""
-        ...
-
+    def check_caught_up(self) -> None: ...
     def route(self, model: str) -> ModelRoute | None: ...
+    async def send_rpc(self, request: RpcRequest, data: bytes) -> None: ...
+    def control_rpc(self, control: RpcControl) -> None: ...
 
-    async def ask(
-        self, model: str, version: int, question: bytes, data: bytes, timeout_s: float
-    ) -> tuple[Predicted, bytes]:
-        """Raises Exhausted, DeadlineExceeded."""
-        ...
 
-    def answer(self, answer: Predicted, data: bytes) -> None: ...
+class GatewayRpcs:
+    """The requests that this node has with its gateway."""
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway, self.numbers = gateway, itertools.count()
+        # Each holds at most a chunk and an error: the gateway waits for credit after each chunk.
+        self._waiting: dict[int, asyncio.Queue[tuple[RpcResponse, bytes]]] = {}
+
+    async def call(
+        self, request: RpcRequest, data: bytes = b"", on_chunk: Callable[[bytes], Awaitable[None]] | None = None
+    ) -> tuple[RpcResponse, bytes]:
+        """The last response. Raises its error, and Unavailable, DeadlineExceeded."""
+        responses = self._waiting[request.id] = asyncio.Queue()
+        timeout_s, is_open = request.left_s + (0 if request.streaming == "no" else STEP_LATE_S), True
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._gateway.send_rpc(request, data)
+                response, data = await responses.get()
+            while response.chunk and on_chunk is not None:
+                await on_chunk(data)
+                self._gateway.control_rpc(RpcControl(request.id))
+                async with asyncio.timeout(timeout_s):
+                    response, data = await responses.get()
+            is_open = False
+        except TimeoutError:
+            raise DeadlineExceeded(f"the request to {request.name} timed out") from None
+        finally:
+            del self._waiting[request.id]
+            if is_open:
+                self._gateway.control_rpc(RpcControl(request.id, cancel=True))
+        if response.code:
+            raise from_code(response.code, response.text)
+        return response, data
+
+    def receive(self, response: RpcResponse, data: bytes) -> None:
+        if response.id in self._waiting:
+            self._waiting[response.id].put_nowait((response, data))
+
+    def lost(self) -> None:
+        """The gateway has ended."""
+        for number in self._waiting:
+            self.receive(RpcResponse(number, code=Unavailable.code, text="the node's gateway has just ended"), b"")
 
 
 class RpcPredictions:
-    """`wake` loads a model that this node holds, within so many seconds. It raises NotReady."""
-
-    def __init__(
-        self,
-        me: NodeId,
-        machine: ClusterStateMachine,
-        here: Here,
-        peers: Peers,
-        server: Registrar,
-        *,
-        wake: Callable[[str, int, float], Awaitable[None]],
-        rng: random.Random,
-    ) -> None:
-        self._wake = wake
-        self.applications: RpcApplications | None = None
-        self.ended: Callable[[NodeRequest], None] = _nowhere
-        """Hears of each prediction that a person has asked of this node."""
-        self._me, self._machine, self._here, self._peers, self._rng = me, machine, here, peers, rng
-        self._tasks = Tasks()
-        self._passed = 0
-        self._usual_s: dict[str, float] = {}  # by model, for an answer
-        self._silent: dict[NodeId, float] = {}  # nodes that are asked last, until when
-        server.register(ASK_MODEL, self._asked)
+    def __init__(self, machine: ClusterStateMachine, gateway: Gateway, rpcs: GatewayRpcs, server: Registrar) -> None:
+        self._machine, self._gateway, self._rpcs = machine, gateway, rpcs
         server.register(PREDICT, self._predict)
 
-    async def stop(self) -> None:
-        await self._tasks.end()
-
-    def pass_on(self, asked: Predict, data: bytes) -> None:
-        """The gateway has no process for this question."""
-        if self._passed >= PASSED_MAX:
-            why = "this node has passed on as many requests as it may"
-            self._here.answer(Predicted(asked.id, code=Exhausted.code, text=why), b"")
-            return
-        self._passed += 1
-        self._tasks.begin(self._pass_on(asked, data), "question to another node")
-
-    # -- inside ------------------------------------------------------------------------------------
-
-    async def _pass_on(self, asked: Predict, data: bytes) -> None:
-        try:
-            question = decode_request(asked.question)
-            ends_s = asyncio.get_running_loop().time() + question.left_s
-
-            def changed(record: ModelRecord) -> bool:
-                return record.version != asked.version or self._here.has(asked.model, asked.version)
-
-            answer, data = await self._anywhere(asked, data, ends_s, changed)
-        except IdunnoError as error:
-            answer, data = Predicted(asked.id, code=error.code, text=str(error)), b""
-        except Exception:  # the gateway asks nothing more on a way that has no answer
-            log.exception("question to another node failed", extra={"model": asked.model})
-            answer, data = Predicted(asked.id, code=InternalError.code, text=MISTAKE), b""
-        finally:
-            self._passed -= 1
-        self._here.answer(msgspec.structs.replace(answer, id=asked.id), data)
-
     async def _predict(self, call: Call[PredictFile]) -> Prediction:
-        self._here.check_caught_up()
-        if call.request.may_wait and (needs_s := self._deadline_s(call.request.model)) > DEADLINE_S:
-            await _all(call.receive)
-            return Prediction(call.request.model, 0, 0, needs_s=needs_s)
-        record = RequestRecord(call, self._rng)
-        # A durable request is asked by a node, and has been counted where it came in.
-        ended = _nowhere if call.actor.role is Role.NODE else self.ended
-        try:
-            found = await self._prediction(call, record)
-        except IdunnoError as error:
-            ended(record.failed(error))
-            raise
-        ended(record.answered(found))
-        return msgspec.structs.replace(found, request=record.id)
+        self._gateway.check_caught_up()
+        request, actor, clock = call.request, call.actor, asyncio.get_running_loop().time
+        began_s = clock()
+        content = await receive_all(call.receive)
+        application = None if request.version else self._machine.applications.find(request.model)
+        owner = None if application else self._machine.registry.get(request.model).owner
+        models = [variant.model for variant in variants(application)] or [request.model]
+        if request.may_wait and (needs_s := deadline_s(map(self._gateway.route, models))) > DEADLINE_S:
+            return Prediction(request.model, 0, 0, needs_s=needs_s)
+        is_replay = actor.role is Role.NODE  # of a durable request, whose response any owner of it reads
+        passed = RpcRequest(
+            next(self._rpcs.numbers),
+            request.model,
+            kind=request.kind,
+            left_s=min(left_s(call), request.step_s or DEADLINE_MAX_S, DEADLINE_MAX_S),
+            version=request.version,
+            streaming=request.streaming,
+            caller=actor.name,
+            sees_output=not is_replay and (actor.name == owner or actor.may(Role.ADMIN)),
+            is_replay=is_replay,
+            traceparent=request.traceparent[:ERROR_CHARACTERS_MAX],
+            read_s=clock() - began_s,
+        )
 
-    def _deadline_s(self, name: str) -> float:
-        models = [variant.model for variant in variants(self._machine.applications.find(name))] or [name]
-        return deadline_s(map(self._here.route, models))
+        async def send_chunk(chunk: bytes) -> None:
+            await send_all(lambda part: call.send(part, CHUNK_NOTE), chunk)
 
-    async def _prediction(self, call: Call[PredictFile], times: RequestRecord) -> Prediction:
-        request = call.request
-        content = await _all(call.receive)
-        times.read()
-        ends_s = asyncio.get_running_loop().time() + min(left_s(call), DEADLINE_MAX_S)
-        if self.applications is not None and self.applications.takes(request):
-            found, data = await self.applications.predict(request, content, min(left_s(call), DEADLINE_MAX_S))
-            await _send(call.send, data)
-            return found
-        version = request.version
-
-        def serves(record: ModelRecord) -> bool:
-            nonlocal version
-            if request.version not in (0, record.version):
-                raise NotFound(
-                    f"version {request.version} of model {request.model} does not serve: version {record.version} does"
-                )
-            version = record.version
-            return False
-
-        for last_try in (False, True):
-            question = BodyRequest(0, request.kind, [len(content)], False, ends_s - asyncio.get_running_loop().time())
-            asked = Predict(0, request.model, request.version, encode(question))
-            answer, data = await self._anywhere(asked, content, ends_s, serves)
-            if not answer.died or last_try or answer.text.startswith(TIMED_OUT):
-                break
-        if answer.died:
-            owner = self._machine.registry.get(request.model).owner
-            how = f": {as_told_to(call.actor, owner, answer.text)}" if answer.text else ""
-            raise from_code(
-                "model-failed", f"a process of model {request.model} died of this request{', twice' * last_try}{how}"
-            )
-        if answer.code:
-            raise from_code(answer.code, answer.text)
-        answered = decode_response(answer.answer)
-        times.computed(answer.worker, answered.took_s)
-        for refusal in answered.refused:
-            raise from_code(refusal.code, refusal.text)
-        await _send(call.send, data)
-        return Prediction(request.model, version, sum(answered.rows), answered.notes.get(0, ""))
-
-    async def _asked(self, call: Call[Predict]) -> Predicted:
-        """Another node asks."""
-        asked = call.request
-        data = await _all(call.receive)
-        if asked.wake and not self._here.has(asked.model, asked.version):
-            try:
-                await self._wake(asked.model, asked.version, left_s(call))
-            except NotReady as error:
-                raise NotReady(f"node {self._machine.roster.name(self._me)}: {error}") from error
-        answer, data = await self._here.ask(asked.model, asked.version, asked.question, data, left_s(call))
-        await _send(call.send, data)
-        return answer
-
-    async def _anywhere(
-        self, asked: Predict, data: bytes, ends_s: float, changed: Callable[[ModelRecord], bool]
-    ) -> tuple[Predicted, bytes]:
-        """Ask one node after another, this one first. `changed`: whether the gateway should look
-        again by itself. Raises what no other node can mend."""
-        loop = asyncio.get_running_loop()
-        last: IdunnoError | None = None
-        wake = False  # at first only who has the model loaded is asked
-        began_s = loop.time()
-        while True:
-            record = self._machine.registry.get(asked.model)
-            if not record.unloaded_by and asked.version in self._machine.asked_versions(asked.model):
-                record = self._machine.registry.version(asked.model, asked.version) or record
-            elif record.state == "failed" or record.unloaded_by:
-                record = self._machine.registry.serving(asked.model)  # raises the reason
-            if changed(record):
-                return Predicted(asked.id, again=True), b""
-            if record.state != "deployed":
-                last = NotReady(f"it is {record.state}: {reason_of(record)}")
-            question = Predict(0, record.model, record.version, asked.question, wake)
-            nodes = [worker.node for worker in record.workers if worker.state == "ready"]
-            self._rng.shuffle(nodes)
-            nodes.sort(key=lambda node: (self._silent.get(node, 0.0) > loop.time(), node != self._me))
-            found = await self._first(nodes, question, data, ends_s)
-            is_loading = wake and isinstance(last, NotReady)
-            if isinstance(found, tuple):
-                return (_with_wait(found[0], loop.time() - began_s), found[1]) if is_loading else found
-            last = found or last
-            if loop.time() + AGAIN_S >= ends_s:
-                why = f": {last}" if last is not None else ""
-                if is_loading and nodes:
-                    why = f": {WAITED.format(loop.time() - began_s)} ({last}); see `idunno explain {asked.model}`"
-                raise DeadlineExceeded(f"no process of model {asked.model} answered in time{why}")
-            if wake:
-                await asyncio.sleep(AGAIN_S)
-            wake = True
-
-    async def _first(
-        self, nodes: Sequence[NodeId], question: Predict, data: bytes, ends_s: float
-    ) -> tuple[Predicted, bytes] | IdunnoError | None:
-        """The first useful answer, or why there is none. At most two nodes are asked at once."""
-        loop, last = asyncio.get_running_loop(), None
-        left, asked = deque(nodes), dict[asyncio.Task[tuple[Predicted, bytes]], tuple[NodeId, float]]()
-        silent_s = max(LOADING_S if question.wake else SILENT_S, SILENT_TIMES * self._usual_s.get(question.model, 0.0))
-        try:
-            while (left or asked) and (left_s := ends_s - loop.time()) > 0:
-                if question.wake and left_s <= MARGIN_S:  # too late to begin a load
-                    left.clear()
-                    if not asked:
-                        break
-                if left and len(asked) < 2:
-                    node = left.popleft()
-                    asked[loop.create_task(self._ask(node, question, data, left_s))] = node, loop.time()
-                patience_s = min(silent_s, left_s) if left and len(asked) < 2 else left_s
-                done, _ = await asyncio.wait(asked, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
-                for task in done:
-                    node, began_s = asked.pop(task)
-                    try:
-                        found = _useful(task.result())
-                    except (NotReady, Unavailable, Exhausted, Unconfirmed) as error:
-                        last = error
-                        continue
-                    self._silent.pop(node, None)
-                    self._usual_s[question.model] = loop.time() - began_s
-                    return found
-            return last
-        finally:
-            for task, (node, began_s) in asked.items():
-                if loop.time() - began_s >= silent_s:
-                    self._silent[node] = loop.time() + SILENT_FOR_S
-                task.cancel()
-            if asked:
-                await asyncio.wait(asked)
-
-    async def _ask(self, node: NodeId, question: Predict, data: bytes, timeout_s: float) -> tuple[Predicted, bytes]:
-        """`node` may be this one: then nothing goes over the network."""
-        caller = self._peers.to(node, Lane.CALLS if len(data) <= BODY_BYTES_MAX else Lane.BULK)
-        async with caller.open(ASK_MODEL, question, timeout_s=timeout_s) as stream:
-            await _send(stream.send, data)
-            await stream.end()
-            content = await _all(stream.receive)
-            return await stream.answer(), content
-
-
-def _nowhere(ended: NodeRequest) -> None:
-    pass
-
-
-def _with_wait(answer: Predicted, took_s: float) -> Predicted:
-    """The answer of a model that had to be loaded, with a note of that for each request."""
-    if not answer.answer or took_s < TOLD_S:
-        return answer
-    answered = decode_response(answer.answer)
-    if took_s - answered.took_s < TOLD_S:
-        return answer
-    said = WAITED.format(took_s - answered.took_s)
-    notes = {at: "; ".join(filter(None, (answered.notes.get(at), said))) for at in range(len(answered.rows))}
-    return msgspec.structs.replace(answer, answer=encode(msgspec.structs.replace(answered, notes=notes)))
-
-
-def _useful(found: tuple[Predicted, bytes]) -> tuple[Predicted, bytes]:
-    """Raises what another node may do better."""
-    answer, _ = found
-    if answer.code in (NotReady.code, Unavailable.code, Exhausted.code):
-        raise from_code(answer.code, answer.text)
-    return found
-
-
-async def _send(send: Callable[[bytes | memoryview], Awaitable[None]], data: bytes) -> None:
-    view = memoryview(data)
-    for at in range(0, len(view), BODY_BYTES_MAX):
-        await send(view[at : at + BODY_BYTES_MAX])
-
-
-async def _all(receive: Callable[[], Awaitable[Item | None]]) -> bytes:
-    """What a stream has. Raises TooLarge."""
-    parts, size = [], 0
-    while (item := await receive()) is not None:
-        size += len(item.body)
-        if size > BYTES_MAX:
-            raise TooLarge(f"a request has at most {BYTES_MAX} bytes: use `idunno infer`, which is made for more")
-        parts.append(bytes(item.body))
-    return parts[0] if len(parts) == 1 else b"".join(parts)
+        response, data = await self._rpcs.call(passed, content, send_chunk)
+        assert response.prediction is not None
+        await send_all(call.send, data)
+        return response.prediction

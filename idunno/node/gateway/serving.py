@@ -23,6 +23,7 @@ from idunno.node.gateway.applications import AllStats
 from idunno.node.gateway.invitations import GatewayInvitations
 from idunno.node.gateway.predictions import RpcPredictions
 from idunno.node.gateway.probes import why_silent
+from idunno.node.gateway.relay import Relay
 from idunno.node.gateway.route_updates import RouteUpdates
 from idunno.node.gateway.sockets import addresses, is_open, listen
 from idunno.node.gateway.supervisor import GatewaySupervisor
@@ -68,18 +69,17 @@ class Serving:
             machine,
             channels,
             spawn,
-            asked=lambda asked, data: self._questions.pass_on(asked, data),
-            people=UserCalls(peers.to(me), lambda: machine.roster, server.serve_socket),
+            asked=lambda asked, data: self._relay.pass_on(asked, data),
+            people=UserCalls(lambda: machine.roster, server.serve_socket),
             meet=lambda node: invitations.of(node),
             heard=heard,
             store=store,
         )
         self.looks = self._gateway.looks
         invitations = GatewayInvitations(lambda: machine.roster, self.looks.invitation, peers, server)
-        self._questions = RpcPredictions(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
-        self._questions.ended = self.looks.count
-        self._questions.applications = self._gateway.applications
-        AllStats(machine, self._gateway.applications, peers, server)
+        self._relay = Relay(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
+        RpcPredictions(machine, self._gateway, self._gateway.rpcs, server)
+        AllStats(machine, self._gateway.rpcs, peers, server)
         RouteUpdates(read, self._gateway.tell_now, peers, server)
         applier.subscribe(self._gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
 
@@ -125,7 +125,7 @@ class Serving:
         await self._gateway.drain(GRACE_S)
 
     async def stop(self) -> None:
-        await self._questions.stop()
+        await self._relay.stop()
         await self._gateway.stop()
 
 

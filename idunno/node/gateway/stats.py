@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from idunno.gateway.control.messages import Invitation, Invite, Look, Seen
-from idunno.gateway.inference.core.history import KEPT, NodeRequest, PastRequest
+from idunno.gateway.inference.core.history import KEPT, PastRequest
 from idunno.gateway.inference.core.stats import Counts
 
 LOOK_S: Final = 2.0
@@ -19,7 +19,7 @@ class GatewayStats:
     """`tell` sends to the gateway, and returns False if none runs or it has no room. Then, and if
     it does not answer, there is nothing to see."""
 
-    def __init__(self, tell: Callable[[Look | Invite | NodeRequest], bool]) -> None:
+    def __init__(self, tell: Callable[[Look | Invite], bool]) -> None:
         self._tell, self._numbers = tell, itertools.count()
         self._waiting: dict[int, asyncio.Future[Seen]] = {}
 
@@ -30,10 +30,6 @@ class GatewayStats:
     async def counts(self) -> list[Counts]:
         """Of all models, since the gateway began: the next one begins at 0."""
         return (await self._look(Look(next(self._numbers), counts=True))).counts
-
-    def count(self, ended: NodeRequest) -> None:
-        """Have it kept and counted as a request over HTTP is."""
-        self._tell(ended)
 
     async def invitation(self, node: str) -> Invitation:
         """For the gateway of that node."""

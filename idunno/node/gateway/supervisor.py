@@ -29,8 +29,6 @@ from idunno.coordinator.state_machine.alias_owners import clashes
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, Effect, ModelChanged, RosterChanged
 from idunno.gateway.control.messages import (
-    ApplicationResult,
-    Call,
     ChannelCloses,
     ChannelFree,
     ChannelOpened,
@@ -45,7 +43,9 @@ from idunno.gateway.control.messages import (
     Predict,
     Predicted,
     Routes,
+    RpcControl,
     RpcRequest,
+    RpcResponse,
     Said,
     Seen,
     encode,
@@ -55,7 +55,7 @@ from idunno.gateway.control.outbox import Outbox
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, close_all, pair
 from idunno.ipc.spawn import Spawn
-from idunno.node.gateway.applications import RpcApplications
+from idunno.node.gateway.predictions import GatewayRpcs
 from idunno.node.gateway.routes import GatewayRoutes
 from idunno.node.gateway.stats import GatewayStats
 from idunno.node.gateway.user_calls import UserCalls
@@ -75,6 +75,10 @@ FULL_S: Final = 0.02
 """The pause before a gateway without room is told again."""
 CLOSES_S: Final = 1.5
 """For the question that is under way at a door. The node has 10 s to stop."""
+STREAMS_S: Final = 60.0
+"""The same for open streams. A node that stops ends its gateway first, and so does not wait."""
+START_S: Final = 5.0
+"""How long an RPC waits for a gateway that is restarting. Then the client tries another node."""
 AT_ONCE: Final = 16
 """Messages read in one turn of the loop."""
 
@@ -108,14 +112,14 @@ class GatewaySupervisor:
         self._packets: Packets | None = None
         self._answers: Outbox[FromNode] = Outbox(self._tell)
         self.looks = GatewayStats(self._tell)
-        self.applications = RpcApplications(machine, self._ask_application)
+        self.rpcs = GatewayRpcs(self)
         self._tasks = Tasks()
         self._untold: dict[str, None] = {}  # models
         self._untold_applications: dict[str, None] = {}
         self._routes_due = False  # even if there are no models
         self._unopened: dict[int, ProcessChannel] = {}
         self._telling: asyncio.TimerHandle | None = None
-        self._closing: dict[int, asyncio.Event] = {}
+        self._closing: dict[int, tuple[asyncio.Event, asyncio.Timeout]] = {}
         # The answers to questions to the gateway, by their numbers.
         self._waiting: dict[int, asyncio.Future[tuple[Predicted, bytes]]] = {}
         self._number = 0
@@ -180,17 +184,16 @@ class GatewaySupervisor:
     def route(self, model: str) -> ModelRoute | None:
         return self._models.of(model)
 
-    async def ask(
-        self, model: str, version: int, question: bytes, data: bytes, timeout_s: float
-    ) -> tuple[Predicted, bytes]:
+    async def ask(self, asked: Predict, data: bytes, timeout_s: float) -> tuple[Predicted, bytes]:
         """Have a process of this node answer. Raises Exhausted, NotReady, DeadlineExceeded."""
         self.check_caught_up()
-        if not self.has(model, version):
+        model = asked.model
+        if not self.has(model, asked.version):
             raise NotReady(f"node {self._name} has no process of model {model} now")
         self.tell_now()  # the gateway must know the door
         self._number += 1
         number = self._number
-        if not self._tell(Predict(number, model, version, question), [data]):
+        if not self._tell(Predict(number, model, asked.version, asked.question), [data]):
             raise Exhausted(f"the gateway of node {self._name} takes no more now: try again")
         answer: asyncio.Future[tuple[Predicted, bytes]] = asyncio.get_running_loop().create_future()
         self._waiting[number] = answer
@@ -209,9 +212,20 @@ class GatewaySupervisor:
         if self._packets is not None:
             self._answers.put(answer, [data])
 
-    def _ask_application(self, asked: RpcRequest, data: Sequence[Bytes]) -> bool:
-        self.tell_now()  # the gateway must know the application
-        return self._tell(asked, data)
+    async def send_rpc(self, request: RpcRequest, data: bytes) -> None:
+        """Wait until the gateway runs, knows all routes and has room. Raises Unavailable."""
+        self._wanted.set()
+        ends_s = asyncio.get_running_loop().time() + START_S
+        while not self._stopping.is_set() and asyncio.get_running_loop().time() < ends_s:
+            self.tell_now()
+            if self._telling is None and self._tell(request, [data]):
+                return
+            await asyncio.sleep(FULL_S)
+        raise Unavailable(f"the gateway of node {self._name} is not running, or is overloaded: try again")
+
+    def control_rpc(self, control: RpcControl) -> None:
+        if self._packets is not None:
+            self._answers.put(control)
 
     def _close_sockets(self) -> None:
         sockets, self._sockets = self._sockets, ()
@@ -228,10 +242,10 @@ class GatewaySupervisor:
 
     async def channel_closes(self, channel: ProcessChannel) -> None:
         self._unopened.pop(channel.number, None)
-        free = self._closing[channel.number] = asyncio.Event()
+        free, timeout = self._closing[channel.number] = asyncio.Event(), asyncio.timeout(CLOSES_S)
         try:
             if self._tell(ChannelCloses(channel.number)):
-                async with asyncio.timeout(CLOSES_S):
+                async with timeout:
                     await free.wait()
         except TimeoutError:
             log.info("model ends with a request under way", extra={"model": channel.model})
@@ -293,8 +307,8 @@ class GatewaySupervisor:
     def _lost(self) -> None:
         """The gateway took with it what it was asked, and what it had asked."""
         self._answers.forget()
-        self.applications.lost()
-        for free in self._closing.values():
+        self.rpcs.lost()
+        for free, _ in self._closing.values():
             free.set()
         waiting, self._waiting = self._waiting, {}
         for answer in waiting.values():
@@ -368,9 +382,12 @@ class GatewaySupervisor:
 
     def _take(self, packet: Packet) -> None:
         match from_gateway(packet.head):
-            case ChannelFree(number=number):
-                if (free := self._closing.get(number)) is not None:
+            case ChannelFree(number=number, later=later) if number in self._closing:
+                free, timeout = self._closing[number]
+                if not later:
                     free.set()
+                elif not timeout.expired():
+                    timeout.reschedule(asyncio.get_running_loop().time() + STREAMS_S)
             case Said() as said:
                 log.log(
                     said.level, "%s", said.text, extra={f"gateway_{name}": text for name, text in said.fields.items()}
@@ -384,12 +401,10 @@ class GatewaySupervisor:
             case Connect(person=person) if self._people is not None and packet.descriptors:
                 connection = socket.socket(fileno=os.dup(packet.descriptors[0]))
                 self._tasks.begin(self._people.serve(connection, person), "connection of a person")
-            case ApplicationResult() as answered:
-                self.applications.answered(answered, bytes(packet.data))
+            case RpcResponse() as answered:
+                self.rpcs.receive(answered, bytes(packet.data))
             case Predict() as asked:
                 self._asked(asked, bytes(packet.data))
-            case Call() as call if self._people is not None:
-                self._tasks.begin(self._carry_out(self._people, call), "call of a person")
             case Predicted() as answer:
                 waiting = self._waiting.pop(answer.id, None)
                 if waiting is not None and not waiting.done():
@@ -399,12 +414,6 @@ class GatewaySupervisor:
         invitation = await meet(node)
         if invitation.port:
             self._tell(Met(node, invitation))
-
-    async def _carry_out(self, people: UserCalls, call: Call) -> None:
-        called = await people.carry_out(call)
-        self.tell_now()  # the next request may rely on what has changed
-        if self._packets is not None:
-            self._answers.put(called)
 
 
 def _next(packets: Packets, most: int) -> Iterator[Packet]:

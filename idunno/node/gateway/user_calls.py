@@ -2,26 +2,21 @@
 #
 # Rule 1: only the node's own gateway is believed, over their socket pair. It names the person, whom
 #         the roster must have at that moment, and whose role is the roster's.
-# Rule 2: of single calls only those in METHODS are carried out. A connection is served as that of
-#         any client with this name and role.
+# Rule 2: a connection is served as that of any client with this name and role.
 from __future__ import annotations
 
 import os
 import socket
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final
 
-from idunno.base.errors import IdunnoError, PermissionDenied, Unauthenticated
+from idunno.base.errors import Unauthenticated
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.gateway.access.core.keys import Key
-from idunno.gateway.control.messages import Call, Called, ValidKeys
-from idunno.scheduler.api.applications import SPREAD_NEWS
-from idunno.scheduler.api.calls import GET_MODEL, LOAD
-from idunno.wire.calls import Actor, Caller, Method, Peer, Role
-from idunno.wire.codec import decode, encode
+from idunno.gateway.control.messages import ValidKeys
+from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.local_user import local_actor
 
-METHODS: Final[dict[str, Method[Any, Any]]] = {method.name: method for method in (GET_MODEL, LOAD, SPREAD_NEWS)}
 ONLOOKER: Final = Actor("anybody@http", Role.READER)
 """No user can have this name."""
 Serve = Callable[[socket.socket, Callable[[], Peer]], Awaitable[None]]
@@ -29,10 +24,8 @@ Serve = Callable[[socket.socket, Callable[[], Peer]], Awaitable[None]]
 
 
 class UserCalls:
-    """`here`: calls this node's own handlers."""
-
-    def __init__(self, here: Caller, roster: Callable[[], Roster], serve: Serve) -> None:
-        self._here, self._roster, self._serve = here, roster, serve
+    def __init__(self, roster: Callable[[], Roster], serve: Serve) -> None:
+        self._roster, self._serve = roster, serve
 
     def valid_keys(self) -> ValidKeys:
         roster, found = self._roster(), []
@@ -41,17 +34,6 @@ class UserCalls:
             if user is not None and user.fingerprint:
                 found.append(Key(token.token, token.secret_hash, user.name, user.role, token.requests_per_s))
         return ValidKeys(found)
-
-    async def carry_out(self, call: Call) -> Called:
-        try:
-            method = METHODS.get(call.method)
-            if method is None:
-                raise PermissionDenied(f"{call.method[:64]} is not for people who ask over HTTP")
-            request = decode(call.request, method.request)
-            answer = await self._here.call(method, request, timeout_s=call.timeout_s, actor=self._person(call.name))
-        except IdunnoError as error:
-            return Called(call.id, code=error.code, text=str(error))
-        return Called(call.id, encode(answer))
 
     async def serve(self, connection: socket.socket, name: str) -> None:
         await self._serve(connection, lambda: Peer(self._person(name) if name else ONLOOKER))

@@ -14,13 +14,14 @@ import math
 import os
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeAlias, TypeVar
 
 import numpy as np
 from msgspec.structs import replace
 
+from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Array, Bad
 from idunno.inputs.common.values import type_of
@@ -109,6 +110,9 @@ class BatchedModel(ABC):
         if self.watcher is not None:
             self.watcher(self.signature, group, lambda row: named_outputs(self.signature, results[row]))
         return results
+
+    def stream(self, group: Group) -> Generator[bytes, None, None]:
+        raise ModelFailed("this kind of model cannot stream")
 
     def tensors(self, group: Group) -> list[Array | list[Any]]:
         count = len(group.places)

@@ -4,7 +4,7 @@
 # Rule 2: a row that is invalid, or that the model rejects, gets a row error.
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -93,6 +93,11 @@ class Model(Protocol):
 
     def tensors(self, group: Group) -> list[Array | list[Any]]:
         """Each output, split by row. Raises ModelFailed if the model rejects any row."""
+        ...
+
+    def stream(self, group: Group) -> Generator[bytes, None, None]:
+        """The JSON of each chunk for a group of one row, if the signature says that the model
+        streams. It raises ModelFailed."""
         ...
 
     def note(self, read: Callable[[], Chunk]) -> str:

@@ -25,6 +25,8 @@ Column: TypeAlias = Array | list[Any]
 """An output, with a part for each row."""
 Columns: TypeAlias = dict[str, Column]
 """By output name. A sole unnamed output is called ""."""
+CHUNK_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Of one chunk of a stream, as JSON. The process keeps the last chunk of each open stream."""
 _QUOTED: Final = re.compile(r"""(?<!\w)(['"])(.{1,1000}?)\1(?!\w)""")
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
@@ -75,6 +77,21 @@ def _named_cells(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> Ite
                 yield from zip(spec.columns, row, strict=False)
             else:
                 yield spec.name, row
+
+
+def first_item(form: Form, batch: Any) -> object:
+    """What a `stream` generator gets: the only item of a batch. A row of a table is a dict."""
+    if form == "frame":
+        return batch.to_dict("records")[0]
+    return {name: array[0] for name, array in batch.items()} if form == "arrays" else batch[0]
+
+
+def chunk_json(chunk: object) -> bytes:
+    """Raises InvalidOutput."""
+    content = msgspec.json.encode(_value(chunk), enc_hook=lambda array: array.tolist())
+    if len(content) > CHUNK_BYTES_MAX:
+        raise InvalidOutput(f"a chunk has more than {CHUNK_BYTES_MAX >> 20} MiB: yield smaller ones")
+    return content
 
 
 def _frame(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> object:
@@ -142,7 +159,7 @@ def _unwrapped(value: Any) -> Any:
 def _value(value: Any) -> Any:
     """An output as a JSON value, in which numeric arrays may remain. Raises InvalidOutput."""
     if type(value) is str and not value.isascii() and _SURROGATE.search(value):
-        raise InvalidOutput("predict returned a string with a lone surrogate, which JSON cannot hold")
+        raise InvalidOutput("the model returned a string with a lone surrogate, which JSON cannot hold")
     if value is None or type(value) in (str, int, float, bool):
         return value
     if isinstance(value, list | tuple):
@@ -165,7 +182,7 @@ def _value(value: Any) -> Any:
     try:
         return msgspec.to_builtins(value.isoformat() if hasattr(value, "isoformat") else value)
     except TypeError:
-        raise InvalidOutput(f"predict returned a {type(value).__name__}, which JSON cannot hold") from None
+        raise InvalidOutput(f"the model returned a {type(value).__name__}, which JSON cannot hold") from None
 
 
 def as_tensor(column: Column) -> Column:

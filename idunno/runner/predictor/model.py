@@ -14,7 +14,7 @@ import io
 import os
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.inputs.common.rows import Array, Bad, Chunk
-from idunno.inputs.tensors.feeds import feeds
+from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
 from idunno.models.kinds import entry_of, kind, named
 from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
@@ -41,8 +41,10 @@ from idunno.runner.predictor.batches import (
     InvalidOutput,
     as_tensor,
     batch_of,
+    chunk_json,
     column_quoted_in,
     columns_of,
+    first_item,
     spec_of,
 )
 from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for
@@ -104,11 +106,12 @@ class PredictorModel(BatchedModel):
         signature = setup.signature
         if signature is None:
             signature = self._with_merging(signature_for(kind, predictor, small_files(str(setup.folder))))
-            if setup.prove and not takes_whole(signature):
+            signature = replace(signature, streams=predictor.stream is not None)
+            if setup.prove and predictor.try_at_load and not takes_whole(signature):
                 signature = self._checked(signature)
             elif signature.batched is None:
                 signature = invariance.without_check(signature) if setup.prove else invariance.after_crash(signature)
-            if setup.prove and takes_whole(signature) and predictor.try_empty:
+            if setup.prove and predictor.try_at_load and takes_whole(signature) and predictor.try_empty:
                 self._try_whole(signature)
             signature = with_right_labels(signature)
         self.settle(signature)
@@ -120,6 +123,19 @@ class PredictorModel(BatchedModel):
 
     def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
         return self._in_places(*feeds(chunk, self.signature), len(chunk.ids))
+
+    def stream(self, group: Group) -> Generator[bytes, None, None]:
+        form, stream = self._predictor.form, self._predictor.stream
+        assert stream is not None, "the signature says that the model streams"
+        try:
+            chunks = stream(first_item(form, batch_of(form, self.signature.inputs, group.rows | group.whole)))
+            try:
+                for chunk in chunks:
+                    yield chunk_json(chunk)
+            finally:
+                _close(chunks)
+        except (Exception, SystemExit) as error:
+            raise ModelFailed(f"the stream failed: {reason(error, self._folder)}") from error
 
     def note(self, read: Callable[[], Chunk]) -> str:
         note, form, inputs = self._predictor.note, self._predictor.form, self.signature.inputs
@@ -236,6 +252,15 @@ class PredictorModel(BatchedModel):
                 bug = causes[0]
         if bug is not None:
             raise ModelFailed(f"its code has a bug: {reason(bug, self._folder)}") from bug
+
+
+def _close(chunks: Iterator[Any]) -> None:
+    """Run a generator's `finally` blocks. If they fail, no client waits for the error."""
+    try:
+        if isinstance(chunks, Generator):
+            chunks.close()
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - the model's own code
+        traceback.print_exception(error)
 
 
 def _grey_image() -> bytes:

@@ -23,16 +23,17 @@ MODULE: Final = "model.py"
 
 def find(path: Path, api: str) -> Found | None:
     function = api or "predict"
+    entries = {"load", function} if api else {"load", function, "stream"}
     if path.is_dir():
         main = path / MODULE
         if any(path.glob("*.onnx")) and not (main.is_file() and _has(main, {"load", function})):
             return None  # the scripts that exported the model
-        module = main if main.is_file() and {"load", function} & _names(parsed(main)) else None
+        module = main if main.is_file() and entries & _names(parsed(main)) else None
         module = module or only_file(path, lambda one: one.suffix == ".py" and _has(one, {"load", function}))
         return None if module is None else found_file(path, module, api=api)
     if path.suffix != ".py":
         return None
-    if not {"load", function} & _names(parsed(path)):
+    if not entries & _names(parsed(path)):
         raise InvalidArgument(f"{path} has no function {function}(batch): see `idunno docs python-models`")
     found = found_file(path, path, api=api)
     files = {file.name: file for file in (*_beside(path), *found.files)}

@@ -9,9 +9,10 @@ import inspect
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
 from dataclasses import replace
 from functools import cache, partial
+from itertools import islice
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -32,6 +33,8 @@ FORMS: Final[dict[str, Form]] = {
 }
 """Patterns for an annotation in lower case and without module names. The first match wins."""
 POSSIBLE: Final = "np.ndarray, dict[str, np.ndarray], pd.DataFrame, list[str], list[Image], list[bytes] or list[dict]"
+COLLECTED_MAX: Final = 1_000_000
+"""Chunks of a stream that is returned whole. An endless one must not take all memory."""
 _NO_ATTRIBUTE: Final = re.compile(r"'numpy\.\w+' object has no attribute '(\w+)'")
 _WANTS_STRING: Final = re.compile(r"\bstr(ing)?\b.*\b(numpy\.\w+|bytes-like)|ufunc .*(<U\d|StrDType)")
 """The TypeErrors of `re`, `str.join` and `+` for an array in place of a string."""
@@ -45,6 +48,55 @@ def _found(setup: Setup) -> Predictor:
     module = imported(setup.entry, setup.folder)
     loader = getattr(module, "load", None)
     model = None if loader is None else waited(loader)(*[setup.folder][: len(inspect.signature(loader).parameters)])
+    stream = _stream_of(module, model)
+    if stream is None:
+        return _predictor_of(module, model, setup)
+    call, function, parameter = stream
+    is_function = callable(model) and len(_needed(function)) == 1  # `load` has returned `predict`
+    if setup.api or hasattr(module, "predict") or hasattr(model, "predict") or is_function:
+        return replace(_predictor_of(module, model, setup), stream=call)
+    whole = predictor(lambda batch: [_collected(call(item)) for item in batch], function, parameter, of_one=True)
+    # A stream may be long or endless, so synthetic inputs are not tried.
+    return replace(whole, stream=call, one_at_a_time="it has only a stream generator", try_at_load=False)
+
+
+def _stream_of(module: ModuleType, model: Any) -> tuple[Callable[[Any], Iterator[Any]], Callable[..., Any], str] | None:
+    """The call for one input, the user's generator, and its parameter for the input. None: there is
+    no `stream` of the right shape. It may be a helper that happens to have this name."""
+    function = getattr(module, "stream", None)
+    if not (inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)):
+        return None
+    names = [one.name for one in _needed(function)]
+    if len(names) not in (1, 2):
+        return None
+    name = names[0] if names[-1] == "model" else names[-1]
+
+    def call(item: Any) -> Iterator[Any]:
+        chunks: Any = function(**(dict.fromkeys(names, model) | {name: item}))
+        return _awaited(chunks) if isinstance(chunks, AsyncGenerator) else iter(chunks)
+
+    return call, function, name
+
+
+def _awaited(chunks: AsyncGenerator[Any, None]) -> Iterator[Any]:
+    try:
+        while True:
+            yield _loop().run_until_complete(anext(chunks))
+    except StopAsyncIteration:
+        return
+    finally:
+        _loop().run_until_complete(chunks.aclose())
+
+
+def _collected(chunks: Iterator[Any]) -> Any:
+    """The whole output of a stream: its strings joined, or else the list of its chunks."""
+    found = list(islice(chunks, COLLECTED_MAX + 1))
+    if len(found) > COLLECTED_MAX:
+        raise ValueError(f"stream yielded more than {COLLECTED_MAX:,} chunks: request it as a stream")
+    return "".join(found) if found and all(isinstance(chunk, str) for chunk in found) else found
+
+
+def _predictor_of(module: ModuleType, model: Any, setup: Setup) -> Predictor:
     predict = getattr(module, setup.api or "predict", None)
     if predict is None:
         predict = getattr(model, setup.api or "predict", model)
@@ -61,7 +113,9 @@ def _found(setup: Setup) -> Predictor:
     return predictor(predict, predict, _needed(predict)[0].name)
 
 
-def predictor(call: Callable[[Any], Any], function: Callable[..., Any], parameter: str) -> Predictor:
+def predictor(
+    call: Callable[[Any], Any], function: Callable[..., Any], parameter: str, *, of_one: bool = False
+) -> Predictor:
     """Pass `call` the form of batch that `function` annotates for `parameter`. Raises
     ModelFailed."""
     annotation = inspect.signature(function).parameters[parameter].annotation
@@ -69,6 +123,7 @@ def predictor(call: Callable[[Any], Any], function: Callable[..., Any], paramete
         annotation = getattr(function, "__globals__", {}).get(annotation, annotation)
     written = "" if annotation is inspect.Parameter.empty else inspect.formatannotation(annotation).replace("'", "")
     plain = re.sub(r"\w+\.(?=\w)|\s|\"", "", written).lower()
+    plain = f"list[{plain}]" if of_one else plain  # the annotation is that of one item
     plain = re.sub(r"^(sequence|iterable)\b", "list", plain)
     form = next((form for pattern, form in FORMS.items() if re.fullmatch(pattern, plain)), None)
     if form is None or written.startswith(("pl.", "polars.")):

@@ -2,7 +2,7 @@
 # fields may be added, and none goes or changes.
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -119,6 +119,12 @@ class BatchSize(msgspec.Struct, frozen=True):
     request: str
 
 
+Streaming: TypeAlias = Literal["no", "preferred", "required"]
+"""With "preferred", an ordinary response comes where a stream is not possible."""
+CHUNK_NOTE: Final = b"chunk"
+"""The note of an item of PREDICT whose lines are chunks of a stream, not outputs of rows."""
+
+
 class PredictFile(msgspec.Struct, frozen=True):
     """Answer the rows of a file at once. Its content is the caller's stream."""
 
@@ -127,6 +133,8 @@ class PredictFile(msgspec.Struct, frozen=True):
     kind: str = ""  # as of job inputs: a hint, because the first bytes decide
     traceparent: str = ""  # of W3C Trace Context
     may_wait: bool = False  # the caller's timeout is only a default: see Prediction.needs_s
+    streaming: Streaming = "no"
+    step_s: float = 0.0  # with streaming: the timeout for each chunk, since that of the call is for all
 
 
 class Prediction(msgspec.Struct, frozen=True):

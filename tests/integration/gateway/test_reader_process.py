@@ -22,8 +22,8 @@ IMAGE = {"name": "image", "shape": [2, 1, 2, 2], "datatype": "FP32"}
 
 @pytest.mark.slow
 async def test_others_are_answered_while_a_large_request_is_read_and_it_gets_the_same_answer() -> None:
-    world, reader = World(), ReaderProcess()
-    world.models.read_large = reader.read
+    reader = ReaderProcess()
+    world = World(read_large=reader.read)
     more = {"id": "mine", "outputs": [{"name": "label", "parameters": {"binary_data": True}}, {"name": "scores"}]}
     classes = {"name": "scores", "parameters": {"classification": 2}}
     asked: list[tuple[str, dict[str, Any]]] = [

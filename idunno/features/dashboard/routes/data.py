@@ -23,7 +23,7 @@ from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import Action, HttpRoute
-from idunno.gateway.protocols.common.models import Models
+from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.wire.calls import Role
 
@@ -40,7 +40,7 @@ _OWN_PATHS: Final = (b"/dashboard/", b"/api/")
 
 
 class Dashboard:
-    def __init__(self, models: Models, clients: UserClients, *, is_open: bool) -> None:
+    def __init__(self, models: InferenceService, clients: UserClients, *, is_open: bool) -> None:
         self._models, self._clients = models, clients
         self._viewers = Viewers(clients, models.clock, is_open=is_open)
         self._pages = 0
@@ -110,7 +110,8 @@ class Dashboard:
         task = asyncio.current_task()
         assert task is not None
         request.begin_stream(b"text/event-stream", PRIVATE + b"x-accel-buffering: no\r\n")
-        request.left = partial(_cancel, task)
+        drained = asyncio.Event()
+        request.left, request.drained = partial(_cancel, task), drained.set
         self._pages += 1
         try:
             with suppress(IdunnoError):  # the page reconnects, and gets the reason then
@@ -120,8 +121,13 @@ class Dashboard:
                 ):
                     while (item := await stream.receive()) is not None:
                         has_ended = viewer is not ANONYMOUS and await self._viewers.viewer(request) != viewer
-                        if has_ended or request.server_ends or not request.stream(bytes(item.body)):
+                        if has_ended or request.server_ends:
                             break
+                        drained.clear()
+                        if not request.stream(bytes(item.body)):
+                            if request.method == b"HEAD":
+                                break
+                            await drained.wait()  # a client that stops reading is disconnected
         finally:
             self._pages -= 1
             request.end_stream()

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, Protocol
+from typing import Final
 
 from idunno.base.errors import (
     Conflict,
@@ -31,15 +31,16 @@ from idunno.gateway.applications.core import stage_rows
 from idunno.gateway.applications.core.plans import Plan, PlannedStage, PlannedVariant, next_of
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.request import (
+    Backend,
     Body,
     InferenceRequest,
     ModelRoute,
     Outputs,
     PackedRows,
-    Predictions,
     Relayed,
     deadline_s,
 )
+from idunno.gateway.inference.core.stream import Timer
 from idunno.scheduler.api.applications import Application, VariantStats, trial_of
 
 SHADOWS_MAX: Final = 256
@@ -68,16 +69,12 @@ class ApplicationResponse(Outputs, frozen=True):
     """Of a durable request: how many came before it."""
 
 
-class Timer(Protocol):
-    def cancel(self) -> None: ...
-
-
 class Applications:
     """All applications and trials. `later` calls back after so many seconds."""
 
     def __init__(
         self,
-        predictions: Predictions,
+        predictions: Backend,
         cache: Cache,
         clock: Callable[[], float],
         later: Callable[[float, Callable[[], None]], Timer],
@@ -109,6 +106,12 @@ class Applications:
     def route(self, model: str, version: int) -> ModelRoute | None:
         route = self.predictions.routes.get(model)
         return route.of(version) if route is not None else None
+
+    def next_version(self, rollout: Plan) -> int:
+        """The version whose turn it is in a canary rollout; 0: the one that serves."""
+        variant = next_of(rollout.stages[0].answering).variant
+        route = self.route(variant.model, variant.version)
+        return variant.version if route is not None and route.state == "deployed" else 0
 
     def submit(self, prediction: InferenceRequest, plan: Plan, max_age_s: int = 0) -> Run:
         """The prediction ends with an Answer. `max_age_s`: of answers from the cache, if the client
@@ -359,6 +362,10 @@ class _Question(InferenceRequest):
         self._began, self.is_late = run.applications.clock(), False
         self._trial: Run | None = None
         self.answers: Sequence[bytes] = ()
+
+    @property
+    def sees_output(self) -> bool:  # type: ignore[override]
+        return self._outer.sees_output
 
     def submit(self, max_age_s: int) -> None:
         applications = self._run.applications

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError
-from idunno.gateway.inference.core.request import InferenceRequest, Outputs, Predictions, digest
+from idunno.gateway.inference.core.request import Backend, InferenceRequest, Outputs, digest
 
 BYTES_MAX: Final = 64 * 1024 * 1024
 ANSWER_BYTES_MAX: Final = BYTES_MAX // 16
@@ -59,7 +59,7 @@ class _Joined(InferenceRequest):
 class Cache:
     """`clock`: the loop's time."""
 
-    def __init__(self, predictions: Predictions, clock: Callable[[], float]) -> None:
+    def __init__(self, predictions: Backend, clock: Callable[[], float]) -> None:
         self._predictions, self._clock = predictions, clock
         self._kept: OrderedDict[bytes, _Kept] = OrderedDict()  # the one that was not used for longest comes first
         self._size = 0

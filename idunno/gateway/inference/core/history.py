@@ -17,7 +17,7 @@ import msgspec
 from idunno.gateway.inference.core.request import Trip
 
 KEPT: Final = 1_000
-"""Of each sort: answered, failed, traced, and those that the node has answered."""
+"""Of each sort: successful, failed and traced."""
 ERROR_CHARACTERS_MAX: Final = 300
 _traceparent: Final = re.compile(rb"00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}").fullmatch
 
@@ -61,32 +61,9 @@ class PastRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The header of W3C Trace Context, if a valid one came."""
 
 
-class NodeRequest(msgspec.Struct, frozen=True, kw_only=True, tag="node-request"):
-    """A request that the node has just answered itself, over the cluster's own port. Fields are as
-    those of a PastRequest."""
-
-    request: str
-    model: str
-    is_to_model: bool
-    """Also if an application has this name."""
-    client: str
-    stages: Stages
-    traceparent: str = ""
-    version: int = 0
-    worker: str = ""
-    rows: int = 0
-    status: int = 200
-    code: str = ""
-    error: str = ""
-
-    @property
-    def seconds(self) -> float:
-        return float(sum(msgspec.structs.astuple(self.stages)))
-
-
-Entry: TypeAlias = tuple[int, str, int, str, int, str, int, float, float, Trip | None, float, float]
+Entry: TypeAlias = tuple[int, str, int, str, int, str, int, float, float, Trip | None, float, float, int]
 """Number, model, version, client, status, error, rows; when it began and was queued; its trip; when
-its outcome was known, and when that was written."""
+its outcome was known, and when that was written; the number in its id."""
 
 
 class History:
@@ -101,13 +78,13 @@ class History:
         self.answered: deque[Entry] = deque(maxlen=KEPT)
         self.failed: deque[Entry] = deque(maxlen=KEPT)
         self._traced: deque[tuple[Entry, str]] = deque(maxlen=KEPT)
-        self._of_node: deque[tuple[int, float, NodeRequest]] = deque(maxlen=KEPT)  # with number and end
 
-    def add(self, ended: NodeRequest) -> None:
+    def next_number(self) -> int:
         self.number += 1
-        if not _traceparent(ended.traceparent.encode()):
-            ended = msgspec.structs.replace(ended, traceparent="")
-        self._of_node.append((self.number, self._wall_time(), ended))
+        return self.number
+
+    def request_id(self, number: int) -> str:
+        return (self._id % number).decode()
 
     def trace(self, entry: Entry, traceparent: bytes) -> None:
         """The request came with this header. By the standard a wrong one is passed over."""
@@ -122,23 +99,18 @@ class History:
             entries += [*self.answered, *self.failed]
         new = {entry[0]: entry for entry in entries if entry[0] > after}
         to_wall_s = self._wall_time() - self._clock()
-        told = {one[0]: one for one in self._of_node if one[0] > after and (one[2].traceparent or not only_traced)}
-        return [
-            self._past(new[number], node, to_wall_s, parents.get(number, ""))
-            if number in new
-            else _past_of_node(*told[number], node)
-            for number in sorted([*new, *told], reverse=True)[:limit]
-        ]
+        numbers = sorted(new, reverse=True)[:limit]
+        return [self._past(new[number], node, to_wall_s, parents.get(number, "")) for number in numbers]
 
     def _past(self, entry: Entry, node: str, to_wall_s: float, traceparent: str) -> PastRequest:
-        number, model, version, client, status, error, rows, began, queued, trip, known, written = entry
+        number, model, version, client, status, error, rows, began, queued, trip, known, written, id_number = entry
         left = back = known
         if trip is not None:
             left = max(trip.left, queued)  # it may have joined an equal request
             back = min(trip.back or known, known)
         compute_s = min(trip.compute_s, back - left) if trip is not None else 0.0
         return PastRequest(
-            request=(self._id % number).decode(),
+            request=self.request_id(id_number),
             number=number,
             at=began + to_wall_s,
             model=model,
@@ -153,8 +125,3 @@ class History:
             stages=Stages(queued - began, left - queued, back - left - compute_s, compute_s, written - back),
             traceparent=traceparent,
         )
-
-
-def _past_of_node(number: int, end: float, ended: NodeRequest, node: str) -> PastRequest:
-    same = {name: getattr(ended, name) for name in PastRequest.__struct_fields__ if hasattr(ended, name)}
-    return PastRequest(number=number, at=end - ended.seconds, node=node, **same)

@@ -32,6 +32,10 @@ class Part(InferenceRequest):
         return self._whole.prediction
 
     @property
+    def sees_output(self) -> bool:  # type: ignore[override]
+        return self.of.sees_output
+
+    @property
     def is_wanted(self) -> bool:
         return not self.of.over
 

@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 
 from idunno.base.errors import Exhausted
 from idunno.gateway.inference.core.parts import Part, Whole
-from idunno.gateway.inference.core.request import Body, InferenceRequest, PackedRows, Relayed
+from idunno.gateway.inference.core.request import Body, InferenceRequest, PackedRows, Relayed, StreamStep
 from idunno.ipc.chunk_size import ChunkSize
 from idunno.models.signature import Signature
 
@@ -32,6 +32,7 @@ SHARED_S: Final = 0.001
 """What takes longer than this is divided among the processes that are idle."""
 LINES_KEPT: Final = 16
 RELAYED: Final = "relayed"
+STREAMS: Final = "streams"
 
 Key: TypeAlias = tuple[bool, str]
 
@@ -70,6 +71,8 @@ class Queue:
         content = prediction.content
         if isinstance(content, PackedRows):
             key, rows = (prediction.values, content.digest), content.rows
+        elif isinstance(content, StreamStep):
+            key, rows = (True, STREAMS), 1
         else:
             rows = _rows(prediction)
             key = prediction.values, f"file {content.kind}" if isinstance(content, Body) else RELAYED
@@ -157,9 +160,9 @@ class Queue:
                 batch.append(prediction)
                 if isinstance(content, PackedRows):
                     size += sum(map(len, content.inputs))
-                elif isinstance(content, Body):
+                elif type(content) is Body:
                     size += len(content.content)
-                else:  # it is a batch already
+                else:  # a relayed batch, or the first step of a stream
                     break
                 rows += count
         return batch

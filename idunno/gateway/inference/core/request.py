@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from idunno.base.errors import IdunnoError
-from idunno.ipc.inference import BatchRequest
+from idunno.ipc.inference import BatchRequest, Step
 from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
 
@@ -40,6 +40,15 @@ class Body(msgspec.Struct, frozen=True, gc=False):
     kind: str = ""
     """A hint, as the kinds of job inputs: "json", "jsonl", "csv", "npy", "image" ...; the first
     bytes decide. "": unknown."""
+
+
+class StreamStep(Body, frozen=True, gc=False, kw_only=True):
+    """The content of one step of a stream. The fields are those of a StreamRequest."""
+
+    stream: int
+    step: Step
+    sequence: int
+    keep_s: float
 
 
 class PackedRows(msgspec.Struct, frozen=True, gc=False):
@@ -88,6 +97,18 @@ class Outputs(msgspec.Struct, frozen=True, gc=False):
         return msgspec.structs.replace(self, note=_WAITED.sub("", self.note))
 
 
+class Chunk(Outputs, frozen=True, gc=False):
+    """The response to a step of a stream. It has one value, or none at the end."""
+
+
+class Pin(NamedTuple):
+    """The process that has a stream."""
+
+    node: str | None
+    """None: this one."""
+    process: int
+
+
 class Trip(msgspec.Struct, gc=False):
     """Of a batch to a process and back."""
 
@@ -96,12 +117,19 @@ class Trip(msgspec.Struct, gc=False):
     compute_s: float = 0.0
     worker: str | None = None
     """The node of the process. None: this one."""
+    process: int = 0
+    """The number of the process's channel on that node."""
 
 
 class InferenceRequest:
     """One request. A route makes a subclass that knows where the answer goes."""
 
     __slots__ = ("client", "content", "deadline", "deaths", "model", "over", "trip", "values", "version")
+
+    pin: Pin | None = None
+    """Only this process can serve the request."""
+    sees_output = False
+    """Whether an error may quote what a crashed process has printed (printed_lines.py)."""
 
     def __init__(
         self,
@@ -204,7 +232,7 @@ class Load(NamedTuple):
     """Requests that no process has yet."""
 
 
-class Predictions(Protocol):
+class Backend(Protocol):
     """What the routes use of the inner half."""
 
     @property

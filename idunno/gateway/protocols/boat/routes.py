@@ -21,7 +21,8 @@ from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
 from idunno.gateway.http.request import TEXT, Request
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.request import Body, Outputs
-from idunno.gateway.protocols.common.models import HttpPrediction, ModelEndpoint, Models
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
+from idunno.gateway.protocols.common.predictions import HttpPrediction
 from idunno.wire.calls import Empty, Role
 
 log = logging.getLogger("idunno.gateway")
@@ -41,7 +42,7 @@ class _Control(msgspec.Struct):
     cmd: str
 
 
-def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
+def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]:
     for method in ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"):
         yield HttpRoute(
             method, "/", lambda request: request.answer(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
@@ -73,17 +74,17 @@ async def _control(request: Request, people: UserClients) -> None:
         request.answer(b"", kind=TEXT)
 
 
-def _predict(request: Request, models: Models) -> None:
+def _predict(request: Request, models: InferenceService) -> None:
     if not request.body:
         raise Refused("the request has no body")
     _Prediction(models, request, _asked(models), _row(request.body)).submit()
 
 
-def _asked(models: Models) -> ModelEndpoint:
+def _asked(models: InferenceService) -> ModelEndpoint:
     models.check_alias(DEFAULT, ECHO)
     for name in (DEFAULT, ECHO):
-        if name in models.applications.plans or name in models.predictions.routes:
-            return models.asked(name)
+        if name in models.applications.plans or name in models.backend.routes:
+            return models.resolve(name)
     models.check_knows()
     raise NotReady("no application or model is called default or echo: try `idunno deploy echo example:echo`")
 
@@ -105,7 +106,7 @@ class _Prediction(HttpPrediction):
     def is_durable(self) -> bool:
         return True
 
-    def answer(self, answer: Outputs) -> None:
+    def write(self, answer: Outputs) -> None:
         assert isinstance(answer, ApplicationResponse)
         output = answer.values[0] if len(answer.values) == 1 else b"[%b]" % b",".join(answer.values)
         said = {"query_id": answer.number, "output": msgspec.Raw(output), "default": bool(answer.default)}

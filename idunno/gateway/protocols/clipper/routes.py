@@ -18,9 +18,10 @@ from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.request import Body, Outputs
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.clipper.admin import LINK, MODEL, Admin, Refused, is_version, parsed, version_name
 from idunno.gateway.protocols.clipper.meters import Meter
-from idunno.gateway.protocols.common.models import HttpPrediction, ModelEndpoint, Models
+from idunno.gateway.protocols.common.predictions import HttpPrediction
 from idunno.wire.calls import Role
 
 LATE: Final = "Failed to retrieve a prediction response within the specified latency SLO"
@@ -57,7 +58,7 @@ class _Feedback(msgspec.Struct):
     label: float
 
 
-def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
+def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]:
     queries = Queries(models)
     yield from Admin(people).routes()
     yield HttpRoute("GET", "/metrics", queries.metrics, early=True)
@@ -73,7 +74,7 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 
 
 class Queries:
-    def __init__(self, models: Models) -> None:
+    def __init__(self, models: InferenceService) -> None:
         self._models, self._ids, self._began = models, itertools.count(), models.clock()
         self._total, self._meters = Meter(self._began), dict[str, Meter]()
 
@@ -84,7 +85,7 @@ class Queries:
         if not inputs:
             raise JsonError("JSON object does not have required keys input or input_batch")
         if query.version is not None:
-            known = ModelEndpoint(known.route, known.figures, known.breaker, self._of_version(plan, query.version))
+            known = ModelEndpoint(known.route, known.stats, known.breaker, self._of_version(plan, query.version))
         prediction = _Prediction(self._models, request, known, _body(inputs, plan.application.input_type))
         if query.version is not None and plan.application.labels.get(LINK) and prediction.is_durable():
             prediction.model = self._version_for_job(plan, query.version)
@@ -135,7 +136,7 @@ class Queries:
         if plan is None:
             self._models.check_knows()
             raise NotFound(f"No application with name '{name[:80]}' exists.")
-        return self._models.asked(name), plan
+        return self._models.resolve(name), plan
 
     def _version_for_job(self, plan: Plan, version: str) -> str:
         """The name of the version, because a job keeps only a name. Anybody may have made a version
@@ -163,7 +164,7 @@ class _Prediction(HttpPrediction):
     ids: list[int]
     meters: tuple[Meter, ...]
 
-    def answer(self, answer: Outputs) -> None:
+    def write(self, answer: Outputs) -> None:
         assert isinstance(answer, ApplicationResponse)
         found: list[dict[str, Any]]
         if answer.default:
@@ -174,9 +175,9 @@ class _Prediction(HttpPrediction):
         else:
             self.request.refuse(InvalidArgument(f"the model has read {len(self.ids)} inputs as {len(answer.values)}"))
             return
-        now = self._models.clock()
+        now = self.service.clock()
         for meter in self.meters:
-            meter.add(len(found), now - self._started, now, is_default=bool(answer.default))
+            meter.add(len(found), now - self.started, now, is_default=bool(answer.default))
         found = [{"query_id": number, **one} for number, one in zip(self.ids, found, strict=True)]
         self.request.answer(msgspec.json.encode(found[0] if len(found) == 1 else {"batch_predictions": found}))
 

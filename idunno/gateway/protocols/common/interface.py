@@ -13,12 +13,12 @@ from typing import Protocol, cast
 from idunno.base.errors import IdunnoError
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.router import HttpRoute
-from idunno.gateway.protocols.common.models import Models
+from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.registry import PROTOCOLS, check_protocol
 
 
 class HttpProtocol(Protocol):
-    def routes(self, models: Models, people: UserClients) -> Iterable[HttpRoute]: ...
+    def routes(self, models: InferenceService, people: UserClients) -> Iterable[HttpRoute]: ...
 
     def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
         """Status, body and type of the answer to a refused request."""

@@ -10,13 +10,13 @@ from typing import Final
 from idunno.base.errors import CATCHING_UP, NotReady
 from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
 from idunno.gateway.http.request import Handler, Request, Router
-from idunno.gateway.inference.core.request import Predictions
+from idunno.gateway.inference.core.request import Backend
 
 BODY_BYTES_MAX: Final = 1024
 """No early route needs more, and anybody may have sent it."""
 
 
-def until_caught_up(predictions: Predictions, early: Router, usual: Router) -> Router:
+def until_caught_up(predictions: Backend, early: Router, usual: Router) -> Router:
     """`early` has the routes until the node has told all models, and `usual` from then on."""
 
     def handle(request: Request) -> None:

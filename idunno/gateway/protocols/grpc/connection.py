@@ -1,4 +1,4 @@
-# GRPC on one connection of HTTP/2, for calls with one message
+# gRPC on one connection of HTTP/2, for calls with one message
 # each way. To the routes it looks like a connection of HTTP/1.1 (http/connection.py).
 #
 # Rule 1: the limits are those of http/config.py, and all that is kept for a client is counted.
@@ -21,15 +21,15 @@ from idunno.gateway.http import config
 from idunno.gateway.http.connection import Connection, Site
 from idunno.gateway.http.errors import NotImplementedYet, TooSlow
 from idunno.gateway.http.request import Request
-from idunno.gateway.protocols.grpc.calls import JSON_SIZE, Call, find_call
+from idunno.gateway.protocols.grpc.messages import CALLS, SERVICE
 
 STATUSES: Final = {400: 3, 401: 16, 403: 7, 404: 5, 408: 4, 409: 10, 413: 8, 429: 8, 501: 12, 503: 14, 504: 4}
 """Of gRPC, by those of HTTP. Every other one is INTERNAL."""
 INTERNAL: Final = 13
 WINDOW_BYTES: Final = 1024 * 1024
 """That a client may send ahead. With the 64 KB of HTTP/2 a picture would take ten round trips."""
-NOT_PASSED: Final = (b":", b"content-", b"accept-encoding", JSON_SIZE)
-"""Headers that begin so would be read as if they described the request that stands for the call."""
+NOT_PASSED: Final = (b":", b"content-", b"accept-encoding")
+"""Prefixes of headers that gRPC uses otherwise than the shared HTTP code would."""
 _PREFIX: Final = struct.Struct(">?I")
 """Whether the message is compressed, and its length."""
 _HEAD: Final = [(b":status", b"200"), (b"content-type", b"application/grpc")]
@@ -38,19 +38,18 @@ _HEAD: Final = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 class _Stream(Request):
     """One call."""
 
-    __slots__ = ("call", "number", "parts", "since", "unsent")
+    __slots__ = ("number", "parts", "since", "unsent")
 
     def __init__(self, connection: GrpcConnection, number: int, site: Site) -> None:
         super().__init__(cast(Connection, connection), site.clock())
         self.number, self.since = number, site.now
-        self.call: Call | None = None
         self.parts: list[bytes] | None = []  # None: no more is read
         self.unsent = memoryview(b"")
 
 
 class GrpcConnection(asyncio.Protocol):
     def __init__(self, site: Site) -> None:
-        self._site, self.client = site, ""
+        self.site, self.client = site, ""
         self._transport = cast(asyncio.Transport, None)  # until connection_made
         self._h2: Any = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False))
         self._streams: dict[int, _Stream] = {}
@@ -61,8 +60,8 @@ class GrpcConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._site.connections.add(cast(Connection, self))
-        if len(self._site.connections) > self._site.connections_max:
+        self.site.connections.add(cast(Connection, self))
+        if len(self.site.connections) > self.site.connections_max:
             self.abort()
             return
         self.client, codes = self.ends[0][0], h2.settings.SettingCodes
@@ -72,9 +71,9 @@ class GrpcConnection(asyncio.Protocol):
         self._write()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._site.connections.discard(cast(Connection, self))
-        if self._site.is_ending and not self._site.connections:
-            self._site.emptied.set()
+        self.site.connections.discard(cast(Connection, self))
+        if self.site.is_ending and not self.site.connections:
+            self.site.emptied.set()
         for stream in list(self._streams.values()):
             self._forget(stream)
 
@@ -100,7 +99,7 @@ class GrpcConnection(asyncio.Protocol):
         self._write()
 
     def pause_writing(self) -> None:
-        self._is_paused, self._since = True, self._site.now
+        self._is_paused, self._since = True, self.site.now
         self._transport.pause_reading()
 
     def resume_writing(self) -> None:
@@ -112,7 +111,7 @@ class GrpcConnection(asyncio.Protocol):
 
     @property
     def server_ends(self) -> bool:
-        return self._site.is_ending
+        return self.site.is_ending
 
     @property
     def ends(self) -> tuple[tuple[str, int], tuple[str, int]]:
@@ -124,19 +123,16 @@ class GrpcConnection(asyncio.Protocol):
 
     def hold(self, request: Request, size: int) -> None:
         request.size += size
-        self._site.memory.add(size)
+        self.site.memory.add(size)
 
     def answer(self, request: Request, status: int, body: bytes, kind: bytes, headers: bytes) -> None:
         stream = cast(_Stream, request)
         if stream.is_over or self._transport.is_closing():
             return
-        said = dict(cast(tuple[bytes, bytes], line.split(b": ")) for line in (headers + stream.id_header).splitlines())
-        head = [*_HEAD, *(line for line in said.items() if line[0] == b"x-request-id")]
-        call, message = stream.call, None
-        if call is not None and status == 200:
-            message = call.answered(body, int(said[JSON_SIZE]) if JSON_SIZE in said else None)
-        elif call is not None and call.answer == "Ready" and status in (404, 503):
-            message = b""  # "not ready" is an answer here
+        head = [*_HEAD, tuple(stream.id_header.strip().split(b": "))] if stream.id_header else _HEAD
+        message = body if status == 200 else None
+        if status in (404, 503) and stream.target.endswith(b"Ready"):
+            message = b""  # "not ready" is an ordinary response here
         stream.answered, stream.left, stream.parts = b"", None, None
         if message is None:
             refusal = [(b"grpc-status", b"%d" % STATUSES.get(status, INTERNAL)), (b"grpc-message", body)]
@@ -144,7 +140,7 @@ class GrpcConnection(asyncio.Protocol):
             self._forget(stream)
         else:
             self._h2.send_headers(stream.number, head)
-            stream.unsent, stream.since = memoryview(_PREFIX.pack(False, len(message)) + message), self._site.now
+            stream.unsent, stream.since = memoryview(_PREFIX.pack(False, len(message)) + message), self.site.now
             self.hold(stream, len(message))
             self._send(stream)
         self._write()
@@ -157,7 +153,7 @@ class GrpcConnection(asyncio.Protocol):
 
     def look(self) -> None:
         """End what lets others wait. It is called now and then."""
-        now = self._site.now
+        now = self.site.now
         for stream in list(self._streams.values()):
             allowed = config.SLOW_S + stream.size / config.BODY_BYTES_PER_S
             if stream.unsent and now - stream.since > config.UNSENT_S:
@@ -174,7 +170,7 @@ class GrpcConnection(asyncio.Protocol):
             self._send_all()
             return
         if isinstance(event, h2.events.RequestReceived):  # h2 allows 100 at once
-            self._streams[event.stream_id] = _Stream(self, event.stream_id, self._site)
+            self._streams[event.stream_id] = _Stream(self, event.stream_id, self.site)
         stream = self._streams.get(getattr(event, "stream_id", 0))
         if stream is None or stream.parts is None:
             return
@@ -193,30 +189,29 @@ class GrpcConnection(asyncio.Protocol):
     def _begin(self, stream: _Stream, headers: dict[bytes, bytes]) -> None:
         stream.headers = {name: value for name, value in headers.items() if not name.startswith(NOT_PASSED)}
         stream.headers[b"host"] = headers.get(b":authority") or headers.get(b"host", b"")
-        stream.method, stream.target = b"GET", b"/v2/health/live"  # checks the host and the key
-        self._site.router(stream)
-        stream.call = find_call(headers.get(b":path", b""))
+        stream.method, stream.target = b"POST", headers.get(b":path", b"")
+        call = stream.target.decode(errors="replace").removeprefix(SERVICE)
+        if call not in CALLS:
+            raise NotImplementedYet(f"unknown call {call[:80]!r}; supported: {', '.join(CALLS)}")
+        stream.handler = self.site.router(stream)
 
     def _count(self, stream: _Stream, size: int) -> None:
         self.hold(stream, size)
         if stream.size > config.BODY_BYTES_MAX:
             raise TooLarge(f"the message has more than {config.BODY_BYTES_MAX >> 20} MiB: use `idunno infer`")
-        if self._site.memory.is_full:
+        if self.site.memory.is_full:
             raise Exhausted("too many bytes of requests are under way: try again later")
 
     def _ask(self, stream: _Stream, data: bytes) -> None:
-        assert stream.call is not None
         stream.parts = None
         is_compressed, size = _PREFIX.unpack_from(data) if len(data) >= _PREFIX.size else (False, -1)
         if is_compressed:
             raise NotImplementedYet("compressed messages are not read: send them as they are")
         if size < 0 or size != len(data) - _PREFIX.size:
             raise DecodeError(f"these {len(data)} bytes are not one message of gRPC")
-        stream.method, path, stream.body, json_size = stream.call.asked(data[_PREFIX.size :])
-        stream.target = path.encode()
-        if json_size is not None:
-            stream.headers[JSON_SIZE] = b"%d" % json_size
-        stream.handle(self._site.router(stream))
+        assert stream.handler is not None
+        stream.body = data[_PREFIX.size :]
+        stream.handle(stream.handler)
 
     def _send_all(self) -> None:
         for stream in [one for one in self._streams.values() if one.unsent]:
@@ -230,7 +225,7 @@ class GrpcConnection(asyncio.Protocol):
             if room <= 0:
                 return
             self._h2.send_data(stream.number, bytes(stream.unsent[:room]))
-            stream.unsent, stream.since = stream.unsent[room:], self._site.now
+            stream.unsent, stream.since = stream.unsent[room:], self.site.now
             if stream.unsent:
                 self._write()
         if not stream.unsent:
@@ -239,8 +234,8 @@ class GrpcConnection(asyncio.Protocol):
 
     def _forget(self, stream: _Stream) -> None:
         del self._streams[stream.number]
-        self._site.memory.free(stream.size)
-        self._since = self._site.now
+        self.site.memory.free(stream.size)
+        self._since = self.site.now
         if stream.left is not None and not stream.is_over:
             stream.left()
         stream.left, stream.answered = None, b""
@@ -250,5 +245,5 @@ class GrpcConnection(asyncio.Protocol):
             return
         if data := self._h2.data_to_send():
             self._transport.write(data)
-        if self._site.is_ending and not self._streams:
+        if self.site.is_ending and not self._streams:
             self._transport.close()

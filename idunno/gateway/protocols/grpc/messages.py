@@ -9,6 +9,19 @@ from typing import Any, Final
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
+SERVICE: Final = "/inference.GRPCInferenceService/"
+CALLS: Final = {
+    "ServerLive": ("Empty", "Live"),
+    "ServerReady": ("Empty", "Ready"),
+    "ServerMetadata": ("Empty", "Server"),
+    "ModelReady": ("Model", "Ready"),
+    "ModelMetadata": ("Model", "Metadata"),
+    "ModelInfer": ("Infer", "Inferred"),
+    "RepositoryIndex": ("Index", "Listing"),
+    "RepositoryModelLoad": ("Load", "Loaded"),
+    "RepositoryModelUnload": ("Load", "Loaded"),
+}
+"""The messages of each call's request and response."""
 FIELDS: Final = {
     "Empty": "",
     "Live": "1 live bool",

@@ -25,7 +25,8 @@ from idunno.gateway.http.errors import NotImplementedYet
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Outputs
-from idunno.gateway.protocols.common.models import HttpPrediction, ModelEndpoint, Models
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
+from idunno.gateway.protocols.common.predictions import HttpPrediction
 from idunno.models import signature as signatures
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.wire.calls import Role
@@ -58,7 +59,7 @@ class _Serve(msgspec.Struct):
     data: msgspec.Raw
 
 
-def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
+def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]:
     serving = Serving(models)
     yield liveness("/health", lambda request: request.answer(b"OK", kind=TEXT))
     yield HttpRoute(
@@ -93,7 +94,7 @@ def id_of(name: str) -> int:
 
 
 class Serving:
-    def __init__(self, models: Models) -> None:
+    def __init__(self, models: InferenceService) -> None:
         self._models = models
 
     def endpoint(self, request: Request, name: str) -> None:
@@ -101,10 +102,10 @@ class Serving:
         if (endpoint := plans.get(ENDPOINT + name)) is not None:
             self._models.check_alias(ENDPOINT + name, name)
             name = endpoint.application.labels.get(PIPELINE, "")
-        if name not in plans and name not in self._models.predictions.routes:
+        if name not in plans and name not in self._models.backend.routes:
             self._models.check_knows()
             raise NotFound("Wrong Endpoint name")
-        self._ask(request, self._models.asked(name), request.body)
+        self._ask(request, self._models.resolve(name), request.body)
 
     def pipeline(self, request: Request, key: str) -> None:
         self._ask(request, self._with_id(key), request.body)
@@ -117,19 +118,19 @@ class Serving:
         number = version.removeprefix("0.0.")
         if version and not (number.isascii() and number.isdigit() and len(number) < 10):
             raise NotFound(f"model {model[:80]} has no version {version[:80]}: versions are 0.0.1, 0.0.2 and so on")
-        self._ask(request, self._models.known(model, int(number or 0)), request.body, int(number or 0))
+        self._ask(request, self._models.endpoint(model, int(number or 0)), request.body, int(number or 0))
 
     def by_signature(self, request: Request, name: str) -> None:
         try:
             if request.body.lstrip()[:1] != b"{":
                 raise InvalidArgument("send a JSON object with the inputs of the model by their names")
-            _Object(self._models, request, self._models.asked(name), Body(request.body, "json")).submit()
+            _Object(self._models, request, self._models.resolve(name), Body(request.body, "json")).submit()
         except IdunnoError as error:
             raise _Of3(error) from error
 
     def _with_id(self, key: str) -> ModelEndpoint:
-        names = (*self._models.applications.plans, *self._models.predictions.routes)
-        return self._models.asked(_named(key, names, "service"))
+        names = (*self._models.applications.plans, *self._models.backend.routes)
+        return self._models.resolve(_named(key, names, "service"))
 
     def _ask(self, request: Request, known: ModelEndpoint, rows: bytes, version: int = 0) -> None:
         if rows.lstrip()[:1] != b"[":
@@ -140,7 +141,7 @@ class Serving:
 class _List(HttpPrediction):
     __slots__ = ()
 
-    def answer(self, answer: Outputs) -> None:
+    def write(self, answer: Outputs) -> None:
         self.request.answer(b"[%b]" % b",".join(answer.values))
 
 
@@ -149,7 +150,7 @@ class _Object(HttpPrediction):
 
     __slots__ = ()
 
-    def answer(self, answer: Outputs) -> None:
+    def write(self, answer: Outputs) -> None:
         signature, part = self._of_stage(-1)
         only = part or (signature.outputs[0].name if signature is not None and signature.outputs else "result")
         rows = [
@@ -162,11 +163,11 @@ class _Object(HttpPrediction):
 
     def _of_stage(self, place: int) -> tuple[signatures.Signature | None, str]:
         """The contract of its first model, which stands for all, and the part that goes on."""
-        plan = self.known.plan
+        plan = self.endpoint.plan
         if plan is None or not plan.stages:
-            return self.known.route.signature, ""
+            return self.endpoint.route.signature, ""
         variant = plan.stages[place].answering[0].variant
-        route = self._models.applications.route(variant.model, variant.version)
+        route = self.service.applications.route(variant.model, variant.version)
         return route.signature if route is not None else None, plan.stages[place].output
 
     def _is_batch(self) -> bool:
@@ -182,7 +183,7 @@ class _Object(HttpPrediction):
 
 
 def _managed(
-    served: Models, people: UserClients, work: Callable[..., Awaitable[Any]], role: Role
+    served: InferenceService, people: UserClients, work: Callable[..., Awaitable[Any]], role: Role
 ) -> Callable[..., Any]:
     async def answer(request: Request, **names: str) -> None:
         async with people.onlooker() if role is Role.READER else people.cluster(request) as cluster:

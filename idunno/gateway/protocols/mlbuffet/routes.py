@@ -24,14 +24,9 @@ from idunno.gateway.http.forms import Field, fields
 from idunno.gateway.http.request import JSON, REASONS, TEXT, Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Load, Outputs
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
-from idunno.gateway.protocols.common.models import (
-    SIGNATURE_S,
-    HttpPrediction,
-    ModelEndpoint,
-    Models,
-    when_signature_is_here,
-)
+from idunno.gateway.protocols.common.predictions import SIGNATURE_S, HttpPrediction, check_ready, when_signature_is_here
 from idunno.runtimes.onnx.files import first_shape
 from idunno.wire.calls import Role
 
@@ -82,7 +77,7 @@ class WrongInput(InvalidArgument):
     http_status = 404
 
 
-def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
+def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]:
     inferrer, waits = Inferrer(models, people), people.action
     yield liveness("/", lambda request: _answer(request, GREETING))
     yield HttpRoute("GET", "/help", lambda request: request.answer(HELP, kind=TEXT), early=True)
@@ -108,12 +103,12 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 
 
 class Inferrer:
-    def __init__(self, models: Models, people: UserClients) -> None:
+    def __init__(self, models: InferenceService, people: UserClients) -> None:
         self._models, self._people, self._counts = models, people, Counter[str]()
 
     def test(self, request: Request) -> None:
         self._counts["test_request_operations_total"] += 1
-        self._models.check_ready(request)
+        check_ready(self._models, request)
         _answer(request)
 
     def test_with_data(self, request: Request) -> None:
@@ -131,7 +126,7 @@ class Inferrer:
         request.answer(metrics.written(served, own), kind=metrics.KIND)
 
     def predict(self, request: Request, name: str) -> None:
-        known = self._models.asked(self._found(name, applications=True))
+        known = self._models.resolve(self._found(name, applications=True))
         if known.route.signature_comes:
             return when_signature_is_here(request, lambda request: self.predict(request, name))
         self._counts["model_request_operations_total"] += 1
@@ -139,7 +134,7 @@ class Inferrer:
 
     def names(self, request: Request) -> None:
         self._models.check_knows()
-        _answer(request, model_list=sorted(self._models.predictions.routes))
+        _answer(request, model_list=sorted(self._models.backend.routes))
 
     async def descriptions(self, request: Request) -> None:
         self._models.check_knows()
@@ -191,7 +186,7 @@ class Inferrer:
         _answer(request)
 
     async def delete(self, request: Request, name: str) -> None:
-        if name not in self._models.predictions.routes:  # a name without its extension is another model
+        if name not in self._models.backend.routes:  # a name without its extension is another model
             raise self._missing(name)
         async with self._people.cluster(request) as cluster:
             await cluster.undeploy(name)
@@ -213,7 +208,7 @@ class Inferrer:
 
     async def _known_here(self, model: str, version: int | None) -> None:
         """A script's next line counts on the change, of which this gateway hears a moment later."""
-        routes, ends = self._models.predictions.routes, self._models.clock() + HEARD_S
+        routes, ends = self._models.backend.routes, self._models.clock() + HEARD_S
         while (routes[model].version if model in routes else None) != version and self._models.clock() < ends:  # noqa: ASYNC110
             await asyncio.sleep(SIGNATURE_S)
 
@@ -221,7 +216,7 @@ class Inferrer:
         """iris.onnx may have been deployed as iris. Raises NotFound, Conflict."""
         self._models.check_alias(name, name.removesuffix(ONNX))
         for one in (name, name.removesuffix(ONNX)):
-            if one in self._models.predictions.routes or (applications and one in self._models.applications.plans):
+            if one in self._models.backend.routes or (applications and one in self._models.applications.plans):
                 return one
         raise self._missing(name)
 
@@ -233,8 +228,8 @@ class Inferrer:
 class _Prediction(HttpPrediction):
     __slots__ = ()
 
-    def answer(self, answer: Outputs) -> None:
-        values = [_first_output(value, self.known) for value in answer.values]
+    def write(self, answer: Outputs) -> None:
+        values = [_first_output(value, self.endpoint) for value in answer.values]
         _answer(self.request, "Prediction successful", values=values)
 
     def failed(self, error: IdunnoError) -> None:

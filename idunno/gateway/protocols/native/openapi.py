@@ -61,6 +61,10 @@ ANSWERS: Final[dict[str, Any]] = {
         "note": {"type": "string", "description": "What had to be guessed, if anything had"},
     },
 }
+EVENTS: Final[dict[str, Any]] = {
+    "type": "string",
+    "description": "If the client accepts it and the model streams: an event for each chunk, then `done` or `error`",
+}
 TENSORS: Final[dict[str, Any]] = {
     "type": "array",
     "items": {
@@ -117,13 +121,16 @@ def _operation(method: str, path: str) -> dict[str, Any]:
         body, answer = ROWS, ANSWERS
     elif key.endswith("/infer"):
         body, answer = {"application/json": {"schema": INFER}}, INFERRED
+    content = {"application/json": {"schema": answer}}
+    if key == "POST /models/{model}":
+        content["text/event-stream"] = {"schema": EVENTS}
     return {
         "summary": SUMMARIES[key],
         "operationId": re.sub(r"\W+", "-", f"{method.lower()} {path}").strip("-"),
         **({"parameters": [_parameter(name) for name in _names(path)]} if "{" in path else {}),
         **({"requestBody": {"required": True, "content": body}} if body else {}),
         "responses": {
-            "200": {"description": "Done", "content": {"application/json": {"schema": answer}}},
+            "200": {"description": "Done", "content": content},
             "default": {"description": "An error", "content": {"application/json": {"schema": ERROR}}},
         },
     }

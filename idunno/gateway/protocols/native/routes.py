@@ -13,28 +13,22 @@ from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core import request as prediction
-from idunno.gateway.inference.core.request import Body, Outputs, PackedRows
+from idunno.gateway.inference.core.request import Body, Chunk, Outputs, PackedRows
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
 from idunno.gateway.protocols.common.bodies import body_of, likely_mistake
-from idunno.gateway.protocols.common.models import (
-    KEY,
-    PREFER,
-    HttpPrediction,
-    ModelEndpoint,
-    Models,
-    when_signature_is_here,
-)
+from idunno.gateway.protocols.common.predictions import KEY, PREFER, HttpPrediction, check_ready, when_signature_is_here
 from idunno.models.signature import batching_reason, call_timeout_s
 from idunno.wire.calls import Role
 
-PACKED_BYTES_MAX: Final = 100 * 1024
-"""Larger bodies are read in the model's process. A megabyte of JSON would hold up all requests here
-for 5 ms."""
+EVENT_STREAM: Final = b"text/event-stream"
+_UNBUFFERED: Final = b"cache-control: no-store\r\nx-accel-buffering: no\r\n"
+"""Proxies such as nginx would hold the events back."""
 _VERSION: Final = re.compile(rb"[?&]version=")
 
 
 class NativeRoutes:
-    def __init__(self, models: Models) -> None:
+    def __init__(self, models: InferenceService) -> None:
         self._models = models
 
     def routes(self) -> Iterator[HttpRoute]:
@@ -52,15 +46,15 @@ class NativeRoutes:
             {
                 "name": "idunno",
                 "version": VERSION,
-                "node": self._models.predictions.node,
-                "models": sorted(self._models.predictions.routes),
+                "node": self._models.backend.node,
+                "models": sorted(self._models.backend.routes),
                 "applications": sorted(self._models.applications.plans),
                 "api": "/openapi.json",
             },
         )
 
     def list(self, request: Request) -> None:
-        _answer(request, [_summary(route) for _, route in sorted(self._models.predictions.routes.items())])
+        _answer(request, [_summary(route) for _, route in sorted(self._models.backend.routes.items())])
 
     def model(self, request: Request, model: str) -> None:
         if (plan := self._models.applications.plans.get(model)) is not None:
@@ -78,24 +72,27 @@ class NativeRoutes:
                 "batched": signature.batched,
                 "why": batching_reason(signature),
                 "merged": signature.merged,
+                "streams": signature.streams,
                 "timeout_s": call_timeout_s(signature),
             }
         return _answer(request, _summary(route) | said)
 
     def predict(self, request: Request, model: str) -> None:
         body, headers = request.body, request.headers
-        known = self._models.asked(model)
+        known = self._models.resolve(model)
         if _VERSION.search(request.target):
             raise InvalidArgument(f"this route takes no version: ask /v2/models/{model}/versions/N/infer for one")
-        packed = None
-        if known.packer is not None and len(body) <= PACKED_BYTES_MAX and KEY not in headers and PREFER not in headers:
-            packed = known.packer.pack(body)
-        _Values(self._models, request, known, packed or body_of(request, known.route.signature)).submit()
+        if EVENT_STREAM in headers.get(b"accept", b"") and known.may_stream:
+            if known.route.signature_comes:
+                return when_signature_is_here(request, lambda request: self.predict(request, model))
+            return _Events(self._models, request, known, body_of(request, known.route.signature)).begin()
+        packed = known.pack(body) if KEY not in headers and PREFER not in headers else None
+        return _Values(self._models, request, known, packed or body_of(request, known.route.signature)).submit()
 
     def metrics(self, request: Request) -> None:
-        predictions = self._models.predictions
+        predictions = self._models.backend
         found = [
-            metrics.Served(model, route.version, self._models.known(model).figures, predictions.load(model))
+            metrics.Served(model, route.version, self._models.endpoint(model).stats, predictions.load(model))
             for model, route in sorted(predictions.routes.items())
         ]
         request.answer(metrics.written(found), kind=metrics.KIND)
@@ -106,14 +103,14 @@ class NativeRoutes:
 
     def readyz(self, request: Request) -> None:
         """Raises NotReady while the node stops, and until it knows all models."""
-        self._models.check_ready(request)
-        _answer(request, {"status": "ok", "node": self._models.predictions.node})
+        check_ready(self._models, request)
+        _answer(request, {"status": "ok", "node": self._models.backend.node})
 
 
 class _Values(HttpPrediction):
     __slots__ = ()
 
-    def answer(self, answer: Outputs) -> None:
+    def write(self, answer: Outputs) -> None:
         note = b',"note":%b' % msgspec.json.encode(answer.note) if answer.note else b""
         if type(answer) is ApplicationResponse:
             note += b',"variants":%b' % msgspec.json.encode(answer.variants)
@@ -121,10 +118,10 @@ class _Values(HttpPrediction):
             note += b',"job":"%b"' % answer.job.encode() if answer.job else b""
         self.request.answer(
             b'{"model":%b,"version":%d,"outputs":[%b]%b}'
-            % (self.known.name, answer.version, b",".join(answer.values), note)
+            % (self.endpoint.name, answer.version, b",".join(answer.values), note)
         )
 
-    def packed_anew(self, known: ModelEndpoint) -> PackedRows | Body:
+    def repack(self, known: ModelEndpoint) -> PackedRows | Body:
         return body_of(self.request, known.route.signature)
 
     def failed(self, error: IdunnoError) -> None:
@@ -132,6 +129,60 @@ class _Values(HttpPrediction):
         if isinstance(error, InvalidArgument) and (hint := likely_mistake(self.request, content)):
             error = InvalidArgument(f"{error}{hint}")
         super().failed(error)
+
+
+class _Events(_Values):
+    """Server-sent events: one for each chunk, and then `done` or `error`. An error before the first
+    chunk is an ordinary response with its status."""
+
+    __slots__ = ("_chunks",)
+
+    def begin(self) -> None:
+        """Raises InvalidArgument."""
+        signature, self._chunks = self.endpoint.route.signature, 0
+        is_known = signature is not None and signature.streams
+        if not self.is_durable():
+            self.request.drained = self.resume
+            self.submit("required" if is_known and self.endpoint.plan is None else "preferred")
+        elif is_known:
+            raise InvalidArgument(
+                "a durable request cannot be streamed: leave out either Accept: text/event-stream, or "
+                "Idempotency-Key and Prefer"
+            )
+        else:
+            self.submit()
+
+    def send_chunk(self, value: bytes) -> bool:
+        if not self._chunks and not self._send_headers():
+            return False
+        self._chunks += 1
+        return self.request.stream(b"data: %b\n\n" % value)
+
+    def write(self, answer: Outputs) -> None:
+        if not isinstance(answer, Chunk):
+            super().write(answer)
+        elif self._chunks or self._send_headers():
+            summary = {"model": self.model, "version": answer.version, "chunks": self._chunks}
+            self._end(b"done", summary | ({"note": answer.note} if answer.note else {}))
+
+    def refuse(self, error: IdunnoError) -> None:
+        if self._chunks:
+            self._end(b"error", {"error": str(error), "code": error.code})
+        else:
+            super().refuse(error)
+
+    def _send_headers(self) -> bool:
+        self.request.id_header = self.service.history.header % self.number
+        try:
+            self.request.begin_stream(EVENT_STREAM, _UNBUFFERED)
+        except InvalidArgument as error:
+            self.cancel()
+            self.request.refuse(error)
+        return not self.request.is_over
+
+    def _end(self, event: bytes, data: object) -> None:
+        self.request.stream(b"event: %b\ndata: %b\n\n" % (event, msgspec.json.encode(data)))
+        self.request.end_stream()
 
 
 def _summary(route: prediction.ModelRoute) -> dict[str, Any]:

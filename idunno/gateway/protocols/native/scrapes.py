@@ -11,14 +11,14 @@ from idunno.features.dashboard.api import METRICS, Metric
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.request import Load
+from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common import metrics
-from idunno.gateway.protocols.common.models import Models
 from idunno.wire.calls import Empty
 
 ANSWER_S: Final = 2.0
 
 
-async def scrape(request: Request, models: Models, people: UserClients) -> None:
+async def scrape(request: Request, models: InferenceService, people: UserClients) -> None:
     try:
         async with people.onlooker() as cluster:
             told = (await cluster.session.call(METRICS, Empty(), timeout_s=ANSWER_S)).metrics

@@ -7,8 +7,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -19,16 +19,16 @@ from idunno.gateway.http import encodings
 from idunno.gateway.http.errors import NotImplementedYet
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import HttpRoute, liveness
-from idunno.gateway.inference.core import request as prediction
-from idunno.gateway.inference.core.request import Body, Outputs, PackedRows, parts_of
-from idunno.gateway.protocols.common.models import (
+from idunno.gateway.inference.core.request import DEADLINE_MAX_S, Body, ModelRoute, Outputs, PackedRows, parts_of
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
+from idunno.gateway.protocols.common.predictions import (
     HttpPrediction,
-    ModelEndpoint,
-    Models,
+    check_ready,
     check_serves,
     when_signature_is_here,
 )
 from idunno.gateway.protocols.oip.core import requests as oip
+from idunno.gateway.protocols.oip.core.responses import Writer
 from idunno.wire.calls import Role
 
 EXTENSIONS: Final = ["binary_tensor_data", "model_repository", "parameters", "statistics"]
@@ -39,9 +39,22 @@ _NS: Final = 1_000_000_000
 _UNREAD: Final = Body(b"")
 
 
+ReadLarge: TypeAlias = Callable[[ModelRoute, bytes, int | None], Awaitable[tuple[oip.Asked, PackedRows | Body]]]
+"""Reads a large request without blocking the others (reader_process.py)."""
+
+
+async def read_here(route: ModelRoute, body: bytes, json_size: int | None) -> tuple[oip.Asked, PackedRows | Body]:
+    return oip.Reader(route).read(body, json_size)
+
+
 class OipRoutes:
-    def __init__(self, models: Models) -> None:
-        self._models, self._tasks = models, Tasks()
+    """gRPC has the same calls in another encoding, and subclasses this."""
+
+    def __init__(self, models: InferenceService, read_large: ReadLarge) -> None:
+        self._models, self._read_large, self._tasks = models, read_large, Tasks()
+
+    def reply(self, request: Request, document: object) -> None:
+        request.answer(msgspec.json.encode(document))
 
     def routes(self) -> Iterator[HttpRoute]:
         yield HttpRoute("GET", "/v2", self.server, early=True)
@@ -60,17 +73,17 @@ class OipRoutes:
     # -- the server --------------------------------------------------------------------------------
 
     def server(self, request: Request) -> None:
-        _answer(request, {"name": "idunno", "version": VERSION, "extensions": EXTENSIONS})
+        self.reply(request, {"name": "idunno", "version": VERSION, "extensions": EXTENSIONS})
 
     def live(self, request: Request) -> None:
-        _answer(request, {"live": True})
+        self.reply(request, {"live": True})
 
     def ready(self, request: Request) -> None:
-        self._models.check_ready(request)
-        _answer(request, {"ready": True, "live": True})
+        check_ready(self._models, request)
+        self.reply(request, {"ready": True, "live": True})
 
     def models(self, request: Request) -> None:
-        _answer(request, {"models": sorted(self._models.predictions.routes)})
+        self.reply(request, {"models": sorted(self._models.backend.routes)})
 
     # -- a model -----------------------------------------------------------------------------------
 
@@ -78,52 +91,60 @@ class OipRoutes:
         route = self._serving(model, version)
         if route.signature_comes:
             return when_signature_is_here(request, lambda request: self.model(request, model, version))
-        return _answer(request, oip.metadata(route))
+        return self.reply(request, oip.metadata(route))
 
     def model_ready(self, request: Request, model: str, version: str = "") -> None:
         check_serves(self._serving(model, version))
-        _answer(request, {"name": model, "ready": True})
+        self.reply(request, {"name": model, "ready": True})
 
     def config(self, request: Request, model: str, version: str = "") -> None:
         raise NotImplementedYet("there is no configuration of Triton's form: see the model's metadata, without /config")
 
     def infer(self, request: Request, model: str, version: str = "") -> None:
+        json_size = _size(request.headers[_JSON_SIZE]) if _JSON_SIZE in request.headers else None
+        self.submit(TensorPrediction, request, model, version, json_size)
+
+    def submit(
+        self, kind: type[TensorPrediction], request: Request, model: str, version: str, json_size: int | None
+    ) -> None:
+        """`json_size`: where the binary tensors begin in the body."""
         number = _version(model, version) if version else 0
-        known = self._models.known(model, number)
+        known = self._models.endpoint(model, number)
         if known.route.signature_comes:
-            return when_signature_is_here(request, lambda request: self.infer(request, model, version))
-        tensors = _Tensors(self._models, request, known, _UNREAD, version=number, values=False)
+            return when_signature_is_here(request, lambda _: self.submit(kind, request, model, version, json_size))
+        tensors = kind(self._models, request, known, _UNREAD, version=number, values=False)
+        tensors.json_size = json_size
         try:
-            content = tensors.packed_anew(known)
+            content = tensors.repack(known)
         except IdunnoError as error:
             return tensors.failed(error)
         if content is None:
-            request.left = self._tasks.begin(tensors.submit_when_read(), "large request").cancel
+            request.left = self._tasks.begin(tensors.submit_when_read(self._read_large), "large request").cancel
             return None
         tensors.content = content
         return tensors.submit()
 
-    def _serving(self, model: str, version: str) -> prediction.ModelRoute:
+    def _serving(self, model: str, version: str) -> ModelRoute:
         """Raises NotFound for a version that does not serve."""
-        return self._models.known(model, _version(model, version) if version else 0).route
+        return self._models.endpoint(model, _version(model, version) if version else 0).route
 
     # -- statistics and repository -----------------------------------------------------------------
 
     def statistics(self, request: Request, model: str, version: str = "") -> None:
-        _answer(request, {"model_stats": [self._statistics(self._serving(model, version))]})
+        self.reply(request, {"model_stats": [self._statistics(self._serving(model, version))]})
 
     def all_statistics(self, request: Request) -> None:
-        routes = self._models.predictions.routes.values()
-        _answer(request, {"model_stats": [self._statistics(route) for route in routes]})
+        routes = self._models.backend.routes.values()
+        self.reply(request, {"model_stats": [self._statistics(route) for route in routes]})
 
-    def _statistics(self, route: prediction.ModelRoute) -> dict[str, Any]:
-        found = self._models.known(route.model).figures
+    def _statistics(self, route: ModelRoute) -> dict[str, Any]:
+        found = self._models.endpoint(route.model).stats
         return {
             "name": route.model,
             "version": str(route.version),
             "last_inference": int((time.time() - self._models.clock() + found.last) * 1000) if found.answered else 0,
             "inference_count": found.rows,
-            "execution_count": self._models.predictions.load(route.model).batches,
+            "execution_count": self._models.backend.load(route.model).batches,
             "inference_stats": {
                 "success": {"count": found.answered, "ns": int(found.answered_s * _NS)},
                 "fail": {"count": found.failed, "ns": int(found.failed_s * _NS)},
@@ -139,8 +160,11 @@ class OipRoutes:
                 only_ready = msgspec.json.decode(request.body, type=_Wanted).ready is True
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
                 raise InvalidArgument(f"the body is no JSON object: {error}") from error
-        routes = sorted(self._models.predictions.routes.items())
-        _answer(request, [_listed(route) for _, route in routes if route.state == "deployed" or not only_ready])
+        self.reply(request, self.listing(only_ready))
+
+    def listing(self, only_ready: bool) -> list[dict[str, str]]:
+        routes = sorted(self._models.backend.routes.items())
+        return [_listed(route) for _, route in routes if route.state == "deployed" or not only_ready]
 
 
 class _Wanted(msgspec.Struct):
@@ -149,29 +173,30 @@ class _Wanted(msgspec.Struct):
     ready: object = False
 
 
-class _Tensors(HttpPrediction):
-    __slots__ = ("_asked", "_json_size")
+class TensorPrediction(HttpPrediction):
+    __slots__ = ("_asked", "json_size")
+    json_size: int | None
 
-    def packed_anew(self, known: ModelEndpoint) -> PackedRows | Body | None:
+    def repack(self, known: ModelEndpoint) -> PackedRows | Body | None:
         """None: the request is too large to be read while others wait."""
-        body, headers = self.request.body, self.request.headers
-        json_size = self._json_size = _size(headers[_JSON_SIZE]) if _JSON_SIZE in headers else None
+        body, json_size = self.request.body, self.json_size
+        reader: oip.Reader = known.codecs[oip.Reader]
         if len(body) > oip.QUICK_BYTES:
             if (len(body) if json_size is None else json_size) > JSON_BYTES_MAX:
                 raise TooLarge(
                     f"more than {JSON_BYTES_MAX >> 20} MiB of JSON are not read at once: send tensors as binary data"
                 )
-            if not known.reader.is_quick(body, json_size):
-                return None if self.content is _UNREAD else super().packed_anew(known)
-        self._asked, content = known.reader.read(body, json_size)
+            if not reader.is_quick(body, json_size):
+                return None if self.content is _UNREAD else super().repack(known)
+        self._asked, content = reader.read(body, json_size)
         if self._asked.parameters is not None:
             self._take_timeout(self._asked.parameters)
         return content
 
-    async def submit_when_read(self) -> None:
+    async def submit_when_read(self, read_large: ReadLarge) -> None:
         request = self.request
         try:
-            self._asked, self.content = await self._models.read_large(self.known.route, request.body, self._json_size)
+            self._asked, self.content = await read_large(self.endpoint.route, request.body, self.json_size)
         except IdunnoError as error:
             return self.failed(error)
         request.connection.hold(request, sum(map(len, parts_of(self.content))))
@@ -181,17 +206,21 @@ class _Tensors(HttpPrediction):
     def _take_timeout(self, parameters: dict[str, Any]) -> None:
         timeout_us = parameters.get("timeout")
         if isinstance(timeout_us, int) and timeout_us > 0:
-            self.deadline = self._started + min(timeout_us, prediction.DEADLINE_MAX_S * 1e6) / 1e6
+            self.deadline = self.started + min(timeout_us, DEADLINE_MAX_S * 1e6) / 1e6
 
-    def answer(self, answer: Outputs) -> None:
+    def write(self, answer: Outputs) -> None:
         try:
-            known = self.known
-            if answer.version != known.route.version:  # it has rolled meanwhile, or is on trial
-                serving = self._models.known(self.model)
+            known = self.endpoint
+            if answer.version != known.route.version:  # it was replaced meanwhile, or is a canary
+                serving = self.service.endpoint(self.model)
                 known = serving.others.get(answer.version, serving)
-            body, json_size = known.writer.write(self._asked, answer)
+            self.send(known.codecs[Writer], answer)
         except IdunnoError as error:
-            return self.request.refuse(error)
+            self.request.refuse(error)
+
+    def send(self, writer: Writer, outputs: Outputs) -> None:
+        """Raises IdunnoError."""
+        body, json_size = writer.write(self._asked, outputs)
         if json_size is None:
             if len(body) < encodings.PACKED_BYTES_MIN:
                 return self.request.answer(body)
@@ -213,10 +242,6 @@ def _size(header: bytes) -> int:
     return int(header)
 
 
-def _listed(route: prediction.ModelRoute) -> dict[str, str]:
+def _listed(route: ModelRoute) -> dict[str, str]:
     state = "READY" if route.state == "deployed" else "UNAVAILABLE"
     return {"name": route.model, "version": str(route.version), "state": state, "reason": route.reason}
-
-
-def _answer(request: Request, value: object) -> None:
-    request.answer(msgspec.json.encode(value))

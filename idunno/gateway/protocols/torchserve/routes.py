@@ -20,8 +20,9 @@ from idunno.gateway.http.request import JSON, TEXT, Request
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core import request as prediction
 from idunno.gateway.inference.core.request import Body, Outputs
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bodies import body_of
-from idunno.gateway.protocols.common.models import HttpPrediction, ModelEndpoint, Models, when_signature_is_here
+from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, when_signature_is_here
 from idunno.wire.calls import Role
 
 BINARY: Final = b"application/octet-stream"
@@ -42,7 +43,7 @@ class _Bytes(msgspec.Struct, forbid_unknown_fields=True):
     b64: str
 
 
-def routes(models: Models, people: UserClients) -> Iterator[HttpRoute]:
+def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]:
     yield HttpRoute("GET", "/ping", partial(_ping, models=models))
     yield HttpRoute("GET", "/models", partial(_list, models=models))
     for method in ("POST", "PUT"):  # the `curl -T` of its manual is a PUT
@@ -62,19 +63,19 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     return status, msgspec.json.encode({"code": status, "type": name, "message": str(error)}), JSON
 
 
-def _ping(request: Request, models: Models) -> None:
-    models.check_ready(request)
+def _ping(request: Request, models: InferenceService) -> None:
+    check_ready(models, request)
     request.answer(b'{"status":"Healthy"}')
 
 
-def _list(request: Request, models: Models) -> None:
+def _list(request: Request, models: InferenceService) -> None:
     models.check_knows()
-    names = sorted(name for name, route in models.predictions.routes.items() if route.state == "deployed")
+    names = sorted(name for name, route in models.backend.routes.items() if route.state == "deployed")
     request.answer(msgspec.json.encode({"models": [{"modelName": name, "modelUrl": f"{name}.mar"} for name in names]}))
 
 
-def _predict(request: Request, models: Models, model: str, version: str = "") -> None:
-    known, number = models.asked(model), 0
+def _predict(request: Request, models: InferenceService, model: str, version: str = "") -> None:
+    known, number = models.resolve(model), 0
     if version:
         answering = (known.route, *known.route.others)
         if any(route.signature_comes for route in answering):
@@ -82,7 +83,7 @@ def _predict(request: Request, models: Models, model: str, version: str = "") ->
         number = next((route.version for route in answering if version in _names(route)), 0)
         if not number:
             raise NoVersion(f"model {model} serves version {_names(known.route)[0]}, not {version[:40]}")
-        known = models.known(model, number)
+        known = models.endpoint(model, number)
     return _Prediction(models, request, known, body_of(request, known.route.signature), version=number).submit()
 
 
@@ -95,10 +96,10 @@ def _names(route: prediction.ModelRoute) -> tuple[str, ...]:
 class _Prediction(HttpPrediction):
     __slots__ = ()
 
-    def packed_anew(self, known: ModelEndpoint) -> Body:
+    def repack(self, known: ModelEndpoint) -> Body:
         return body_of(self.request, known.route.signature)
 
-    def answer(self, answer: Outputs) -> None:
+    def write(self, answer: Outputs) -> None:
         output = answer.values[0] if len(answer.values) == 1 else b"[%b]" % b",".join(answer.values)
         content, kind = _as_returned(output)
         self.request.answer(content, kind=kind)

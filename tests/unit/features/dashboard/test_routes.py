@@ -25,7 +25,7 @@ class Site:
     def __init__(self):
         self.world, self.node = World.newest(), Server(lambda fingerprint: None, name="n1")
         self.world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
-        self.calls = UserCalls(None, lambda: self.world.machine.roster, self.node.serve_socket)
+        self.calls = UserCalls(lambda: self.world.machine.roster, self.node.serve_socket)
         origins = ["http://127.0.0.1:8000", "https://gpu-box:8443"]
         SignInService(
             self.world.machine,
@@ -128,11 +128,11 @@ async def test_a_browser_acts_as_its_user_until_that_is_revoked():
         assert (await site.ask("GET /api/snapshot", f"{ada}origin: https://gpu-box:9999\r\n"))[0] == 403
         assert (await site.ask("GET /models", ada))[0] == 401
         _, events, writer = await site.send("GET /api/events", ada)
-        assert b"ada" in await events.readline()
+        assert b"ada" in await events.readuntil(b"\n\r\n")
         site.world.do(c.RevokeUser("ada"), SYSTEM)
         site.now += 3
         site.events.put_nowait(b"news\n")
-        assert await events.read() == b""
+        assert await events.readuntil(b"\r\n\r\n") == b"0\r\n\r\n"
         writer.close()
         assert (await site.ask("POST /api/try/digits", ada, b"[1, 2, 3, 4]"))[0] == 401
 

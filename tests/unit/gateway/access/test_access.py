@@ -42,7 +42,7 @@ class World:
             lambda: self.now,
             address=Address(dialect, is_open),
             keys=self.keys,
-            node=self.node,
+            connect=self.node.connect,
             own_user=lambda client, server: owner,
         )
         self.client = Client(self.server._site)
@@ -163,7 +163,7 @@ async def test_on_this_machine_everybody_predicts_and_only_known_persons_change_
     assert (status, "only the user who runs this node" in answer["error"]) == (401, True)
     assert (await world.ask("POST", UNLOAD, authorization=f"Bearer {SHOP}")) == (200, {})
     assert (await world.ask("POST", "/models/digits", ROW))[0] == 200  # FakePredictions answers anyway
-    assert [(person, asked.loaded) for person, asked in world.node.asked] == [(Actor("shop", Role.USER), False)]
+    assert [(person, asked.loaded) for person, asked in world.node.asked] == [("shop", False)]
 
 
 async def test_the_nodes_user_needs_no_key_unless_others_may_stand_behind_the_request() -> None:
@@ -171,7 +171,7 @@ async def test_the_nodes_user_needs_no_key_unless_others_may_stand_behind_the_re
     assert (await world.ask("POST", UNLOAD)) == (200, {})
     assert world.predictions.routes["digits"].state == "undeployed"  # here, too, when the answer has come
     assert (await world.ask("POST", UNLOAD.replace("unload", "load"))) == (200, {})
-    assert [person for person, _ in world.node.asked] == [ME, ME]
+    assert [person for person, _ in world.node.asked] == [ME.name, ME.name]
     for name in ("via", "forwarded", "x-forwarded-for", "X_Forwarded_Proto", "x-real-ip", "sec-fetch-mode"):
         status, answer = await world.ask("POST", UNLOAD, **{name: "1.1 proxy"})
         assert (status, "may come from anybody" in answer["error"]) == (401, True)

@@ -17,7 +17,7 @@ from tests.support.state_machine import SYSTEM, World, c, user
 async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_the_person() -> None:
     world, server, heard = World.newest(), Server(lambda fingerprint: None, name="n1"), []
     world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
-    calls = UserCalls(None, lambda: world.machine.roster, server.serve_socket)
+    calls = UserCalls(lambda: world.machine.roster, server.serve_socket)
 
     async def undeploy(call):
         heard.append((call.actor.name, call.actor.role.value, call.peer.local))

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 from idunno.gateway.control.messages import Seen, encode, from_gateway
 from idunno.gateway.inference.core import history
-from idunno.gateway.inference.core.history import NodeRequest, Stages
+from idunno.gateway.inference.core.history import Stages
 from idunno.gateway.inference.core.request import Trip
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from tests.support.fake_gateway import World
@@ -52,24 +52,10 @@ def test_the_node_hears_requests_and_figures() -> None:
     assert (figures.answered, figures.rows, figures.failures) == (1, 2, {"invalid-argument": 1})
 
 
-def test_requests_that_the_node_has_answered_are_kept_and_counted_with_the_others() -> None:
-    world, stages = World(), Stages(1, 0, 2, 3, 0)
-    world.ask("POST", "/models/digits", b"[1, 2, 3, 4]")
-    for model, parent in (("digits", PARENT), ("digits", "00-<b>"), ("unknown", "")):
-        world.models.count(
-            NodeRequest(request="r", model=model, is_to_model=False, client="ada", stages=stages, traceparent=parent)
-        )
-    kept = world.models.history.last("n1")
-    assert [(one.client, one.traceparent) for one in kept] == [("ada", ""), ("ada", PARENT), ("127.0.0.1", "")]
-    assert (kept[0].seconds, world.models.history.last("n1", after=kept[0].number)) == (6, [])
-    assert [one.number for one in world.models.history.last("n1", only_traced=True)] == [kept[1].number]
-    assert world.models.known("digits").figures.answered == 3
-
-
 def test_requests_to_an_application_are_counted_through_its_changes() -> None:
     world = World()
     for labels in ({}, {"team": "a"}):
         world.models.applications.change([Application("digits", [Stage([Variant("digits")])], labels)], [])
-        world.models.asked("digits").figures.add(1, 0.0, 0.1)
+        world.models.resolve("digits").stats.add(1, 0.0, 0.1)
     answered = {one.model: one.figures.answered for one in world.models.all_counts()}
     assert (answered["digits"], answered["app:digits"]) == (0, 2)

@@ -2,8 +2,6 @@
 from __future__ import annotations
 
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, ModelRoute, deadline_s
-from idunno.gateway.protocols.grpc.calls import CALLS
-from idunno.gateway.protocols.grpc.messages import MESSAGES
 from idunno.models.signature import Signature
 
 
@@ -16,9 +14,3 @@ def test_a_request_has_time_for_each_call_that_its_models_allow() -> None:
     assert deadline_s([route(0), None]) == DEADLINE_S
     assert deadline_s([route(100), route(0, route(50))]) == DEADLINE_S + 150
     assert deadline_s([route(3600)] * 2) == DEADLINE_MAX_S
-
-
-def test_a_warning_reaches_clients_of_grpc() -> None:
-    written = CALLS["ModelInfer"].answered(b'{"parameters":{"warning":"too long"},"outputs":[]}', None)
-    (parameter,) = MESSAGES["Inferred"].FromString(written).parameters
-    assert (parameter.key, parameter.value.string_param) == ("warning", "too long")

@@ -83,7 +83,7 @@ def test_an_answer_that_is_larger_than_the_window_arrives_whole() -> None:
         ("ModelInfer", infer(fp32_contents=[1]), 3, "image"),
         ("ModelInfer", infer()[:-1], 3, "not one message"),
         ("ModelInfer", b"", 3, "not one message"),
-        ("ModelInfer", b"\0\0\0\0\2\xff\xff", 3, "no message of the Open Inference Protocol"),
+        ("ModelInfer", b"\0\0\0\0\2\xff\xff", 3, "Open Inference Protocol"),
         ("ModelInfer", b"\1" + infer()[1:], 12, "compressed"),
         ("ModelInfer", infer(100), 8, "use `idunno infer`"),
         ("ModelConfig", b"", 12, "ModelMetadata"),
@@ -101,6 +101,15 @@ def test_what_is_wrong_is_said_and_the_connection_goes_on(
     client.send("ModelInfer", infer())
     assert client.outcome() == (0, "")
     assert not client.site.memory.used
+
+
+def test_a_timeout_longer_than_the_models_gets_a_warning() -> None:
+    client, message = Client(), MESSAGES["Infer"].FromString(infer()[5:])
+    message.parameters.add(key="timeout", value={"int64_param": 600_000_000})
+    data = message.SerializeToString()
+    client.send("ModelInfer", struct.pack(">?I", False, len(data)) + data)
+    (parameter,) = MESSAGES["Inferred"].FromString(client.data[5:]).parameters
+    assert (parameter.key, "60 s" in parameter.value.string_param) == ("warning", True)
 
 
 def test_host_and_key_are_checked_before_the_message() -> None:

@@ -10,7 +10,7 @@ from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.gateway.control.messages import Address
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute
-from idunno.gateway.protocols.common.models import Models
+from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.registry import PROTOCOLS
 from idunno.gateway.server import HttpServer
 from idunno.node.directory.config import http_addresses
@@ -18,7 +18,7 @@ from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 
 
-def routes(models: Models, people: object) -> Iterator[HttpRoute]:
+def routes(models: InferenceService, people: object) -> Iterator[HttpRoute]:
     def answer(text: bytes) -> object:
         return lambda request: request.answer(text, kind=b"text/plain")
 
@@ -26,7 +26,7 @@ def routes(models: Models, people: object) -> Iterator[HttpRoute]:
         raise InvalidArgument("no such moon")
 
     yield HttpRoute("GET", "/", answer(b"lunar"))  # type: ignore[arg-type]
-    yield HttpRoute("GET", "/metrics", answer(b"moons %d" % len(models.predictions.routes)))  # type: ignore[arg-type]
+    yield HttpRoute("GET", "/metrics", answer(b"moons %d" % len(models.backend.routes)))  # type: ignore[arg-type]
     yield HttpRoute("POST", "/land", failing)
 
 

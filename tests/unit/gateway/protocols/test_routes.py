@@ -11,8 +11,8 @@ import pytest
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotReady
 from idunno.gateway.inference.core.request import Body, PackedRows, Trip
+from idunno.gateway.inference.service import PACKED_BYTES_MAX
 from idunno.gateway.protocols.native.openapi import SUMMARIES
-from idunno.gateway.protocols.native.routes import PACKED_BYTES_MAX
 from tests.support.fake_gateway import World
 
 PNG = b"\x89PNG\r\n\x1a\n"
@@ -402,7 +402,7 @@ def test_an_unloaded_model_answers_from_no_cache() -> None:
 
 
 @pytest.mark.parametrize(("path", "body"), [("/models/digits", b"[1, 2, 3, 4]"), ("/v2/models/digits/infer", INFER)])
-def test_rows_that_were_packed_for_the_version_before_are_packed_anew_once(path: str, body: bytes) -> None:
+def test_rows_that_were_packed_for_the_version_before_are_repack_once(path: str, body: bytes) -> None:
     world = World(holds=True)
     routes = world.predictions.routes
     for failures, status in ((1, 200), (2, 409)):

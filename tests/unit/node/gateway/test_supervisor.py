@@ -17,8 +17,6 @@ from idunno.base.ids import Index, NodeId
 from idunno.coordinator.state_machine.schema.effects import ModelChanged, RosterChanged
 from idunno.gateway.access.core.keys import Key
 from idunno.gateway.control.messages import (
-    Call,
-    Called,
     ChannelCloses,
     ChannelFree,
     ChannelOpened,
@@ -35,7 +33,7 @@ from idunno.ipc.inference import BatchResponse, BodyRequest, decode_response
 from idunno.ipc.inference import encode as encode_question
 from idunno.ipc.packets import Packet, Packets, close_all
 from idunno.node.gateway import sockets, supervisor
-from idunno.node.gateway.predictions import RpcPredictions
+from idunno.node.gateway.relay import Relay
 from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
@@ -152,7 +150,7 @@ async def test_a_gateway_is_told_nothing_of_the_past_while_the_log_is_replayed()
     w.process.follow(Index(1), RosterChanged())
     w.process.tell_now()
     with pytest.raises(NotReady):
-        await w.process.ask("m", 1, b"", b"", 1.0)
+        await w.process.ask(Predict(0, "m", 1, b""), b"", 1.0)
     assert w.gateways.started[-1].receive() is None
     people.valid_keys, w.registry.record = lambda: ValidKeys([]), record(2)
     w.process.caught_up()
@@ -163,17 +161,12 @@ async def test_a_gateway_is_told_nothing_of_the_past_while_the_log_is_replayed()
     await w.process.stop()
 
 
-async def test_a_gateway_knows_the_present_keys_and_what_a_call_has_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_gateway_knows_the_present_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     class People:
         keys = ValidKeys([])
 
         def valid_keys(self) -> ValidKeys:
             return self.keys
-
-        async def carry_out(self, call: Call) -> Called:
-            w.registry.record = record(2, "undeployed")
-            w.process.follow(Index(3), ModelChanged("m"))
-            return Called(call.id)
 
     people = People()
     async with world(monkeypatch, cast(UserCalls, people)) as w:
@@ -184,10 +177,6 @@ async def test_a_gateway_knows_the_present_keys_and_what_a_call_has_changed(monk
         assert await next_kind(w, ValidKeys) == people.keys
         await w.gateways.crash()
         assert await next_kind(w, ValidKeys) == people.keys
-        await next_kind(w, Routes)
-        w.gateways.say(Call(5, "model.load", b"", "shop", "user", 1.0))
-        assert [route.version for route in (await next_kind(w, Routes)).changed] == [2]
-        assert await next_kind(w, Called) == Called(5)
 
 
 async def next_kind(w: World, kind: type[Any]) -> Any:
@@ -200,15 +189,15 @@ async def next_kind(w: World, kind: type[Any]) -> Any:
 async def test_a_question_is_answered_or_fails_with_its_gateway(monkeypatch: pytest.MonkeyPatch) -> None:
     async with world(monkeypatch) as w:
         with pytest.raises(NotReady, match="node n1 has no process of model m now"):
-            await w.process.ask("m", 1, b"", b"", 1.0)
+            await w.process.ask(Predict(0, "m", 1, b""), b"", 1.0)
         w.load()
         await until(lambda: w.process.has("m", 1))
-        asking = asyncio.create_task(w.process.ask("m", 1, b"question", b"data", 20.0))
+        asking = asyncio.create_task(w.process.ask(Predict(0, "m", 1, b"question"), b"data", 20.0))
         asked = await next_kind(w, Predict)
         w.gateways.say(Predicted(asked.id, b"answer"), b"more")
         answer, data = await asking
         assert (answer.answer, data) == (b"answer", b"more")
-        asking = asyncio.create_task(w.process.ask("m", 1, b"question", b"data", 20.0))
+        asking = asyncio.create_task(w.process.ask(Predict(0, "m", 1, b"question"), b"data", 20.0))
         await next_kind(w, Predict)
         await w.gateways.crash()
         with pytest.raises(Unavailable, match="the gateway of node n1 has just ended"):
@@ -316,7 +305,7 @@ class _Stream:
 
 async def passed(nodes: Nodes, registry: Registry, *, left_s: float = 5.0) -> Predicted:
     machine = machine_with(registry)
-    questions = RpcPredictions(
+    questions = Relay(
         ME,
         machine,
         nodes,  # type: ignore[arg-type]
@@ -349,7 +338,7 @@ async def test_another_node_is_asked_until_one_answers(monkeypatch: pytest.Monke
 
 
 async def test_a_request_is_told_how_long_it_waited_for_its_model(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.node.gateway.predictions.TOLD_S", 0.0)
+    monkeypatch.setattr("idunno.node.gateway.relay.TOLD_S", 0.0)
     registry = Registry()
     registry.record = record(on=(OTHER,))
     asleep = Predicted(0, code="not-ready", text="it has no process")
@@ -370,7 +359,7 @@ async def test_a_mistake_of_ours_is_an_answer_too() -> None:
 
 
 async def test_nobody_waits_for_a_node_that_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.node.gateway.predictions.SILENT_S", 0.01)
+    monkeypatch.setattr("idunno.node.gateway.relay.SILENT_S", 0.01)
     registry = Registry()
     registry.record = record(on=(ME, OTHER))
     nodes = Nodes(me=["silent"], other=[Predicted(0, b"answer")])

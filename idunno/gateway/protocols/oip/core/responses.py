@@ -49,16 +49,35 @@ class Writer:
         self._start = b'{"model_name":%b,"model_version":"' % _encode(route.model)
         call_s = call_timeout_s(route.signature)
         self._call_us = math.inf if route.signature is None else call_s * 1e6
-        warning = f"a call of this model is ended after {call_s:g} s, before this request's timeout; {how_to_raise('timeout')}"
-        self._warning = b'"parameters":%b,' % _encode({"warning": warning})
+        self._warning = (
+            f"a call of this model is ended after {call_s:g} s, before this request's timeout; "
+            f"{how_to_raise('timeout')}"
+        )
         self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
 
     def write(self, request: Asked, outputs: Outputs) -> tuple[bytes, int | None]:
         """The body, and how much of it is JSON if tensors follow. Raises InvalidArgument."""
         if self._whole_of:
             return _response(self._whole_of, outputs), None
-        every = request.parameters is not None and request.parameters.get("binary_data_output") is True
         listed, parts = [], []
+        for tensor, is_binary in self.tensors(request, outputs):
+            head, items = self._heads.get((tensor.name, tensor.type, tensor.shape)) or self._head(tensor)
+            if is_binary:
+                parts.append(raw_bytes(tensor))
+                listed.append(b'%b"parameters":{"binary_data_size":%d}}' % (head, len(parts[-1])))
+            else:
+                listed.append(b'%b"data":%b}' % (head, _encode(items(tensor.data))))
+        id_ = b"" if request.id is None else b'"id":%b,' % _encode(request.id)
+        if request.parameters and (warning := self.warning(request)):
+            id_ += b'"parameters":%b,' % _encode({"warning": warning})
+        json = b'%b%d",%b"outputs":[%b]}' % (self._start, outputs.version, id_, b",".join(listed))
+        return (b"".join([json, *parts]), len(json)) if parts else (json, None)
+
+    def tensors(self, request: Asked, outputs: Outputs) -> list[tuple[Tensor, bool]]:
+        """The outputs that the request wants, in the model's own shapes, each with whether it is
+        wanted as binary data. Raises InvalidArgument."""
+        every = request.parameters is not None and request.parameters.get("binary_data_output") is True
+        found = []
         for wanted in request.outputs or outputs.tensors:
             for tensor in outputs.tensors:
                 if tensor.name == wanted.name:
@@ -69,23 +88,18 @@ class Writer:
             if type(wanted) is WantedOutput and wanted.parameters is not None:
                 if wanted.parameters.get("classification"):  # its client would take the numbers for classes
                     raise InvalidArgument(NO_CLASSES)
-                is_binary = wanted.parameters.get("binary_data", every) is True  # it overrules what is said of all
+                is_binary = wanted.parameters.get("binary_data", every) is True  # it overrides the request's
             if self._one:
                 tensor = Tensor(tensor.name, tensor.type, tensor.shape[1:], tensor.data)
             elif self._axes:
                 tensor = _as_in_model(tensor, self._axes.get(tensor.name, 0))
-            head, items = self._heads.get((tensor.name, tensor.type, tensor.shape)) or self._head(tensor)
-            if is_binary:
-                parts.append(_binary(tensor))
-                listed.append(b'%b"parameters":{"binary_data_size":%d}}' % (head, len(parts[-1])))
-            else:
-                listed.append(b'%b"data":%b}' % (head, _encode(items(tensor.data))))
-        id_ = b"" if request.id is None else b'"id":%b,' % _encode(request.id)
+            found.append((tensor, is_binary))
+        return found
+
+    def warning(self, request: Asked) -> str:
+        """For a request whose timeout is longer than the model's; else ""."""
         timeout_us = request.parameters.get("timeout") if request.parameters else None
-        if isinstance(timeout_us, int) and timeout_us > self._call_us:
-            id_ += self._warning
-        json = b'%b%d",%b"outputs":[%b]}' % (self._start, outputs.version, id_, b",".join(listed))
-        return (b"".join([json, *parts]), len(json)) if parts else (json, None)
+        return self._warning if isinstance(timeout_us, int) and timeout_us > self._call_us else ""
 
     def _head(self, tensor: Tensor) -> tuple[bytes, Callable[[bytes], object]]:
         """The tensor without its values, and what reads these. Most answers have the same few."""
@@ -125,7 +139,7 @@ def _reader(tensor: Tensor) -> Callable[[bytes], Sequence[Any]]:
     return lambda data: [_encode(item).decode() for item in msgspec.json.decode(data)]
 
 
-def _binary(tensor: Tensor) -> bytes:
+def raw_bytes(tensor: Tensor) -> bytes:
     if tensor.type in ITEM_CODES:
         return tensor.data
     texts = [str(item).encode() for item in _reader(tensor)(tensor.data)]

@@ -1,0 +1,314 @@
+# The inference service: the only way to get a prediction. HTTP, gRPC and the node's RPCs each
+# subclass ClientRequest and call `InferenceService.submit`, which knows no transport.
+#
+# Rule 1: the service decides between application, rollout, stream, cache and circuit breaker, and
+#         records the statistics. The backend (dispatcher.py) queues, routes and retries.
+# Rule 2: a request that was packed for a version which has since been replaced is packed again.
+# Rule 3: streams bypass the cache, and are not replayed on shadows.
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Callable, Hashable
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgument, NotFound, NotReady
+from idunno.gateway.applications.core.plans import Plan
+from idunno.gateway.applications.core.runs import Applications, Run
+from idunno.gateway.inference.core.breaker import Breaker
+from idunno.gateway.inference.core.cache import Cache
+from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, History
+from idunno.gateway.inference.core.packing import packer
+from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, deadline_s
+from idunno.gateway.inference.core.stats import APPLICATION, Counts, RequestStats
+from idunno.gateway.inference.core.stream import Stream, StreamedRequest, Streams, Timer
+from idunno.scheduler.api.calls import Streaming
+from idunno.scheduler.state.printed_lines import without_lines
+
+log = logging.getLogger("idunno.gateway")
+
+PACKED_BYTES_MAX: Final = 100 * 1024
+"""Larger bodies are parsed in the model's process. A megabyte of JSON would block all requests here
+for 5 ms."""
+
+
+class ModelEndpoint:
+    """A model or an application as clients address it, with what is derived once from its route.
+
+    `plan`: of the application with this name, or of the model's rollout.
+    """
+
+    __slots__ = ("breaker", "codecs", "deadline_s", "name", "others", "packer", "plan", "route", "stats")
+
+    def __init__(self, route: ModelRoute, stats: RequestStats, breaker: Breaker, plan: Plan | None = None) -> None:
+        self.route, self.stats, self.breaker = route, stats, breaker
+        self.name = msgspec.json.encode(route.model)
+        self.plan, self.deadline_s = plan, deadline_s([route])
+        self.packer = packer(route) if plan is None else None  # each version has its own signature
+        self.codecs = _Codecs(route)
+        self.others = {other.version: ModelEndpoint(other, stats, Breaker()) for other in route.others}
+
+    @property
+    def may_stream(self) -> bool:
+        """Also true while the signature is unknown: then the model's process decides."""
+        is_application = self.plan is not None and not self.plan.application.trial
+        signatures = [route.signature for route in (self.route, *self.route.others)]
+        return not is_application and any(one is None or one.streams for one in signatures)
+
+    def pack(self, body: bytes) -> PackedRows | None:
+        """None: the body is not plain JSON rows of numbers."""
+        return self.packer.pack(body) if self.packer is not None and len(body) <= PACKED_BYTES_MAX else None
+
+
+class _Codecs(dict[Callable[[ModelRoute], Any], Any]):
+    """`codecs[Reader]` is a protocol's `Reader(route)`, which is made on first use."""
+
+    def __init__(self, route: ModelRoute) -> None:
+        self._route = route
+
+    def __missing__(self, make: Callable[[ModelRoute], Any]) -> Any:
+        made = self[make] = make(self._route)
+        return made
+
+
+def _later(seconds: float, call: Callable[[], None]) -> Timer:
+    return asyncio.get_running_loop().call_later(seconds, call)
+
+
+class InferenceService:
+    """`clock`: the loop's time."""
+
+    def __init__(self, backend: Backend, clock: Callable[[], float]) -> None:
+        self.backend, self.clock = backend, clock
+        self.cache = Cache(backend, clock)
+        self.history = History(clock, time.time, random.getrandbits(32))
+        self.applications = Applications(backend, self.cache, clock, _later)
+        self.streams = Streams(backend, clock, _later, random.getrandbits(62))
+        self.clashes: frozenset[tuple[str, str]] = frozenset()
+        """Aliases that hide a name of another owner, each with that name (base/aliases.py)."""
+        self._models: dict[str, ModelEndpoint] = {}
+        self._applications: dict[str, ModelEndpoint] = {}
+
+    def submit(self, request: ClientRequest, max_age_s: int = 0, streaming: Streaming = "no") -> None:
+        """`max_age_s`: the oldest cached response that the client accepts. The outcome goes to the
+        request, perhaps before this returns."""
+        endpoint = request.endpoint
+        try:
+            if streaming != "no" and endpoint.may_stream:
+                self._stream(request, streaming)
+            elif streaming == "required":
+                raise InvalidArgument(f"{request.model} does not stream: only a model with a `stream` generator does")
+            elif endpoint.plan is not None and not request.version:
+                run = self.applications.submit(request, endpoint.plan, max_age_s)
+                request.work = None if request.over else run
+            else:
+                if not request.is_replay:
+                    endpoint.breaker.check(request.model, request.started)
+                if max_age_s and not endpoint.route.is_unloaded:
+                    self.cache.submit(request, request.version or endpoint.route.version, max_age_s)
+                else:
+                    self.backend.submit(request)
+        except IdunnoError as error:
+            request.over = True
+            request.refuse(error)
+
+    def _stream(self, request: ClientRequest, streaming: Streaming) -> None:
+        endpoint, body, version = request.endpoint, request.content, request.version
+        assert isinstance(body, Body), "the model's process reads the input of a stream"
+        if endpoint.plan is None:
+            endpoint.breaker.check(request.model, request.started)
+        elif not version:
+            version = self.applications.next_version(endpoint.plan)
+        request.work = stream = self.streams.add(request, version)
+        stream.start(body, "open" if streaming == "required" else "try")
+
+    def resolve(self, name: str) -> ModelEndpoint:
+        """The application with this name, or else the model. Raises NotFound."""
+        plan = self.applications.plans.get(name)
+        if plan is None:
+            return self.endpoint(name)
+        found = self._applications.get(name)
+        if found is None or found.plan is not plan:
+            route, stats = ModelRoute(model=name, version=0, state="deployed"), found.stats if found else RequestStats()
+            found = self._applications[name] = ModelEndpoint(route, stats, Breaker(), plan)
+            for gone in self._applications.keys() - self.applications.plans.keys():
+                del self._applications[gone]
+        # Its models may have changed, although the plan has not.
+        found.deadline_s = deadline_s(self.backend.routes.get(one.model) for one in plan.application.variants())
+        return found
+
+    def route(self, model: str) -> ModelRoute:
+        """Raises NotFound."""
+        return self.endpoint(model).route
+
+    def endpoint(self, model: str, version: int = 0) -> ModelEndpoint:
+        """`version`: 0 for the one that serves. Raises NotFound."""
+        if version:
+            serving = self.endpoint(model)
+            found = serving if version == serving.route.version else serving.others.get(version)
+            if found is None:
+                raise NotFound(f"model {model} serves version {serving.route.version}, not {version}")
+            return found
+        route, old = self.backend.routes.get(model), self._models.get(model)
+        if old is not None and old.route is route:
+            return old
+        if route is None:
+            self._models.pop(model, None)
+            self.check_knows()
+            raise NotFound(f"there is no model {model[:80]!r}; see /models or `idunno models`")
+        is_same = old is not None and old.route.version == route.version and old.route.state == route.state
+        breaker = old.breaker if old is not None and is_same else Breaker()
+        stats = RequestStats() if old is None else old.stats
+        new = self._models[model] = ModelEndpoint(route, stats, breaker, self.applications.trial(model))
+        for name in self._models.keys() - self.backend.routes.keys():
+            del self._models[name]
+        return new
+
+    def counts(self) -> list[Counts]:
+        """Of all models."""
+        routes, load = self.backend.routes, self.backend.load
+        return [Counts(model, one.version, self.endpoint(model).stats, *load(model)) for model, one in routes.items()]
+
+    def all_counts(self) -> list[Counts]:
+        """Also of the applications that have had a request."""
+        used = [(name, one) for name, one in self._applications.items() if name in self.applications.plans]
+        return [*self.counts(), *(Counts(APPLICATION + name, 0, one.stats, 0, 0) for name, one in used)]
+
+    def check_alias(self, alias: str, name: str) -> None:
+        """Call this before `alias` gets a request that may be meant for `name`. Raises Conflict."""
+        if (alias, name) in self.clashes:
+            raise Conflict(
+                f"this request may be meant for {alias} or for {name}, which have different owners: have one of them "
+                "removed, or use the exact name at idunno's own address"
+            )
+
+    def check_knows(self) -> None:
+        """Raises NotReady until the node has reported all models."""
+        if not self.backend.knows_all:
+            raise NotReady(CATCHING_UP)
+
+
+class ClientRequest(StreamedRequest):
+    """A request of a client. Its transport implements `respond` and `refuse`, of which exactly one
+    is called, and `send_chunk` if it can stream."""
+
+    __slots__ = ("began", "caller", "endpoint", "number", "service", "started", "traceparent", "work")
+
+    is_replay = False
+    """A durable request, which passed the circuit breaker and was counted when it was stored."""
+
+    def __init__(
+        self,
+        service: InferenceService,
+        endpoint: ModelEndpoint,
+        content: PackedRows | Body,
+        client: Hashable,
+        caller: str,
+        began: float,
+        traceparent: bytes | None,
+        version: int = 0,
+        values: bool = True,
+    ) -> None:
+        """`caller`: the user, or else the address. `began`: when the first byte arrived."""
+        now = self.started = service.clock()
+        self.service, self.endpoint = service, endpoint
+        self.caller, self.began, self.traceparent = caller, began, traceparent
+        self.number = 0  # in the history, which derives the request's id from it
+        self.work: Run | Stream | None = None
+        # Calling the base class would take a twentieth of a small request's time.
+        self.model, self.content, self.version, self.values = endpoint.route.model, content, version, values
+        self.client, self.deadline = client, now + endpoint.deadline_s
+        self.deaths, self.over, self.trip = 0, False, None
+
+    # -- what a transport implements ---------------------------------------------------------------
+
+    def respond(self, outputs: Outputs) -> None:
+        """`outputs` is a Chunk without values if a stream is complete."""
+        raise NotImplementedError
+
+    def refuse(self, error: IdunnoError) -> None:
+        raise NotImplementedError
+
+    def send_chunk(self, value: bytes) -> bool:
+        """Returns False to pause the stream until `resume`."""
+        raise NotImplementedError
+
+    def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body | None:
+        """The content for the version that has replaced the one it was packed for. None: the client
+        must send it again. Raises IdunnoError."""
+        content = self.content
+        return content if isinstance(content, PackedRows) and content.digest == endpoint.route.digest else None
+
+    # -- what a transport calls --------------------------------------------------------------------
+
+    def resume(self) -> None:
+        if isinstance(self.work, Stream):
+            self.work.resume()
+
+    def cancel(self) -> None:
+        """The client has gone."""
+        work, self.work = self.work, None
+        if work is None:
+            self.service.cache.cancel(self)
+        else:
+            work.cancel()
+
+    # -- what the service calls --------------------------------------------------------------------
+
+    def chunk(self, value: bytes) -> bool:
+        if not self.number:
+            self.number = self.service.history.next_number()
+            self.endpoint.breaker.worked()
+        return self.send_chunk(value)
+
+    def done(self, answer: Outputs) -> None:
+        endpoint, content, now, self.work = self.endpoint, self.content, self.service.clock(), None
+        self.number = self.number or self.service.history.next_number()
+        rows = len(answer.values) or (content.rows if type(content) is PackedRows else 1)
+        endpoint.stats.add(rows, self.started, now, self.trip)
+        endpoint.breaker.worked()
+        self.respond(answer)
+        self._record(answer.version, 200, "", rows, now)
+
+    def failed(self, error: IdunnoError) -> None:
+        self.work = None
+        try:
+            if isinstance(error, Conflict) and self._resubmit():
+                return
+        except IdunnoError as again:
+            error = again
+        endpoint, now = self.endpoint, self.service.clock()
+        self.number = self.number or self.service.history.next_number()
+        endpoint.stats.add_failure(now - self.started, error.code)
+        if endpoint.breaker.failed(error, now - self.started, now):
+            log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})
+        self.refuse(error)
+        text = without_lines(str(error))[:ERROR_CHARACTERS_MAX]
+        self._record(self.version or endpoint.route.version, error.http_status, text, 0, now)
+
+    def _resubmit(self) -> bool:
+        """Raises IdunnoError."""
+        if self.version or self.endpoint.plan is not None:
+            return False
+        endpoint = self.service.endpoint(self.model)
+        content = self.repack(endpoint) if endpoint.route.version != self.endpoint.route.version else None
+        if content is not None:
+            self.endpoint, self.content, self.over = endpoint, content, False
+            self.service.submit(self)
+        return content is not None
+
+    def _record(self, version: int, status: int, error: str, rows: int, now: float) -> None:
+        history, written = self.service.history, self.service.clock()
+        # Readers of the history need ascending numbers, and a stream got its own at its start.
+        order = self.number if self.number == history.number else history.next_number()
+        entry = (
+            order, self.model, version, self.caller, status, error, rows,
+            self.began, self.started, self.trip, now, written, self.number,
+        )  # fmt: skip
+        (history.answered if status == 200 else history.failed).append(entry)
+        if self.traceparent:
+            history.trace(entry, self.traceparent)

@@ -1,0 +1,94 @@
+# The HTTP side of a prediction, which all protocols share: it turns headers into options of the
+# inference service, and hands durable requests to the store.
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from idunno.base.errors import IdunnoError, NotReady
+from idunno.gateway.http.request import Handler, Request
+from idunno.gateway.inference.core.cache import max_age
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows
+from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
+from idunno.scheduler.api.calls import Streaming
+
+SIGNATURE_S: Final = 0.01
+"""How often a request checks whether the signature that it needs has arrived."""
+_CACHE: Final = b"cache-control"
+KEY: Final = b"idempotency-key"
+PREFER: Final = b"prefer"
+
+
+class HttpPrediction(ClientRequest):
+    """A protocol subclasses this, and implements `write`."""
+
+    __slots__ = ("request",)
+
+    def __init__(
+        self,
+        service: InferenceService,
+        request: Request,
+        endpoint: ModelEndpoint,
+        content: PackedRows | Body,
+        *,
+        version: int = 0,
+        values: bool = True,
+    ) -> None:
+        self.request, connection = request, request.connection
+        caller, traceparent = request.user or connection.client, request.headers.get(b"traceparent")
+        super().__init__(service, endpoint, content, connection, caller, request.began, traceparent, version, values)
+
+    def submit(self, streaming: Streaming = "no") -> None:
+        request = self.request
+        if type(self.content) is Body and self.is_durable() and (store := request.connection.site.durably):
+            store(self)
+            return
+        request.left = self.cancel
+        self.service.submit(self, max_age(request.headers[_CACHE]) if _CACHE in request.headers else 0, streaming)
+
+    def is_durable(self) -> bool:
+        """Whether the request is stored before it is served."""
+        plan, request = self.endpoint.plan, self.request
+        is_wanted = KEY in request.headers or wants_no_wait(request) or (plan is not None and plan.application.durable)
+        return is_wanted and self.values and not self.version
+
+    def respond(self, outputs: Outputs) -> None:
+        self.request.id_header = self.service.history.header % self.number
+        self.write(outputs)
+
+    def refuse(self, error: IdunnoError) -> None:
+        if self.number:
+            self.request.id_header = self.service.history.header % self.number
+        self.request.refuse(error)
+
+    def write(self, outputs: Outputs, /) -> None:
+        """Send the response in the protocol's format."""
+        raise NotImplementedError
+
+
+def wants_no_wait(request: Request) -> bool:
+    return b"respond-async" in request.headers.get(PREFER, b"").lower()
+
+
+def when_signature_is_here(request: Request, again: Handler) -> None:
+    """Handle the request again soon, because the node is still reading the model's signature."""
+
+    def retry() -> None:
+        if not request.is_over:
+            request.handle(again)
+
+    asyncio.get_running_loop().call_later(SIGNATURE_S, retry)
+
+
+def check_ready(service: InferenceService, request: Request) -> None:
+    """Raises NotReady."""
+    if request.server_ends:
+        raise NotReady("this node is stopping: use another one")
+    service.check_knows()
+
+
+def check_serves(route: ModelRoute) -> None:
+    """Raises NotReady."""
+    if route.state != "deployed":
+        state = "loading" if route.loading else route.state
+        raise NotReady(f"model {route.model} is {state}{route.reason and f': {route.reason}'}")

@@ -1,0 +1,153 @@
+# The Open Inference Protocol over gRPC. Each call is a route, as it is a POST in HTTP/2, so keys
+# and roles work as for every protocol. The request's body is its protobuf message.
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import msgspec
+from google.protobuf import json_format
+from google.protobuf.message import DecodeError as ProtobufError
+
+from idunno.base.errors import DecodeError, InvalidArgument, TooLarge
+from idunno.gateway.access.clients import UserClients
+from idunno.gateway.http.request import Request
+from idunno.gateway.http.router import Action, HttpRoute
+from idunno.gateway.inference.core.request import Outputs
+from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.protocols.grpc.messages import CALLS, MESSAGES, SERVICE
+from idunno.gateway.protocols.oip.core.requests import (
+    AXES_MAX,
+    ITEM_CODES,
+    LENGTH,
+    OUTPUTS_MAX,
+    TYPES,
+    datatype,
+)
+from idunno.gateway.protocols.oip.core.responses import Writer, raw_bytes
+from idunno.gateway.protocols.oip.repository import Repository
+from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, TensorPrediction
+from idunno.wire.calls import Role
+
+VALUES_MAX: Final = 1_000_000
+"""Of a request that are not raw. All other requests wait while they are packed."""
+CONTENTS: Final = {
+    "BOOL": "bool",
+    "INT64": "int64",
+    "UINT64": "uint64",
+    "FP32": "fp32",
+    "FP64": "fp64",
+    "BYTES": "bytes",
+    **{f"{sign}INT{bits}": f"{sign.lower()}int" for sign in ("", "U") for bits in (8, 16, 32)},
+}
+"""The field that has the values of each type."""
+
+
+class GrpcRoutes(OipRoutes):
+    def __init__(self, service: InferenceService, read_large: ReadLarge, clients: UserClients) -> None:
+        super().__init__(service, read_large)
+        self._repository = Repository(clients, lambda request, _: self.reply(request, {"is_done": True}))
+
+    def routes(self) -> Iterator[HttpRoute]:
+        yield _route("ServerLive", lambda request, _: self.live(request), Role.ANYONE, early=True)
+        yield _route("ServerReady", lambda request, _: self.ready(request))
+        yield _route("ServerMetadata", lambda request, _: self.server(request), early=True)
+        yield _route("ModelReady", lambda request, one: self.model_ready(request, one.name[:200], one.version))
+        yield _route("ModelMetadata", lambda request, one: self.model(request, one.name[:200], one.version))
+        yield _route("ModelInfer", self._infer, Role.USER)
+        yield _route("RepositoryIndex", lambda request, one: self.reply(request, {"models": self.listing(one.ready)}))
+        yield _route("RepositoryModelLoad", _change(self._repository.load), Role.USER)
+        yield _route("RepositoryModelUnload", _change(self._repository.unload), Role.USER)
+
+    def reply(self, request: Request, document: Any) -> None:
+        _, response = CALLS[request.target.decode().removeprefix(SERVICE)]
+        message = json_format.ParseDict(msgspec.json.decode(msgspec.json.encode(document)), MESSAGES[response](), True)
+        request.answer(message.SerializeToString())
+
+    def _infer(self, request: Request, message: Any) -> None:
+        request.body, json_size = _as_binary_request(message)
+        self.submit(_Prediction, request, message.model_name[:200], message.model_version, json_size)
+
+
+class _Prediction(TensorPrediction):
+    __slots__ = ()
+
+    def send(self, writer: Writer, outputs: Outputs) -> None:
+        message = MESSAGES["Inferred"](model_name=self.model, model_version=str(outputs.version), id=self._asked.id)
+        for tensor, _ in writer.tensors(self._asked, outputs):
+            message.outputs.add(name=tensor.name, datatype=datatype(tensor.type), shape=tensor.shape)
+            message.raw_output_contents.append(raw_bytes(tensor))
+        if warning := writer.warning(self._asked):
+            message.parameters.add(key="warning", value={"string_param": warning})
+        self.request.answer(message.SerializeToString())
+
+
+def _route(
+    call: str, serve: Callable[[Request, Any], None], role: Role = Role.READER, early: bool = False
+) -> HttpRoute:
+    def action(request: Request) -> None:
+        try:
+            message = MESSAGES[CALLS[call][0]].FromString(request.body)
+        except ProtobufError as error:
+            raise DecodeError(f"this is not a message of the Open Inference Protocol: {error}") from error
+        serve(request, message)
+
+    return HttpRoute("POST", SERVICE + call, action, role, early)
+
+
+def _change(action: Action) -> Callable[[Request, Any], None]:
+    def serve(request: Request, message: Any) -> None:
+        # Only the names of parameters are read, so that those which cannot be followed are refused.
+        request.body = msgspec.json.encode({"parameters": {one.key: "" for one in message.parameters[:OUTPUTS_MAX]}})
+        action(request, model=(message.model_name or message.first)[:200])
+
+    return serve
+
+
+def _as_binary_request(message: Any) -> tuple[bytes, int]:
+    """The tensors in the binary form that oip.Reader takes, and the size of its JSON part."""
+    inputs = message.inputs
+    if max(len(inputs), len(message.outputs), len(message.parameters)) > OUTPUTS_MAX:
+        raise TooLarge(f"a request has at most {OUTPUTS_MAX} inputs, outputs and parameters")
+    if any(len(tensor.shape) > AXES_MAX for tensor in inputs):
+        raise InvalidArgument(f"a tensor has at most {AXES_MAX} axes")
+    if message.raw_input_contents and len(message.raw_input_contents) != len(inputs):
+        raise InvalidArgument(f"{len(inputs)} inputs have {len(message.raw_input_contents)} raw_input_contents")
+    if sum(len(values) for tensor in inputs for _, values in tensor.contents.ListFields()) > VALUES_MAX:
+        raise TooLarge(f"more than {VALUES_MAX} values are not read one by one: send them as raw_input_contents")
+    parts = list(message.raw_input_contents) or list(map(_raw, inputs))
+    numbers = {one.key: one.value.int64_param or one.value.uint64_param for one in message.parameters}
+    head = msgspec.json.encode(
+        {
+            "id": message.id or None,
+            "parameters": {"binary_data_output": True, "timeout": numbers.get("timeout", 0)},
+            "inputs": [
+                {
+                    "name": tensor.name,
+                    "datatype": tensor.datatype,
+                    "shape": list(tensor.shape),
+                    "parameters": {"binary_data_size": len(part)},
+                }
+                for tensor, part in zip(inputs, parts, strict=True)
+            ],
+            "outputs": [
+                {"name": output.name, "parameters": {one.key: True for one in output.parameters[:OUTPUTS_MAX]}}
+                for output in message.outputs
+            ],
+        }
+    )
+    return b"".join([head, *parts]), len(head)
+
+
+def _raw(tensor: Any) -> bytes:
+    """The values as they lie in memory. Raises InvalidArgument."""
+    if tensor.datatype not in CONTENTS:
+        raise InvalidArgument(f"{tensor.name[:80]}: send values of {tensor.datatype[:20]!r} as raw_input_contents")
+    values = getattr(tensor.contents, f"{CONTENTS[tensor.datatype]}_contents")
+    if tensor.datatype == "BYTES":
+        return b"".join(LENGTH.pack(len(value)) + value for value in values)
+    try:
+        return struct.pack(f"<{len(values)}{ITEM_CODES[TYPES[tensor.datatype]]}", *values)
+    except struct.error as error:
+        raise InvalidArgument(f"{tensor.name[:80]} has a value that is no {tensor.datatype}: {error}") from error

@@ -1,0 +1,98 @@
+# Predictions that reach the node as RPCs: from the Python client, the command line and durable
+# requests. The node passes each one on (node/gateway/predictions.py).
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from idunno.base.errors import IdunnoError
+from idunno.gateway.applications.core.runs import ApplicationResponse
+from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
+from idunno.gateway.inference.core.request import Body, Outputs
+from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
+from idunno.ipc.packets import Bytes
+from idunno.scheduler.api.calls import Prediction
+
+
+class RpcRequests:
+    def __init__(self, service: InferenceService, send: Callable[[RpcResponse, Sequence[Bytes]], None]) -> None:
+        self.service, self.send = service, send
+        self.open: dict[int, _RpcPrediction] = {}
+
+    def receive(self, message: RpcRequest | RpcControl, data: bytes) -> None:
+        if isinstance(message, RpcControl):
+            self._control(message)
+        elif message.stats:
+            applications = self.service.applications
+            plan = applications.trial(message.name) if message.trial else applications.plans.get(message.name)
+            self.send(RpcResponse(message.id, figures=plan.figures if plan is not None else None), ())
+        else:
+            try:
+                self._predict(message, Body(data, message.kind))
+            except IdunnoError as error:
+                self.send(RpcResponse(message.id, code=error.code, text=str(error)), ())
+
+    def _predict(self, message: RpcRequest, body: Body) -> None:
+        service, name = self.service, message.name
+        endpoint = service.endpoint(name, message.version) if message.version else service.resolve(name)
+        kind = _Replay if message.is_replay else _RpcPrediction
+        request = self.open[message.id] = kind(self, endpoint, message, body)
+        may_stream = message.streaming != "no" and endpoint.may_stream
+        if body.kind == "json" and not message.is_replay and not may_stream:
+            request.content = endpoint.pack(body.content) or body
+        service.submit(request, streaming=message.streaming)
+
+    def _control(self, message: RpcControl) -> None:
+        if message.id not in self.open:  # it ended meanwhile
+            return
+        if message.cancel:
+            self.open.pop(message.id).cancel()
+        else:
+            self.open[message.id].resume()
+
+
+class _RpcPrediction(ClientRequest):
+    __slots__ = ("_body", "_id", "_rpcs", "sees_output")
+
+    def __init__(self, rpcs: RpcRequests, endpoint: ModelEndpoint, message: RpcRequest, body: Body) -> None:
+        service, client = rpcs.service, ("rpc", message.caller)
+        began, traceparent = service.clock() - message.read_s, message.traceparent.encode()
+        super().__init__(service, endpoint, body, client, message.caller, began, traceparent, message.version)
+        self._rpcs, self._id, self._body, self.sees_output = rpcs, message.id, body, message.sees_output
+        self.deadline = self.started + message.left_s
+
+    def repack(self, endpoint: ModelEndpoint) -> Body:
+        return self._body
+
+    def send_chunk(self, value: bytes) -> bool:
+        self._rpcs.send(RpcResponse(self._id, chunk=True), [value, b"\n"])
+        return False
+
+    def respond(self, outputs: Outputs) -> None:
+        variants, default = (
+            (outputs.variants, outputs.default) if isinstance(outputs, ApplicationResponse) else ((), "")
+        )
+        request_id = self.service.history.request_id(self.number) if self.number else ""
+        summary = Prediction(
+            self.model, outputs.version, len(outputs.values), outputs.note, list(variants), default, request_id
+        )
+        self._end(RpcResponse(self._id, summary), b"\n".join((*outputs.values, b"")))
+
+    def refuse(self, error: IdunnoError) -> None:
+        self._end(RpcResponse(self._id, code=error.code, text=str(error)), b"")
+
+    def _end(self, response: RpcResponse, data: bytes) -> None:
+        self._rpcs.open.pop(self._id, None)
+        self._rpcs.send(response, [data])
+
+
+class _Replay(_RpcPrediction):
+    """A durable request. The gateway that stored it records its outcome."""
+
+    __slots__ = ()
+    is_replay = True
+
+    def done(self, answer: Outputs) -> None:
+        self.respond(answer)
+
+    def failed(self, error: IdunnoError) -> None:
+        self.refuse(error)
