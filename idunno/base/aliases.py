@@ -1,8 +1,8 @@
-# Names that get the requests for another name at the addresses of other
-# systems (docs/decisions/0022-aliases-have-one-owner.md).
+# Names that receive the requests for another name on the routes of other systems
+# (docs/decisions/0022-aliases-have-one-owner.md).
 #
 # Rule 1: every such mapping is listed here. The leader then keeps both names with one owner
-#         (coordinator/state_machine/alias_owners.py), and the dialect calls `Models.check_alias`.
+#         (coordinator/state_machine/alias_owners.py), and the protocol calls `Models.check_alias`.
 from __future__ import annotations
 
 from typing import Final
@@ -12,9 +12,9 @@ from idunno.base.ids import ENDPOINT
 SERVICE: Final = "service."
 """In Hydro-serving's pipelines, the application `service.NAME` stands for NAME."""
 ONNX: Final = ".onnx"
-"""MLBuffet's clients ask for NAME as `NAME.onnx`."""
+"""MLBuffet's clients request NAME as `NAME.onnx`."""
 DEFAULT, ECHO = "default", "echo"
-"""Boat asks the first of these that exists."""
+"""Boat calls the first of these that exists."""
 
 
 def aliases_of(name: str) -> list[str]:

@@ -1,11 +1,10 @@
-# Complete reads and writes at an offset of a file descriptor, through
-# the page cache or past it.
+# Complete reads and writes at an offset of a file descriptor, buffered or with direct I/O.
 #
 # Rule 1: `read` and `write` go on after a short step, until everything is done or the file ends.
-# Rule 2: past the cache (open(2), O_DIRECT) memory, offset and length must be multiples of
-#         ALIGN_BYTES. Bytes that are not aligned are copied through an aligned room, of which each
-#         thread has one. If an offset or an end does not fit, or the file system refuses, the file
-#         goes through the cache from there on. The system keeps both ways to one file coherent.
+# Rule 2: for direct I/O (open(2), O_DIRECT), memory, offset and length must be multiples of
+# ALIGN_BYTES. Unaligned bytes are copied through an aligned buffer, of which each thread has one.
+# If an offset or an end is unaligned, or the file system refuses, the file uses the page cache from
+# then on. The kernel keeps both modes coherent.
 # Why: a block is written once and read seldom. Through the cache each byte costs a copy into fresh
 #      pages. These push out what the machine's own work has there, and the sync at the end waits
 #      for all of them at once.
@@ -23,7 +22,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Final
 
-from idunno.base.buffers import is_room, room
+from idunno.base.buffers import borrow, is_pooled
 from idunno.base.disk import Also, Buffer
 
 BUFFERS_MAX: Final = 512
@@ -31,14 +30,13 @@ BUFFERS_MAX: Final = 512
 ALIGN_BYTES: Final = 4096
 """Enough for every disk sold: their sectors have 512 or 4,096 bytes."""
 STEP_BYTES: Final = 2 * 1024 * 1024
-"""How much one call moves past the cache, and how much memory each thread's room takes. Blocks are
-written in steps of this size."""
+"""The size of one direct I/O call, and of each thread's buffer. Blocks are written in such
+steps."""
 O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
 _LONG_BYTES: Final = struct.calcsize("l")
 FS_IOC_GETFLAGS: Final = 2 << 30 | _LONG_BYTES << 16 | ord("f") << 8 | 1
 FS_IOC_SETFLAGS: Final = 1 << 30 | _LONG_BYTES << 16 | ord("f") << 8 | 2
-"""These are the numbers of linux/fs.h on the processors that most machines have. Others refuse
-them."""
+"""The values from linux/fs.h on common CPU architectures. Others refuse them."""
 FS_NOCOW_FL: Final = 0x0080_0000
 
 
@@ -66,18 +64,18 @@ def write(descriptor: int, offset: int, data: Sequence[Buffer], also: Also | Non
         _take(views, written)  # a short write ends inside a buffer, when the disk is nearly full
 
 
-class _Room(threading.local):
-    """Each thread's memory for steps past the cache. A mapping begins at a page."""
+class _ThreadBuffer(threading.local):
+    """Each thread's buffer for direct I/O. A mapping is page-aligned."""
 
     def __init__(self) -> None:
         self.view = memoryview(mmap.mmap(-1, STEP_BYTES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))
 
 
-_room = _Room()
+_buffer = _ThreadBuffer()
 
 
 def set_direct(descriptor: int) -> None:
-    """Go past the cache from now on, if the file system supports that."""
+    """Use direct I/O from now on, if the file system supports that."""
     if O_DIRECT:
         with contextlib.suppress(OSError):
             fcntl.fcntl(descriptor, fcntl.F_SETFL, fcntl.fcntl(descriptor, fcntl.F_GETFL) | O_DIRECT)
@@ -99,20 +97,20 @@ def is_direct(descriptor: int) -> bool:
 
 
 def read_direct(descriptor: int, offset: int, length: int) -> bytes:
-    """Like `read`, but past the cache if the file was opened that way."""
+    """Like `read`, but with direct I/O if the file was opened that way."""
     parts: list[bytes] = []
     end = offset + length
     while offset < end:
         skip = offset % ALIGN_BYTES
         wanted = min(STEP_BYTES, -(-(skip + end - offset) // ALIGN_BYTES) * ALIGN_BYTES)
         try:
-            got = os.preadv(descriptor, [_room.view[:wanted]], offset - skip)
+            got = os.preadv(descriptor, [_buffer.view[:wanted]], offset - skip)
         except OSError as error:
             if error.errno != errno.EINVAL or not is_direct(descriptor):
                 raise
-            _through_the_cache(descriptor)
+            _unset_direct(descriptor)
             continue
-        piece = bytes(_room.view[skip : min(got, skip + end - offset)])
+        piece = bytes(_buffer.view[skip : min(got, skip + end - offset)])
         parts.append(piece)
         offset += len(piece)
         if got < wanted:  # the end of the file: only there can a read be short
@@ -123,8 +121,8 @@ def read_direct(descriptor: int, offset: int, length: int) -> bytes:
 def read_view(descriptor: int, offset: int, length: int) -> memoryview:
     """Like `read_direct`, but into memory that is lent again when no view of it is left, and
     without a copy where that is possible."""
-    view = room(0 if offset % ALIGN_BYTES else -(-length // ALIGN_BYTES) * ALIGN_BYTES)
-    if not _lies_well(view):
+    view = borrow(0 if offset % ALIGN_BYTES else -(-length // ALIGN_BYTES) * ALIGN_BYTES)
+    if not _is_aligned(view):
         return memoryview(read_direct(descriptor, offset, length))
     try:
         got = min(length, os.preadv(descriptor, [view], offset))
@@ -138,41 +136,41 @@ def read_view(descriptor: int, offset: int, length: int) -> memoryview:
 
 
 def write_direct(descriptor: int, offset: int, data: Sequence[Buffer], also: Also | None = None) -> None:
-    """Like `write`, but past the cache, as far as the file was opened that way and offset and
-    length allow it."""
+    """Like `write`, but with direct I/O, if the file was opened that way and offset and length
+    allow it."""
     views = [memoryview(part).cast("B") for part in data if len(part)]
-    if offset % ALIGN_BYTES == 0 and all(map(_lies_well, views)) and is_direct(descriptor):
+    if offset % ALIGN_BYTES == 0 and all(map(_is_aligned, views)) and is_direct(descriptor):
         if also is not None:
             also(views)
             also = None
         offset += _write_in_place(descriptor, offset, views)
     while views and offset % ALIGN_BYTES == 0 and is_direct(descriptor):
-        filled = _fill(_room.view, views)
+        filled = _fill(_buffer.view, views)
         whole = filled - filled % ALIGN_BYTES
         # `also` is called here, where the bytes lie in one piece, because each call releases the
-        # interpreter and asks for it again.
+        # GIL and acquires it again.
         if also is not None:
-            also([_room.view[:filled]])
+            also([_buffer.view[:filled]])
         try:
-            written = os.pwrite(descriptor, _room.view[:whole], offset) if whole else 0
+            written = os.pwrite(descriptor, _buffer.view[:whole], offset) if whole else 0
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
             written = 0
         if written < filled:
-            _through_the_cache(descriptor)
-            write(descriptor, offset + written, [_room.view[written:filled]])
+            _unset_direct(descriptor)
+            write(descriptor, offset + written, [_buffer.view[written:filled]])
         offset += filled
     if views:
         if is_direct(descriptor):
-            _through_the_cache(descriptor)
+            _unset_direct(descriptor)
         write(descriptor, offset, views, also)
 
 
-def _lies_well(view: memoryview) -> bool:
-    """Whether the view may be written past the cache from where it lies. Most likely it begins at a
-    page and has whole pages."""
-    return (is_room(view) or isinstance(view.obj, mmap.mmap)) and len(view) % ALIGN_BYTES == 0
+def _is_aligned(view: memoryview) -> bool:
+    """Whether direct I/O can use the view without a copy: it is most likely page-aligned and has
+    whole pages."""
+    return (is_pooled(view) or isinstance(view.obj, mmap.mmap)) and len(view) % ALIGN_BYTES == 0
 
 
 def _write_in_place(descriptor: int, offset: int, views: list[memoryview]) -> int:
@@ -214,7 +212,7 @@ def _fill(into: memoryview, views: list[memoryview]) -> int:
     return filled
 
 
-def _through_the_cache(descriptor: int) -> None:
+def _unset_direct(descriptor: int) -> None:
     fcntl.fcntl(descriptor, fcntl.F_SETFL, fcntl.fcntl(descriptor, fcntl.F_GETFL) & ~O_DIRECT)
 
 

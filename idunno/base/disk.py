@@ -20,7 +20,7 @@ Also = Callable[[Sequence[Buffer]], object]
 class Entry:
     name: str  # without its directory
     size: int  # bytes
-    # The file system's own time: for people and caches, never for decisions between nodes.
+    # The file system's own time: for users and caches, never for decisions between nodes.
     modified_s: float
     is_directory: bool
 
@@ -88,9 +88,8 @@ class Disk(Protocol):
         """Open for reading and writing. `create` makes the file (not its directory) if it does not
         exist.
 
-        `direct` is for large content that is written and read once, in order. It goes past the
-        system's cache where it can: copying through that cache cost a quarter of a put's processor
-        time.
+        `direct` is for large content that is written and read once, in order. It bypasses the page
+        cache where it can: copying through that cache cost a quarter of a put's CPU time.
         """
         ...
 

@@ -1,8 +1,8 @@
 # Every error that a caller may see.
 #
 # Rule 1: there are few classes. Each has a stable code, and says whether the request may have had
-#         an effect. Its text ends in the next step where there is one. The text may change, the
-#         code may not.
+#         an effect. Its message ends with the next step, if there is one. The message may change,
+#         the code may not.
 # Rule 2: an error crosses the wire as (code, text) and arrives as the class that was raised.
 # Rule 3: a bug is an AssertionError. It is logged with its traceback, and never turned into one of
 #         these on purpose.
@@ -12,7 +12,7 @@ from typing import ClassVar, Final
 
 
 class IdunnoError(Exception):
-    """The base of every error that a caller may see."""
+    """The base class of all idunno errors."""
 
     code: ClassVar[str] = "internal"
     http_status: ClassVar[int] = 500
@@ -22,59 +22,59 @@ class IdunnoError(Exception):
 
 
 class InvalidArgument(IdunnoError, ValueError):
-    """The request makes no sense, at any time and from any sender."""
+    """The request is invalid, whoever sends it and whenever. Fix it before sending it again."""
 
     code, http_status, may_have_happened = "invalid-argument", 400, False
 
 
 class DecodeError(IdunnoError):
-    """Bytes that are not what they should be. Raised by every decoder, for any bytes at all."""
+    """A message or file could not be decoded. This is the only error that a decoder raises."""
 
     code, http_status, may_have_happened = "malformed", 400, False
 
 
 class Unauthenticated(IdunnoError):
-    """The peer is unknown: it has no certificate, a revoked one, or a wrong, expired or revoked
-    token."""
+    """The caller is not authenticated: its certificate is missing or revoked, or its token is
+    wrong, expired or revoked."""
 
     code, http_status, may_have_happened = "unauthenticated", 401, False
 
 
 class PermissionDenied(IdunnoError, PermissionError):
-    """The user is known, but may not do this."""
+    """The user is authenticated, but is not allowed to perform this operation."""
 
     code, http_status, may_have_happened = "permission-denied", 403, False
 
 
 class NotFound(IdunnoError, LookupError):
-    """There is no file, version, model, job or node of that name."""
+    """No file, version, model, job or node with that name exists."""
 
     code, http_status, may_have_happened = "not-found", 404, False
 
 
 class Conflict(IdunnoError):
-    """The present state does not allow it: a name is in use, the version is not the expected one,
-    or the state forbids it."""
+    """The request conflicts with the current state: for example, the name is in use, or the version
+    is not the expected one."""
 
     code, http_status, may_have_happened = "conflict", 409, False
 
 
 class NotReady(IdunnoError):
-    """It exists, and will or may serve later: an undeployed model, a node that is still
-    recovering."""
+    """The resource exists but cannot serve yet, such as an undeployed model or a recovering
+    node."""
 
     code, http_status, may_have_happened, retryable = "not-ready", 503, False, False
 
 
 class Exhausted(IdunnoError):
-    """A limit was reached: the queue or the disk is full, or there are too many connections. The
-    text names the limit."""
+    """A limit was reached: a queue or disk is full, or there are too many connections. The message
+    names the limit."""
 
     code, http_status, may_have_happened = "exhausted", 429, False
 
 
 class TooLarge(IdunnoError):
-    """More than one request may hold. The text names the limit, and the way for more."""
+    """The request is too large. The message names the limit and how to send more data."""
 
     code, http_status, may_have_happened = "too-large", 413, False
 
@@ -90,96 +90,95 @@ WHEN_NO_PORT: Final = "set `listen` in node.toml to an address of this machine a
 
 
 def when_left_out(reasons: str) -> str:
-    """The last step when no node takes content, for these reasons. More room does not help if one
-    of them names another step."""
+    """The next step when no node accepts content. Omitted if `reasons` already has a better one."""
     return "" if WHEN_MANY_OPEN in reasons else f"; {WHEN_FULL}"
 
 
 class NotLeader(IdunnoError):
-    """This node is not the coordinator's leader. This is internal: callers retry elsewhere, and the
-    leader's name in the text is a hint."""
+    """This node is not the leader. The error is internal: callers retry on another node, using the
+    leader's name in the message as a hint."""
 
     code, http_status, may_have_happened, retryable = "not-leader", 503, False, True
 
 
 class NoQuorum(IdunnoError):
-    """No leader can be elected or no majority answers: too many nodes are away."""
+    """Too many nodes are down: no leader can be elected, or no majority responds."""
 
     code, http_status, may_have_happened, retryable = "no-quorum", 503, False, True
 
 
-CATCHING_UP: Final = "this node has just started and has not caught up with the cluster yet: ask another node, or wait"
-"""Why a node accepts no credential and answers no prediction after its start."""
+CATCHING_UP: Final = "this node has just started and has not caught up with the cluster yet: use another node, or wait"
+"""Why a node accepts no credentials and serves no predictions right after it starts."""
 
 WHEN_LOST: Final = "if too many voters are lost for good, see `idunno recover`"
 """The last step of a NoQuorum, unless the caller only had too little time."""
 
 
 class Unavailable(IdunnoError):
-    """The other side could not be reached. The request was certainly not sent."""
+    """The node could not be reached. The request was not sent, so it is safe to retry."""
 
     code, http_status, may_have_happened, retryable = "unavailable", 503, False, True
 
 
 class Unconfirmed(IdunnoError):
-    """The request was sent, and its fate is unknown: it may have happened, or may still happen."""
+    """The request was sent, but its outcome is unknown: it may have taken effect, or still may."""
 
     code, http_status = "may-have-happened", 504
 
 
 class ConnectionLost(Unconfirmed):
-    """The connection broke before the answer. The request may have happened. An idempotent one may
-    be sent again."""
+    """The connection broke before the response arrived. The request may have taken effect. Retry it
+    if it is idempotent."""
 
     code, retryable = "connection-lost", True
 
 
 class DeadlineExceeded(Unconfirmed):
-    """The time that the caller gave is over. The text says what the call was waiting for."""
+    """The caller's timeout expired. The message says what the call was waiting for."""
 
     code = "deadline-exceeded"
 
 
 class Cancelled(IdunnoError):
-    """The caller stopped it, or another user who may do so."""
+    """The operation was cancelled by the caller, or by another authorized user."""
 
     code, http_status = "cancelled", 499
 
 
 class StaleTerm(IdunnoError):
-    """An order of a deposed leader was refused."""
+    """A request was refused because it came from a former leader."""
 
     code, http_status, may_have_happened = "stale-term", 409, False
 
 
 class Corrupt(IdunnoError):
-    """The stored bytes are not those that were written. The text names the file or block."""
+    """Stored data differs from what was written. The message names the file or block."""
 
     code, http_status, may_have_happened = "corrupt", 500, False
 
 
 class DiskFailed(IdunnoError):
-    """The disk refused: it has no space, or the device has an error. The text contains the system's
-    own words."""
+    """A disk operation failed: the disk is full, or the device has an error. The message includes
+    the operating system's error."""
 
     code, http_status = "disk-failed", 507
 
 
 class ModelFailed(IdunnoError):
-    """The model itself failed: it could not be loaded, rejected a batch, or died. The text contains
-    the model's own message."""
+    """The model could not be loaded, rejected a batch, or crashed. The message includes the model's
+    own error."""
 
     code, http_status, may_have_happened = "model-failed", 422, False
 
 
 class Incompatible(IdunnoError):
-    """Two versions of idunno cannot work together, or the data is of another cluster."""
+    """Two versions of idunno are incompatible, or the data belongs to another cluster."""
 
     code, http_status, may_have_happened = "incompatible", 409, False
 
 
 class InternalError(IdunnoError):
-    """There is a bug on the other side. Its log has the details under the id in the text."""
+    """A bug in idunno. The node's log has the details, under the id given in the message."""
 
     code = "internal"
 
@@ -201,9 +200,9 @@ BY_CODE: dict[str, type[IdunnoError]] = _all_classes()
 
 
 def undecided(error: IdunnoError) -> bool:
-    """Whether this refusal of a second attempt leaves open what became of the first, whose answer
-    was lost. The first may still be on its way, and find another state of things when it arrives.
-    Only a request that makes no sense is refused whenever it arrives."""
+    """Whether this refusal of a retry leaves open the outcome of the first attempt, whose response
+    was lost. That attempt may still be in flight, and find a different state when it arrives. Only
+    an invalid request is always refused."""
     return not error.may_have_happened and not isinstance(error, InvalidArgument)
 
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def lasting() -> Iterator[None]:
-    """Make lasting objects (modules, a machine of a million files) inside this context.
+    """Make lasting objects (modules, the state of a million files) inside this context.
 
     The garbage collector does not search them, neither now nor later.
     """

@@ -18,11 +18,11 @@ NAME_BYTES_MAX: Final = 512
 under 1 MiB."""
 
 BEGINNING_MIN: Final = 6
-"""So many characters of an id stand for all of it, if no other id begins with them."""
+"""The shortest prefix that may stand for an id, if it is unique."""
 CANDIDATES_SHOWN: Final = 5
 
 # C0, DEL and C1 controls; line and paragraph separators; marks that reorder or hide text on a
-# terminal; surrogates. The ranges are fixed, because the replicated machine must answer alike on
+# terminal; surrogates. The ranges are fixed, because the state machine must behave identically on
 # every node, and `str.isprintable` follows the interpreter's tables.
 _REFUSED: Final = (
     (0x00, 0x1F),
@@ -35,8 +35,8 @@ _REFUSED: Final = (
 )
 
 ENDPOINT: Final = "endpoint."
-"""An application whose name begins so gets the requests for the rest of its name at the addresses
-of Hydro-serving."""
+"""On the Hydro-serving routes, an application with this prefix receives the requests for the rest
+of its name."""
 
 _LABEL: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62})?")
 

@@ -1,11 +1,9 @@
-# The durations of queries, as counts in buckets that grow by
-# 5 %.
+# A latency histogram, with buckets that grow by 5 %.
 #
-# Rule 1: The machine merges these counts, so bucket numbers are computed only with whole numbers. A
-#         logarithm may differ in its last bit between two processors, and then the machines would
-#         differ too.
-# Rule 2: Floats are only for people. Only the *_s functions make them, and nothing that they return
-#         goes back into a record.
+# Rule 1: The state machine merges these counts, so bucket numbers use integer arithmetic only. A
+# logarithm may differ in its last bit between two CPUs, and then the replicas would diverge.
+# Rule 2: Floats are only for display. Only the *_s functions produce them, and nothing that they
+# return goes back into a record.
 from __future__ import annotations
 
 import math
@@ -19,7 +17,7 @@ from idunno.base.errors import InvalidArgument
 
 
 class Timing(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
-    """Processing times of queries, in whole microseconds. It is stored in the replicated log."""
+    """Processing times of rows, in whole microseconds. It is stored in the replicated log."""
 
     count: int = 0
     sum_us: int = 0
@@ -28,7 +26,7 @@ class Timing(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
 
 DURATION_US_MAX: Final = 10**12
-"""Eleven days for one query. A longer duration counts as this long."""
+"""Eleven days for one row. A longer duration counts as this long."""
 
 
 def _bounds() -> tuple[int, ...]:
@@ -43,8 +41,8 @@ BOUNDS_US: Final = _bounds()
 microseconds. Buckets are 1 us wide up to 40 us."""
 BUCKETS: Final = len(BOUNDS_US)
 SUM_MAX: Final = 2**63 - 1
-"""MessagePack carries 64 bits. Sums stop here, on every node alike. Then the deviation is computed
-from the buckets."""
+"""MessagePack carries 64 bits. Sums saturate here, identically on every node. The standard
+deviation is then computed from the buckets."""
 
 
 def bucket_of(duration_us: int) -> int:
@@ -71,7 +69,7 @@ class TimingTotal:
             self._buckets[bucket] = self._buckets.get(bucket, 0) + count
 
     def measure(self, duration_us: int, count: int = 1) -> None:
-        """Count `count` queries that took `duration_us` each (whole microseconds, limited to what a
+        """Count `count` rows that took `duration_us` each (whole microseconds, limited to what a
         bucket can hold)."""
         us = min(max(0, duration_us), DURATION_US_MAX)
         sums = min(us * count, SUM_MAX), min(us * us * count, SUM_MAX)
@@ -82,8 +80,7 @@ class TimingTotal:
 
 
 def timing_of(durations: Iterable[tuple[int, int]]) -> Timing:
-    """The Timing of pairs: a duration in whole microseconds, and how many queries took that
-    long."""
+    """The Timing of pairs: a duration in whole microseconds, and how many rows took that long."""
     total = TimingTotal()
     for duration_us, count in durations:
         total.measure(duration_us, count)
@@ -98,7 +95,7 @@ def merge(a: Timing, b: Timing) -> Timing:
 
 def check_timing(timing: Timing) -> None:
     """Raises InvalidArgument for a Timing that `timing_of` could not have made, because it would
-    spoil a model's figures for ever."""
+    spoil a model's statistics for ever."""
     last, counted = -1, 0
     for bucket, count in timing.buckets:
         if not last < bucket < BUCKETS or count < 1:
@@ -119,7 +116,7 @@ def mean_s(timing: Timing) -> float:
 
 
 def std_s(timing: Timing) -> float:
-    """The standard deviation over all queries, in seconds. It is exact until a sum is full, and
+    """The standard deviation over all rows, in seconds. It is exact until a sum is full, and
     then computed from the middles of the buckets."""
     n = timing.count
     if not n:
@@ -132,7 +129,7 @@ def std_s(timing: Timing) -> float:
 
 
 def percentile_s(timing: Timing, permille: int) -> float:
-    """The duration, in seconds, that `permille` thousandths of the queries did not exceed (500: the
+    """The duration, in seconds, that `permille` thousandths of the rows did not exceed (500: the
     median).
 
     This is the middle of a bucket, so it is off by at most 2.5 %, or half a microsecond.

@@ -36,7 +36,7 @@ def lower_limit() -> None:
 
 def shortage(share: float = SHORT_SHARE) -> str:
     """How many files are open and what to do, if that is more than `share` of the limit. Otherwise
-    an empty text."""
+    an empty string."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         count = len(os.listdir("/proc/self/fd"))

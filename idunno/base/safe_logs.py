@@ -13,7 +13,7 @@ from idunno.base.errors import IdunnoError
 
 
 def text_of(record: logging.LogRecord) -> str:
-    """The message. Those of asyncio go on with the arguments of callbacks, and results of tasks."""
+    """The message, without the callback arguments and task results that asyncio appends."""
     text = record.getMessage()
     return re.split(r"[(<\n]", text, maxsplit=1)[0] if record.name == "asyncio" else text
 
@@ -29,7 +29,7 @@ def kind_of(error: BaseException) -> str:
 
 
 def trace_of(error: BaseException) -> str:
-    """A traceback without the texts of the exceptions. The error comes last, after its causes."""
+    """A traceback without exception messages. The error comes last, after its causes."""
     chain, seen = [error], {id(error)}
     for one in chain:
         cause = one.__cause__ or (None if one.__suppress_context__ else one.__context__)

@@ -1,5 +1,4 @@
-# Makes answers to programs look like dataclasses, so that other libraries
-# know what to do with them.
+# Makes response structs look like dataclasses, so that other libraries can handle them.
 from __future__ import annotations
 
 import dataclasses

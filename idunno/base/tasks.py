@@ -18,7 +18,7 @@ def log_failure(name: str, error: BaseException) -> None:
 
 
 class Tasks:
-    """The background tasks of one part of a node. `failed` hears of each that an error ends."""
+    """The background tasks of one part of a node. `failed` is called for each that raises."""
 
     def __init__(self, failed: Failed = log_failure) -> None:
         self._failed = failed
@@ -53,7 +53,7 @@ class Tasks:
 
 
 def begin(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-    """Start a task for whose end the caller itself looks. An error that ends it is logged."""
+    """Start a task that the caller stops or awaits itself. An error that ends it is logged."""
     return Tasks().begin(work, name)
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 from typing import Final
 
 NOTE_CHARACTERS_MAX: Final = 300
-"""Of a warning about how an input was read. A job stores it in the replicated log."""
+"""The length of a warning about how an input was read. A job stores it in the replicated log."""
 
 
 def one_line(text: str, *, characters_max: int = 500) -> str:
-    """`text` as one printable line of bounded length, for errors that quote a text from elsewhere.
+    """`text` as one printable line of bounded length, for errors that quote text from elsewhere.
 
     A long text is cut in the middle: an error says what failed at its beginning, and why at its
     end.

@@ -27,7 +27,7 @@ def _second(at_s: int) -> str:
 
 
 def parse_duration_s(text: str) -> float:
-    """The seconds in a text such as `90`, `45s`, `30m`, `12h` or `1d`. Raises ValueError."""
+    """The seconds in a string such as `90`, `45s`, `30m`, `12h` or `1d`. Raises ValueError."""
     match = _DURATION.fullmatch(text.strip())
     if match is None:
         raise ValueError(f"{text[:40]!r} is not a duration: write seconds, or 45s, 30m, 12h, 1d")
@@ -46,12 +46,12 @@ def parse_until(text: str, now: datetime) -> datetime | timedelta:
     except ValueError:
         moment = _next(text, now)
         if moment <= now:
-            raise ValueError(f"{text[:40]} is over: now it is {now.astimezone():%Y-%m-%d %H:%M:%S%z}") from None
+            raise ValueError(f"{text[:40]} is in the past: it is now {now.astimezone():%Y-%m-%d %H:%M:%S%z}") from None
         return moment
     if text[-1].isdigit():
         raise ValueError(f"{text[:40]} may be a time or a duration: write 18:00, or 90s, 30m, 2h")
     if not 0 < length_s <= DURATION_MAX_S:
-        raise ValueError(f"{text[:40]} is not more than 0 and at most 100 years")
+        raise ValueError(f"{text[:40]} is out of range: a duration must be more than 0 and at most 100 years")
     return timedelta(seconds=length_s)
 
 

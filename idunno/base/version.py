@@ -1,4 +1,4 @@
-# The version of this software, as nodes tell it to each other.
+# The version of this software, as nodes report it to each other.
 from __future__ import annotations
 
 from typing import Final

@@ -8,7 +8,7 @@ from typing import Final
 from idunno.grep.messages import Line
 
 _TIME: Final = re.compile(r"(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d:\d\d)(?:[.,](\d+))?")
-HEAD_CHARACTERS: Final = 80
+PREFIX_CHARACTERS: Final = 80
 """A line's time stands at its beginning. A later one is part of its text."""
 
 
@@ -17,7 +17,7 @@ def by_time(lines: Iterable[Line]) -> list[Line]:
     last: dict[tuple[str, str], tuple[str, ...]] = {}
 
     def time(line: Line) -> tuple[str, ...]:
-        if found := _TIME.search(line.text, 0, HEAD_CHARACTERS):
+        if found := _TIME.search(line.text, 0, PREFIX_CHARACTERS):
             last[line.node, line.file] = found.groups("")
         return last.get((line.node, line.file), ())
 

@@ -1,11 +1,11 @@
 # A process that searches one node's logs for one query, and ends.
 #
-#   python -m idunno.grep.child  < Order in MessagePack  > answers in MessagePack, one after another
+#   python -m idunno.grep.child  < Order in MessagePack  > messages in MessagePack
 #
 # Rule 1: the node kills this process at the query's deadline, so even an expression that backtracks
-#         for ever ends. The kernel's limit on processor time ends it when the node itself has died.
+#         for ever ends. The kernel's limit on CPU time ends it when the node itself has died.
 # Rule 2: the process writes only as fast as the node reads, because a full pipe blocks it.
-# Rule 3: an answer is ("lines", packed LineBatch). The last one is ("done", NodeResult) or
+# Rule 3: a message is ("lines", encoded LineBatch). The last one is ("done", NodeResult) or
 #         ("error", code, text).
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ import msgspec
 from idunno.base.errors import IdunnoError
 from idunno.base.open_files import lower_limit
 from idunno.grep.engine import Search
-from idunno.grep.files import PACKED, open_files
+from idunno.grep.files import COMPRESSED, open_files
 from idunno.grep.messages import NICENESS, LineBatch, NodeResult, Order
 
 CHUNK_BYTES: Final = 1024 * 1024
@@ -33,13 +33,13 @@ in the node."""
 
 def chunks(name: str, handle: BinaryIO) -> Iterator[bytes]:
     if name.endswith(".gz"):
-        with gzip.open(handle, "rb") as unpacked:
-            while chunk := unpacked.read(CHUNK_BYTES):
+        with gzip.open(handle, "rb") as decompressed:
+            while chunk := decompressed.read(CHUNK_BYTES):
                 yield chunk
         return
-    if name.endswith(PACKED):
+    if name.endswith(COMPRESSED):
         # The result names the file among its problems, so that nobody thinks that it was searched.
-        raise OSError(f"not searched: of packed logs only .gz can be read, not {os.path.splitext(name)[1]}")
+        raise OSError(f"not searched: compressed logs must be .gz, not {os.path.splitext(name)[1]}")
     # Lines written from now on are not searched, or the search might never end.
     left = os.fstat(handle.fileno()).st_size
     while left > 0 and (chunk := handle.read(min(left, CHUNK_BYTES))):

@@ -3,8 +3,8 @@
 #
 # Rule 1: while nothing is logged and no member changes, nothing runs here, not even a timer.
 # Rule 2: this code logs nothing, because each line would have to be sent again.
-# Rule 3: a node that does not take the lines is passed by for a while, and the next one gets them.
-#         One of an older release is not asked again until it has restarted.
+# Rule 3: a node that does not accept the lines is skipped for a while, and the next one gets them.
+#         One of an older release is not tried again until it has restarted.
 from __future__ import annotations
 
 import asyncio
@@ -24,7 +24,7 @@ HOLDERS: Final = 2
 GATHER_S: Final = 0.25
 """Lines are gathered for this long, so a busy log costs each holder four calls a second."""
 SEND_S: Final = 1.0
-"""With it, the lines for a holder that hangs are at the next node within 2 s."""
+"""With this timeout, the lines for a holder that hangs reach the next node within 2 s."""
 REST_S: Final = 10.0
 LAST_S: Final = 0.3
 """For the last lines of a node that stops."""

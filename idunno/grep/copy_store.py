@@ -27,12 +27,12 @@ COPIES_DIRECTORY: Final = "log-copies"
 FILE_BYTES_MAX: Final = 2 * 1024 * 1024
 """About 10,000 lines."""
 COPIES_MAX: Final = 16
-"""A node usually holds two. The others are of dead nodes, and of earlier neighbours."""
+"""A node usually holds two. The others are of dead nodes, and of earlier ring neighbours."""
 KEPT_S: Final = 7 * 86_400
 """A copy that got no line for this long is no longer searched."""
 LAST_LINE_BYTES: Final = 128 * 1024
 
-_GAP: Final = b'{"level": "warning", "text": "lines are missing in this copy", "missing": %d}\n'
+_MISSING: Final = b'{"level": "warning", "text": "lines are missing in this copy", "missing": %d}\n'
 _FILE: Final = re.compile(r"([0-9a-f]{16})\.(.+)\.jsonl(\.1)?")
 
 
@@ -78,7 +78,7 @@ class CopyStore:
             copy = copies.setdefault(node, _Copy(request.name))
             lines = bytes(call.body).splitlines(keepends=True)
             known = copy.end - request.first if copy.run == request.run else 0
-            if new := lines[known:] if known >= 0 else [_GAP % -known, *lines]:
+            if new := lines[known:] if known >= 0 else [_MISSING % -known, *lines]:
                 await self._append(node, copy, b"".join(new))
                 copy.run, copy.end = request.run, request.first + len(lines)
         return Empty()
@@ -124,14 +124,14 @@ class CopyStore:
         return self._copies
 
     async def _list(self, call: Call[ListCopies]) -> Copies:
-        answered = set(call.request.besides)
+        responded = set(call.request.besides)
         async with self._lock:
             copies = await self._loaded()
             return Copies(
                 [
                     LogCopy(node, copy.name, await self._last_time(_path(node, copy)), copy.size)
                     for node, copy in copies.items()
-                    if node not in answered and not self._is_old(copy)
+                    if node not in responded and not self._is_old(copy)
                 ]
             )
 

@@ -37,14 +37,14 @@ LEVELS: Final = {"debug": 10, "info": 20, "warning": 30, "warn": 30, "error": 40
 _META: Final = re.compile(r"[\\.^$*+?{}\[\]|()]")
 
 
-class _Head(msgspec.Struct):
+class _Fields(msgspec.Struct):
     """The two fields of a log line that a query may filter by."""
 
     time: str = ""
     level: str = ""
 
 
-_HEAD: Final = msgspec.json.Decoder(_Head)
+_FIELDS: Final = msgspec.json.Decoder(_Fields)
 
 
 class Found(msgspec.Struct):
@@ -60,19 +60,19 @@ def check(query: Query) -> None:
     """Raises InvalidArgument for a query that must not go to any node. The error says where a
     pattern has a mistake."""
     if not 0 < len(query.pattern) <= PATTERN_CHARS_MAX:
-        raise InvalidArgument(f"a pattern has 1 to {PATTERN_CHARS_MAX} characters, this one {len(query.pattern)}")
+        raise InvalidArgument(f"a pattern must have 1 to {PATTERN_CHARS_MAX} characters, not {len(query.pattern)}")
     if not (0 <= query.before <= CONTEXT_LINES_MAX and 0 <= query.after <= CONTEXT_LINES_MAX):
         raise InvalidArgument(
-            f"context of {query.before} and {query.after} lines: 0 to {CONTEXT_LINES_MAX} are possible"
+            f"context of {query.before} and {query.after} lines: 0 to {CONTEXT_LINES_MAX} are allowed"
         )
     if not 0 < query.limit <= LIMIT_MAX:
-        raise InvalidArgument(f"a limit of {query.limit} lines from each node: 1 to {LIMIT_MAX} are possible")
+        raise InvalidArgument(f"a limit of {query.limit} lines from each node: 1 to {LIMIT_MAX} are allowed")
     if len(query.nodes) > NODES_MAX:
-        raise InvalidArgument(f"{len(query.nodes)} nodes are named, at most {NODES_MAX} can be")
+        raise InvalidArgument(f"{len(query.nodes)} nodes are specified: at most {NODES_MAX} are allowed")
     if len(query.files) > PATTERN_CHARS_MAX or not query.files.isprintable():
-        raise InvalidArgument(f"a pattern of files has at most {PATTERN_CHARS_MAX} characters, all of them printable")
+        raise InvalidArgument(f"a file pattern must have at most {PATTERN_CHARS_MAX} characters, all of them printable")
     if "**" in query.files:
-        raise InvalidArgument("** is not supported in a pattern of files: write one */ for each level of folders")
+        raise InvalidArgument("** is not supported in a file pattern: write one */ for each level of folders")
     if query.level and query.level.lower() not in LEVELS:
         raise InvalidArgument(f"{query.level[:40]!r} is not a level: use debug, info, warning, error or critical")
     if query.since_ms is not None and query.until_ms is not None and query.since_ms > query.until_ms:
@@ -80,7 +80,7 @@ def check(query: Query) -> None:
     for time_ms in (query.since_ms, query.until_ms):
         if time_ms is not None and not 0 <= time_ms < 253_402_300_800_000:
             # The upper limit is the end of the year 9999.
-            raise InvalidArgument(f"{time_ms} ms since 1970 is not a possible time")
+            raise InvalidArgument(f"{time_ms} ms since 1970 is not a valid time")
     _compile(query)
 
 
@@ -118,24 +118,24 @@ class Filter:
         """Whether the line passes. If it is not JSON it has no time and no level, and never
         passes."""
         try:
-            head = _HEAD.decode(line)
+            fields = _FIELDS.decode(line)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return False
-        # Texts such as "2026-01-01T12:00:00.123" sort as their times do.
-        time = head.time.removesuffix("Z")
+        # Strings such as "2026-01-01T12:00:00.123" sort as their times do.
+        time = fields.time.removesuffix("Z")
         if (self._since or self._until) and not time:
             return False
         if self._since and time < self._since:
             return False
         if self._until and time > self._until:
             return False
-        return LEVELS.get(head.level.lower(), 0) >= self._level
+        return LEVELS.get(fields.level.lower(), 0) >= self._level
 
 
 def time_of(line: bytes) -> str:
     """The time of a line of a node's log; "" if it has none."""
     try:
-        return _HEAD.decode(line).time
+        return _FIELDS.decode(line).time
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return ""
 

@@ -16,7 +16,7 @@ from idunno.grep.engine import log_order
 from idunno.grep.messages import Order
 
 FILES_MAX: Final = 256
-PACKED: Final = (".gz", ".bz2", ".xz", ".zst", ".lz4")
+COMPRESSED: Final = (".gz", ".bz2", ".xz", ".zst", ".lz4")
 
 
 def open_files(order: Order) -> list[tuple[str, BinaryIO]]:
@@ -54,14 +54,14 @@ def _chosen(order: Order) -> list[str]:
     pattern = order.query.files
     found = list(islice(glob.iglob(pattern, root_dir=order.directory), FILES_MAX + 1))
     if len(found) > FILES_MAX:
-        raise InvalidArgument(f"{pattern} names more than {FILES_MAX} files: give a narrower pattern")
+        raise InvalidArgument(f"{pattern} matches more than {FILES_MAX} files: give a narrower pattern")
     paths = {name: Path(os.path.realpath(os.path.join(order.directory, name))) for name in found}
     names = sorted(name for name, path in paths.items() if os.path.isfile(path))
     if not names:
-        raise NotFound(f"no file that this node may see matches {pattern}; a relative path begins at {order.directory}")
+        raise NotFound(f"no file that this node can read matches {pattern}; relative paths start at {order.directory}")
     for name in names:
         if _is_private(paths[name]):
-            raise PermissionDenied(f"{name} lies in a node's directory, of which only logs/ can be searched")
+            raise PermissionDenied(f"{name} is in a node's directory, where only logs/ can be searched")
     return names
 
 

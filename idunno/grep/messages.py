@@ -1,6 +1,6 @@
 # The messages of a query over the whole ring, and of its part on one node.
 #
-# The answers to queries and searches stream items of LineBatch.
+# Queries and searches stream items of LineBatch before their response.
 from __future__ import annotations
 
 from typing import Final
@@ -27,7 +27,7 @@ class Query(msgspec.Struct, frozen=True):
     level: str = ""  # this level and above
     nodes: list[str] = []  # names or ids; [] all
     limit: int = 10_000  # lines from each node
-    files: str = ""  # a shell pattern of files to search instead of the logs
+    files: str = ""  # a glob of files to search instead of the logs
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -36,7 +36,7 @@ class Order(msgspec.Struct, frozen=True):
     query: Query
     node: str  # name, for the lines
     directory: str  # absolute path of the node's logs
-    seconds_max: int  # processor time
+    seconds_max: int  # CPU time
     only: str = ""  # the one log of the directory to search, with its older files; "": all
     gone: bool = False  # the log is a copy
 
@@ -47,7 +47,7 @@ class Line(msgspec.Struct, AsDataclass, frozen=True, array_like=True):
     line: int
     text: str
     context: bool = False  # a neighbour of a match, not one itself
-    gone: bool = False  # its node gave no answer, and the line is from a copy on another
+    gone: bool = False  # its node did not respond, and the line is from a copy on another
 
 
 class LineBatch(msgspec.Struct, frozen=True, array_like=True):
@@ -87,7 +87,7 @@ class KeepLines(msgspec.Struct, frozen=True):
 
 
 class ListCopies(msgspec.Struct, frozen=True):
-    besides: list[NodeId]  # the nodes that have answered for themselves
+    besides: list[NodeId]  # the nodes that have responded for themselves
 
 
 class LogCopy(msgspec.Struct, frozen=True):

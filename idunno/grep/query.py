@@ -2,11 +2,11 @@
 #
 # Rule 1: all living members are asked at the same time, including this node. The lines of each are
 #         passed on as they come, in its order.
-# Rule 2: the answer names each node that is not alive, is late, fails or dies during the search,
+# Rule 2: the response names each node that is not alive, is late, fails or dies during the search,
 #         with the reason. The results of the other nodes are complete.
 # Rule 3: when the client has gone, everything that was begun for it ends (the streams are
 #         cancelled, the children killed).
-# Rule 4: for a node that gave no line and no answer, the newest copy of its log is searched, also
+# Rule 4: for a node that gave no line and no response, the newest copy of its log is searched, also
 #         if it is no longer a member.
 from __future__ import annotations
 
@@ -33,25 +33,25 @@ from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import Method, Peers, Q
 
 AT_ONCE_MAX: Final = 32
-"""Nodes searched at the same time. Each may have STREAM_CREDIT_BYTES (2 MiB) under way: 64 MiB at
+"""Nodes searched at the same time. Each may have STREAM_CREDIT_BYTES (2 MiB) in flight: 64 MiB at
 most on the node that asks them."""
-ANSWER_SHARE: Final = 0.9
-"""The nodes' share of the time that is left. The rest is for the answer that says which of them
+SEARCH_SHARE: Final = 0.9
+"""The nodes' share of the time that is left. The rest is for the response that says which of them
 were late."""
 
 Emit = Callable[[bytes], Awaitable[None]]
-"""Pass on one packed LineBatch. Waits until the client takes it."""
+"""Pass on one encoded LineBatch. Waits until the client takes it."""
 SearchHere = Callable[[Query, float, Emit], Awaitable[NodeResult]]
 
 LIST_S: Final = 2.0
-"""For a node to say which copies it has. Each copy is on another node too."""
+"""Timeout for a node to list its copies. Each copy is on another node too."""
 
 
 def is_alive(member: MemberView) -> bool:
     return member.state in ("active", "suspicious")
 
 
-async def ask_all(
+async def search_all(
     query: Query,
     members: Sequence[MemberView],
     me: NodeId,
@@ -62,7 +62,7 @@ async def ask_all(
 ) -> QueryResponse:
     """Search on all `members`, passing lines on by `emit`. Raises NotFound for an unknown name in
     `query.nodes`."""
-    return await _Round(query, members, me, search_here, peers, emit, timeout_s * ANSWER_SHARE).run()
+    return await _Round(query, members, me, search_here, peers, emit, timeout_s * SEARCH_SHARE).run()
 
 
 class _Round:
@@ -83,7 +83,7 @@ class _Round:
         self._slots = asyncio.Semaphore(AT_ONCE_MAX)
         self._results: dict[str, NodeResult] = {}
         self._unreachable: dict[str, str] = {}
-        self._heard: set[NodeId] = set()  # the nodes that gave lines or an answer
+        self._responded: set[NodeId] = set()  # the nodes that gave lines or a response
 
     async def run(self) -> QueryResponse:
         began_s, wanted = self._loop.time(), set(self._query.nodes)
@@ -96,9 +96,9 @@ class _Round:
         self._unreachable = {m.name: f"{m.state}: {m.reason}" for m in chosen if not is_alive(m)}
         async with asyncio.TaskGroup() as group:
             for member in filter(is_alive, chosen):
-                group.create_task(self._ask(member))
+                group.create_task(self._search_member(member))
         needs_copies = not wanted or unknown or self._unreachable
-        gone = await self._ask_copies(wanted) if needs_copies else {}
+        gone = await self._search_copies(wanted) if needs_copies else {}
         results = dict(sorted(self._results.items()))
         return QueryResponse(
             counts={name: result.count for name, result in results.items()},
@@ -109,22 +109,22 @@ class _Round:
             gone=gone,
         )
 
-    async def _ask(self, member: MemberView) -> None:
+    async def _search_member(self, member: MemberView) -> None:
         async def emit(batch: bytes) -> None:
-            self._heard.add(member.node)
+            self._responded.add(member.node)
             await self._emit(batch)
 
         def search(left_s: float) -> Awaitable[NodeResult]:
             if member.node == self._me:
                 return self._search_here(self._query, left_s, emit)
             method = SEARCH_FILES if self._query.files else SEARCH
-            return _ask_one(self._peers, member.node, method, self._query, left_s, emit)
+            return _search_peer(self._peers, member.node, method, self._query, left_s, emit)
 
         why = await self._take(member.name, search)
         if why:
             self._unreachable[member.name] = why
         if member.name in self._results:
-            self._heard.add(member.node)
+            self._responded.add(member.node)
 
     async def _take(self, name: str, search: Callable[[float], Awaitable[NodeResult]]) -> str:
         """Search, and keep the result under `name`. Returns why it is not complete; "" if it is."""
@@ -134,10 +134,12 @@ class _Round:
         except IdunnoError as error:
             return f"{error.code}: {error}"
         except TimeoutError:
-            return f"deadline-exceeded: the search was not done within {self._timeout_s:.1f} s; what it found is above"
+            return (
+                f"deadline-exceeded: the search did not finish within {self._timeout_s:.1f} s; what it found is above"
+            )
         return result.problem and f"incomplete: {result.problem}"
 
-    async def _ask_copies(self, wanted: set[str]) -> dict[str, CopyUsed]:
+    async def _search_copies(self, wanted: set[str]) -> dict[str, CopyUsed]:
         members = {member.node: member for member in self._members}
         taken = {member.name for member in self._members}
         gone: dict[str, CopyUsed] = {}
@@ -145,7 +147,7 @@ class _Round:
         async def ask(holder: MemberView, copy: LogCopy, name: str) -> None:
             request = SearchCopy(self._query, copy, name)
             why = await self._take(
-                name, lambda left_s: _ask_one(self._peers, holder.node, SEARCH_COPY, request, left_s, self._emit)
+                name, lambda left_s: _search_peer(self._peers, holder.node, SEARCH_COPY, request, left_s, self._emit)
             )
             if name in self._results:
                 gone[name] = CopyUsed(holder.name, copy.until)
@@ -153,7 +155,7 @@ class _Round:
                 own = self._unreachable.get(name, "it is no longer a member")
                 self._unreachable[name] = f"{own}; the copy of its log on {holder.name}: {why}"
 
-        copies = await self._copies(sorted(self._heard))
+        copies = await self._copies(sorted(self._responded))
         async with asyncio.TaskGroup() as group:
             for holder, copy in copies:
                 member = members.get(copy.node)
@@ -172,17 +174,17 @@ class _Round:
 
         async def ask(holder: MemberView) -> list[tuple[MemberView, LogCopy]]:
             try:
-                answer = await self._peers.to(holder.node).call(LIST_COPIES, ListCopies(besides), timeout_s=timeout_s)
+                response = await self._peers.to(holder.node).call(LIST_COPIES, ListCopies(besides), timeout_s=timeout_s)
             except IdunnoError:  # it has died too, or is of an older release and has no copies
                 return []
-            return [(holder, copy) for copy in answer.copies]
+            return [(holder, copy) for copy in response.copies]
 
         lists = await asyncio.gather(*(ask(member) for member in self._members if is_alive(member)))
         found = sorted((pair for one in lists for pair in one), key=lambda pair: (pair[1].until, pair[1].size))
         return list({copy.node: (holder, copy) for holder, copy in found}.values())
 
 
-async def _ask_one(
+async def _search_peer(
     peers: Peers, node: NodeId, method: Method[Q, NodeResult], request: Q, timeout_s: float, emit: Emit
 ) -> NodeResult:
     async with peers.to(node).open(method, request, timeout_s=timeout_s) as stream:

@@ -13,7 +13,7 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from idunno.grep.files import PACKED, open_files
+from idunno.grep.files import COMPRESSED, open_files
 from idunno.grep.messages import NICENESS, Order, Query
 
 CountLines = Callable[[Order], Awaitable[int | None]]
@@ -43,7 +43,7 @@ async def count_lines(order: Order) -> int | None:
         return None
     files = await asyncio.to_thread(open_files, order)
     try:
-        if not files or any(name.endswith(PACKED) for name, _ in files):
+        if not files or any(name.endswith(COMPRESSED) for name, _ in files):
             return None
         descriptors = [handle.fileno() for _, handle in files]
         process = await asyncio.create_subprocess_exec(

@@ -1,7 +1,7 @@
 # The calls of grep on a node.
 #
 # Rule 1: `grep.query` (for all users who may read) asks the ring. `grep.search` (only for nodes)
-#         searches this node's files. Only admins choose other files than the logs.
+#         searches this node's files. Only admins choose files other than the logs.
 # Rule 2: a search runs in a child process (child.py says why). It is killed when its time is over
 #         or its client has gone.
 # Rule 3: at most SEARCHES_MAX children and QUERIES_MAX queries at a time; more are refused, not
@@ -36,7 +36,7 @@ from idunno.grep.messages import (
     SearchCopy,
 )
 from idunno.grep.process import Child, Spawn, spawn_child
-from idunno.grep.query import Emit, ask_all
+from idunno.grep.query import Emit, search_all
 from idunno.grep.ripgrep import CountLines
 from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import HEADER_BYTES_MAX, Call, Peers, Registrar, Role
@@ -83,12 +83,14 @@ class GrepService:
         check(call.request)
         if call.request.files:
             if not call.actor.may(Role.ADMIN):
-                raise PermissionDenied("only admins search other files than the logs: ask an admin, or search the logs")
+                raise PermissionDenied(
+                    "only admins can search files other than the logs: ask an admin, or search the logs"
+                )
             log.info("files are searched", extra={"files": call.request.files, "by": call.actor.name})
         if self._queries >= QUERIES_MAX:
             raise Exhausted(
                 f"{QUERIES_MAX} searches are running through this node already; wait for one to "
-                "end, or ask another node"
+                "end, or use another node"
             )
         self._queries += 1
         try:
@@ -98,7 +100,7 @@ class GrepService:
                 async with one_at_a_time:
                     await call.send(note=batch)
 
-            return await ask_all(
+            return await search_all(
                 call.request, self._members(), self._me, self._search_here, self._peers, emit, _time_s(call)
             )
         finally:
@@ -143,7 +145,7 @@ class GrepService:
                 return await self._pass_on(child, emit)
         except TimeoutError as error:
             raise DeadlineExceeded(
-                f"the search was not done within {timeout_s:.1f} s; ask for less (a shorter time, a lower limit), or for a "
+                f"the search did not finish within {timeout_s:.1f} s; use a shorter time range, a lower limit, or a "
                 "simpler pattern"
             ) from error
         finally:
@@ -155,8 +157,8 @@ class GrepService:
         unpacker = msgpack.Unpacker(raw=False, max_buffer_size=4 * HEADER_BYTES_MAX)
         while data := await child.read():
             unpacker.feed(data)
-            for answer in unpacker:
-                match answer:
+            for response in unpacker:
+                match response:
                     case ["lines", bytes() as batch]:
                         await emit(batch)
                     case ["done", result]:
@@ -164,11 +166,11 @@ class GrepService:
                     case ["error", str() as code, str() as text]:
                         raise from_code(code, text)
                     case _:
-                        raise InternalError("the search process gave an answer that this node does not understand")
+                        raise InternalError("the search process sent a message that this node does not understand")
         status = await child.end()
         log.warning("search process died", extra={"status": status})
         if status == -signal.SIGXCPU:
-            raise Exhausted("the search took too much processor time; use a simpler pattern or a narrower time range")
+            raise Exhausted("the search took too much CPU time; use a simpler pattern or a narrower time range")
         raise Exhausted(
             f"the search process ended without a result (status {status}), probably because this "
             "machine is short of memory: free some memory there, then search again"

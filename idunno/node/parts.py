@@ -265,7 +265,7 @@ class Parts:
                 channels=platform.channels,
                 spawn=platform.spawn_gateway,
                 wake=self.agent.wake,
-                heard=self.agent.heard,
+                heard=self.agent.report_demand,
                 rng=rng,
                 certificate=platform.certificate_paths,
                 store=FileClient(lambda: self.local, offload=platform.offload, rng=rng),

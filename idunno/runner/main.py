@@ -143,7 +143,7 @@ class ModelRunner:
             return Refused(error.code, one_line(str(error)))
         except OSError as error:
             return Refused(
-                DiskFailed.code, one_line(f"the worker's disk refused: {error.strerror or type(error).__name__}")
+                DiskFailed.code, one_line(f"disk error on the worker: {error.strerror or type(error).__name__}")
             )
         except MemoryError:
             return Refused(ModelFailed.code, "out of memory in the model's process: use a smaller batch")

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.buffers import room
+from idunno.base.buffers import borrow
 from idunno.base.disk import Buffer
 from idunno.base.errors import DecodeError
 from idunno.wire.calls import BODY_BYTES_MAX, HEADER_BYTES_MAX
@@ -147,7 +147,7 @@ class FrameDecoder:
                 self._start = end
             return Frame(kind, request, header, body)
         if end - start > _DIRECT_BYTES:
-            self._large, self._large_head = room(header_bytes + body_bytes), (kind, request, header_bytes)
+            self._large, self._large_head = borrow(header_bytes + body_bytes), (kind, request, header_bytes)
             self._filled = have - HEAD_BYTES
             self._large[: self._filled] = received[at : self._end]
             self._start = self._end = 0

@@ -2,8 +2,8 @@
 # runs tasks.
 #
 # Rule 1: the scheduler is the node that leads the coordinator. A report is repeated until the
-#         scheduler accepts it or says that it is void (`drop`), so reports are idempotent. An
-#         answer with a lower term than the highest one seen is ignored.
+#         scheduler accepts it or declares it void (`drop`), so reports are idempotent. A response
+#         with a lower term than the highest one seen is ignored.
 # Rule 2: a poll names every task that this worker holds, so a new scheduler learns of them. A task
 #         that it does not name counts as never leased. That is how a worker gives a task back
 #         without a result: no attempt is counted.
@@ -12,10 +12,10 @@
 # Rule 4: a worker takes no tasks for UNWELL_S after its own disk or cache has failed. Otherwise it
 #         would fail all tasks faster than healthy workers can do them.
 # Rule 5: polls offer all models that serve, loaded or not, because their tasks load them
-#         (model_host.py). They also say which ones are loaded, so that the scheduler can prefer
+#         (hosting/host.py). They also report which are loaded, so that the scheduler can prefer
 #         them.
 # Rule 6: an open poll that offers nothing is cut short when there is something to offer. Leases
-#         that are lost with its answer come back by rule 2.
+#         that are lost with its response come back by rule 2.
 from __future__ import annotations
 
 import asyncio
@@ -75,28 +75,28 @@ that hangs."""
 BUSY_POLL_S: Final = 2.0
 """The same while there are tasks: the scheduler looks for those that take too long."""
 POLL_MARGIN_S: Final = 5.0
-"""For the answer of a poll to arrive."""
+"""Extra time for the response to a poll to arrive."""
 REPORT_S: Final = 10.0
 DEMAND_S: Final = 2.0
-"""Figures that are older are of no use."""
+"""Older demand statistics are useless."""
 GOODBYE_S: Final = 1.0
-"""For the last poll, because the whole node has 10 s to stop. Without it the scheduler finds out a
-little later."""
+"""Timeout of the last poll: the whole node has 10 s to stop. Without that poll the scheduler finds
+out a little later."""
 STOP_S: Final = 0.5
-"""For tasks that are given back to end between two of their chunks."""
+"""Time for tasks that are given back to stop between two chunks."""
 UNWELL_S: Final = 10.0
 """Long enough that other workers get a task's remaining attempts, short enough for a user who has
 just freed space."""
 RETRY_MAX_S: Final = 2.0
 BEGINS_S: Final = 1.0
-"""A new leader refuses calls until its first entry is applied. For so long pauses are short,
-however many tries have failed during the election."""
-ASKED_AT_ONCE: Final = 4
-"""Requests for the list of a model's files: an answer may have 1 MiB, and the scheduler has many
+"""A new leader refuses calls until its first entry is applied. For this long, retry pauses stay
+short, however many attempts failed during the election."""
+FILE_LISTS_AT_ONCE: Final = 4
+"""Concurrent requests for a model's file list: a response may be 1 MiB, and the scheduler has many
 workers."""
 TEMPORARY: Final = "tmp"
 UNLIMITED: Final = 1 << 62
-"""Bytes of memory, where nobody has counted them."""
+"""The memory limit in bytes when none is configured."""
 
 Q = TypeVar("Q", bound=msgspec.Struct)
 A = TypeVar("A", bound=msgspec.Struct)
@@ -161,14 +161,14 @@ class Agent:
             task_limit_s=self._config.task_limit_s,
             temporary=TEMPORARY,
             host=lambda key: self._hosts.get(key),
-            insist=self.insist,
+            call_with_retries=self.call_with_retries,
             freed=self._slot_freed,
-            ailing=self._ailing,
+            back_off=self._back_off,
         )
         self._hosts: dict[tuple[str, int], ModelHost] = {}
         self._keeper = Keeper(self._hosts, self._loads)
         self._demand = DemandSender(lambda demands: self._call(DEMAND, Demands(me, demands), timeout_s=DEMAND_S))
-        self._asking = asyncio.Semaphore(ASKED_AT_ONCE)
+        self._file_lists = asyncio.Semaphore(FILE_LISTS_AT_ONCE)
         self._works: dict[tuple[str, int], Work] = {}
         self._ended: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
         self._stock = TaskStock(self._config.slots)
@@ -177,9 +177,9 @@ class Agent:
         self._term, self._mark = Term(0), 0
         self._leader_news, self._leader_since_s = asyncio.Event(), -math.inf
         self._poll_news = asyncio.Event()
-        self._offered = 0  # `free` of the poll under way
+        self._offered = 0  # `free` of the poll in flight
         self._polling: asyncio.Task[None] | None = None
-        self._well_again: asyncio.TimerHandle | None = None  # set while rule 4 holds
+        self._resume_timer: asyncio.TimerHandle | None = None  # set while rule 4 holds
         self._stopping = False
 
     # -- what the node calls -----------------------------------------------------------------------
@@ -194,7 +194,7 @@ class Agent:
         self._warm.warm()
         self._keeper.start()
         self._polling = asyncio.create_task(self._poll_for_ever(), name="worker poll")
-        self._polling.add_done_callback(_look)
+        self._polling.add_done_callback(_log_failure)
 
     async def stop(self, grace_s: float) -> None:
         """Take no more tasks, and give those that run `grace_s` seconds to end.
@@ -202,8 +202,8 @@ class Agent:
         Then give the rest back and end all processes.
         """
         self._stopping = True
-        if self._well_again is not None:
-            self._well_again.cancel()
+        if self._resume_timer is not None:
+            self._resume_timer.cancel()
         await self._keeper.close()
         await self._demand.close()
         await _cancel([self._polling] if self._polling is not None else [])
@@ -239,27 +239,27 @@ class Agent:
         self._poll_news.set()
 
     async def wake(self, model: str, version: int, timeout_s: float = ROOM_S) -> None:
-        """Load the model if it is asleep, for requests that are no tasks. Raises NotReady."""
+        """Load the model if it is asleep, for online requests. Raises NotReady."""
         host = self._hosts.get((model, version))
         if host is None and not self._term:
-            raise NotReady("it has just started, and has not heard from a scheduler which models it holds")
+            raise NotReady("it has just started, and has not received its model assignments yet")
         if host is None:
             raise NotReady(f"model {model} version {version} is not held here")
         await host.wake(timeout_s)
 
     def progress(self, model: str, version: int) -> str:
-        """What this worker does to set the version up; "": nothing worth telling."""
+        """What this worker does to set the version up; "": nothing to report."""
         host = self._hosts.get((model, version))
         return "" if host is None else host.progress
 
-    def heard(self, demands: list[Demand]) -> None:
-        """This node's gateway has counted these requests."""
+    def report_demand(self, demands: list[Demand]) -> None:
+        """Forward the request counts of this node's gateway to the scheduler."""
 
         def with_limit(demand: Demand) -> Demand:
             host = self._hosts.get((demand.model, demand.version))
             return demand if host is None else msgspec.structs.replace(demand, processes_max=host.processes_max)
 
-        self._demand.heard([with_limit(demand) for demand in demands])
+        self._demand.submit([with_limit(demand) for demand in demands])
 
     @property
     def running(self) -> list[Held]:
@@ -267,8 +267,7 @@ class Agent:
         return [work.held for work in self._works.values()]
 
     def task_times(self, since_s: float = -math.inf) -> list[TaskTimes]:
-        """Of the last tasks that ended after `since_s`, oldest first, and then of those that
-        run."""
+        """The times of recent tasks that ended after `since_s`, oldest first, then running ones."""
         ended = list(takewhile(lambda times: times.ended_s > since_s, reversed(self._ended)))
         return [*reversed(ended), *(work.times for work in self._works.values())]
 
@@ -283,9 +282,9 @@ class Agent:
         tries = 0
         while True:
             try:
-                answer = await self._poll()
-                if answer is not None:
-                    self._take(answer)
+                response = await self._poll()
+                if response is not None:
+                    self._take(response)
             except IdunnoError as error:
                 log.debug("poll failed", extra={"error": str(error)})
                 await self._pause(pause_s(tries, rng=self._rng, longest_s=RETRY_MAX_S))
@@ -295,7 +294,7 @@ class Agent:
 
     @property
     def _is_willing(self) -> bool:
-        return not self._stopping and self._well_again is None
+        return not self._stopping and self._resume_timer is None
 
     def _free(self) -> int:
         if not self._is_willing:
@@ -314,7 +313,7 @@ class Agent:
         return host.cost.task_us(lease.last - lease.first) if host is not None else 0
 
     async def _poll(self) -> PollResponse | None:
-        """The scheduler's answer, or None when there was something new to tell it first."""
+        """The scheduler's response, or None if the poll was cut short to report a change."""
         self._poll_news.clear()
         self._offered = self._free()
         ready = [host.key for host in self._hosts.values() if host.serves]
@@ -354,31 +353,31 @@ class Agent:
         if self._offered == 0 and self._free() > 0:
             self._poll_news.set()
 
-    def _ailing(self) -> None:
-        if self._well_again is not None:
-            self._well_again.cancel()
-        self._well_again = asyncio.get_running_loop().call_later(UNWELL_S, self._better)
+    def _back_off(self) -> None:
+        if self._resume_timer is not None:
+            self._resume_timer.cancel()
+        self._resume_timer = asyncio.get_running_loop().call_later(UNWELL_S, self._resume)
         self._poll_news.set()
 
-    def _better(self) -> None:
-        self._well_again = None
+    def _resume(self) -> None:
+        self._resume_timer = None
         self._slot_freed()
 
-    def _take(self, answer: PollResponse) -> None:
-        """Raises StaleTerm for the answer of a deposed scheduler."""
-        if answer.term < self._term:
-            raise StaleTerm(f"the answer is of term {answer.term}, term {self._term} was seen")
-        if answer.term > self._term:
-            self._term, self._mark = Term(answer.term), 0
-        if answer.assignments is not None:
-            self._mark = answer.assignments_mark
-            self._assign(answer.assignments)
-        self._keeper.keep(answer.keep)
-        for held in answer.drop:
+    def _take(self, response: PollResponse) -> None:
+        """Raises StaleTerm for the response of a deposed scheduler."""
+        if response.term < self._term:
+            raise StaleTerm(f"the response has term {response.term}, but term {self._term} was seen")
+        if response.term > self._term:
+            self._term, self._mark = Term(response.term), 0
+        if response.assignments is not None:
+            self._mark = response.assignments_mark
+            self._assign(response.assignments)
+        self._keeper.keep(response.keep)
+        for held in response.drop:
             work = self._works.get((held.job, held.task))
             if work is not None and work.held.attempt == held.attempt:
                 self._drop(work, "the scheduler dropped it")
-        for lease in answer.leases:
+        for lease in response.leases:
             self._begin(lease)
 
     # -- tasks -------------------------------------------------------------------------------------
@@ -394,7 +393,7 @@ class Agent:
         is_here = any(other.input_blocks == lease.input_blocks for other in others)
         fetches = 0 if is_here else lease.input_size
         if not self._stock.take(cost_us, self._unfinished_us(), len(others), fetches=fetches):
-            log.info("lease not taken", extra={"job": lease.job, "task": lease.task, "held": len(self._works)})
+            log.info("lease declined", extra={"job": lease.job, "task": lease.task, "held": len(self._works)})
             return
         work = Work(lease, self._place, cost_us)
         self._works[key] = work
@@ -410,7 +409,7 @@ class Agent:
             work.times.error = work.times.error or "dropped"
         if work.times.stages:
             self._ended.append(work.times)
-        _look(task)
+        _log_failure(task)
         if work.given_back:
             self._poll_news.set()  # only the next poll tells the scheduler
         self._slot_freed()
@@ -461,9 +460,9 @@ class Agent:
         """Raises NotFound when the model has another version by now, or no longer exists."""
         if assignment.files:
             return assignment.files
-        async with self._asking:
+        async with self._file_lists:
             request = AskFiles(self._me, assignment.model, assignment.version)
-            return (await self.insist(MODEL_FILES, request)).files
+            return (await self.call_with_retries(MODEL_FILES, request)).files
 
     def _host_changed(self, host: ModelHost) -> None:
         if self._hosts.get(host.key) is host:
@@ -484,7 +483,7 @@ class Agent:
         task = asyncio.create_task(close(), name=f"close model {host.assignment.model}")
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
-        task.add_done_callback(_look)
+        task.add_done_callback(_log_failure)
 
     def _report(self, host: ModelHost) -> None:
         if not (host.serves or host.state == "failed") or self._stopping:
@@ -500,15 +499,15 @@ class Agent:
     async def _send(self, host: ModelHost, error: str) -> None:
         model, version = host.key
         try:
-            await self.insist(
+            await self.call_with_retries(
                 WORKER_REPORT, WorkerReport(self._me, model, version, error, host.displaced_ms, host.is_final)
             )
         except IdunnoError as refusal:
-            log.info("report of a model not taken", extra={"model": model, "error": str(refusal)})
+            log.info("model report rejected", extra={"model": model, "error": str(refusal)})
             return
         if error and self._hosts.get(host.key) is host:
             # The scheduler may assign the model here again at once, if no other worker is left. So
-            # ask anew which models to hold.
+            # ask again which models to hold.
             del self._hosts[host.key]
             self._close(host)
             self._mark = 0
@@ -517,16 +516,16 @@ class Agent:
     def _reported(self, key: tuple[str, int], task: asyncio.Task[None]) -> None:
         if self._reports.get(key) is task:
             del self._reports[key]
-        _look(task)
+        _log_failure(task)
 
     # -- calls to the scheduler --------------------------------------------------------------------
 
-    async def insist(self, method: Method[Q, A], request: Q, body: Buffer = b"") -> A:
-        """Repeat a call until it is answered, through changes of leader.
+    async def call_with_retries(self, method: Method[Q, A], request: Q, body: Buffer = b"") -> A:
+        """Repeat a call until it gets a response, across leader changes.
 
-        The request must be idempotent. Raises only errors that a repetition cannot cure.
+        The request must be idempotent. Raises only errors that a retry cannot fix.
         """
-        # The request is idempotent, so a refusal holds for all attempts: `changes` would doubt it.
+        # The request is idempotent, so a refusal holds for all attempts: hence `changes=False`.
         attempts = Attempts(
             method.name,
             lambda: math.inf,
@@ -539,16 +538,18 @@ class Agent:
             try:
                 return await self._call(method, request, body, timeout_s=REPORT_S)
             except IdunnoError as error:
-                # These failures may pass: there is no leader, the call may or may not have taken
+                # These failures may be transient: no leader, the call may or may not have taken
                 # effect, or something is full or not ready yet.
                 passes = error.retryable or error.may_have_happened or isinstance(error, (NotReady, Exhausted))
                 attempts.failed(error, passes=passes)
                 if isinstance(error, InternalError):
-                    log.warning("scheduler failed at a report", extra={"method": method.name, "error": str(error)})
+                    log.warning(
+                        "scheduler failed to handle a report", extra={"method": method.name, "error": str(error)}
+                    )
         raise attempts.late()
 
     async def _pause(self, seconds: float) -> None:
-        """Wait so long, or until there is a new leader."""
+        """Wait `seconds`, or until there is a new leader."""
         if asyncio.get_running_loop().time() < self._leader_since_s + BEGINS_S:
             seconds = min(seconds, 2 * PAUSE_MIN_S)
         try:
@@ -565,6 +566,6 @@ async def _cancel(tasks: list[asyncio.Task[None]], timeout_s: float | None = Non
         await asyncio.wait(tasks, timeout=timeout_s)
 
 
-def _look(task: asyncio.Task[None]) -> None:
+def _log_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
-        log.critical("task of the worker failed", extra={"task": task.get_name()}, exc_info=error)
+        log.critical("background task of the worker failed", extra={"task": task.get_name()}, exc_info=error)

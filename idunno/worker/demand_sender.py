@@ -1,7 +1,7 @@
-# Hands what this node's gateway has counted to the scheduler.
+# Sends the request counts of this node's gateway to the scheduler.
 #
-# Rule 1: Nothing is sent again or piles up. The next second brings newer figures, and none may
-#         count twice.
+# Rule 1: Nothing is resent or queued. The next second brings newer counts, and no request may be
+# counted twice.
 from __future__ import annotations
 
 import logging
@@ -15,28 +15,28 @@ from idunno.scheduler.core.common.messages import Demand
 log = logging.getLogger("idunno.worker")
 
 DEMANDS_MAX: Final = 200
-"""In one call: each has up to 4 KB."""
-UNDER_WAY_MAX: Final = 3
+"""Per call: each takes up to 4 KB."""
+IN_FLIGHT_MAX: Final = 3
 
 
 class DemandSender:
     def __init__(self, send: Callable[[list[Demand]], Awaitable[object]]) -> None:
-        self._send, self._tasks, self._under_way = send, Tasks(), 0
+        self._send, self._tasks, self._in_flight = send, Tasks(), 0
 
-    def heard(self, demands: list[Demand]) -> None:
-        if self._under_way < UNDER_WAY_MAX:
-            self._under_way += 1
-            self._tasks.begin(self._tell(demands), "demand")
+    def submit(self, demands: list[Demand]) -> None:
+        if self._in_flight < IN_FLIGHT_MAX:
+            self._in_flight += 1
+            self._tasks.begin(self._send_all(demands), "demand")
 
     async def close(self) -> None:
-        self._under_way += UNDER_WAY_MAX  # so no more are sent
+        self._in_flight += IN_FLIGHT_MAX  # so no more are sent
         await self._tasks.end()
 
-    async def _tell(self, demands: list[Demand]) -> None:
+    async def _send_all(self, demands: list[Demand]) -> None:
         try:
             for at in range(0, len(demands), DEMANDS_MAX):
                 await self._send(demands[at : at + DEMANDS_MAX])
-        except IdunnoError as error:  # there is no scheduler now, or one of a release without this call
-            log.debug("demand not told", extra={"error": str(error)})
+        except IdunnoError as error:  # there is no scheduler now, or its release lacks this call
+            log.debug("demand not sent", extra={"error": str(error)})
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1

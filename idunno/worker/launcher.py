@@ -1,4 +1,4 @@
-# A node of an earlier release that still runs after an upgrade of its package starts its confined
+# A node of an earlier release that still runs after an upgrade of its package starts its sandboxed
 # processes by this path, and names their modules as they were called then.
 import os
 import runpy

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from idunno.base import tasks
-from idunno.base.buffers import rest
+from idunno.base.buffers import release_idle
 from idunno.base.errors import (
     Corrupt,
     DeadlineExceeded,
@@ -383,4 +383,4 @@ class DataNode:
 async def _rest() -> None:
     while True:
         await asyncio.sleep(REST_S)
-        rest()
+        release_idle()

@@ -5,14 +5,14 @@
 # Rule 2: There are as many processes as fill the cores, and each further one gets threads for its
 #         part of them. So a small model gets a process for each core, and one for which threads
 #         pay keeps its only one.
-# Rule 3: Where node.toml says `slots` or `threads`, nothing is measured.
+# Rule 3: Where node.toml sets `slots` or `threads`, nothing is measured.
 from __future__ import annotations
 
 import math
 from typing import Final, NamedTuple
 
 SPARE: Final = 0.2
-"""Of the cores that a process uses. So much may stay idle, because another one costs memory."""
+"""The fraction of a process's cores that may stay idle, because another process costs memory."""
 
 
 class Cores(NamedTuple):
@@ -22,7 +22,7 @@ class Cores(NamedTuple):
     threads: int = 0  # of every process; 0: as measured, and each slot is a core
 
     def processes(self, used: float) -> int:
-        """The most that the model has."""
+        """The maximum number of processes for the model."""
         if self.threads:
             return self.slots
         return max(1, math.ceil(self.slots / max(1.0, used) - SPARE)) if used else 1

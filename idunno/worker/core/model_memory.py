@@ -13,8 +13,8 @@
 #         that takes the place of a dead one needs no new reservation, so it never waits.
 # Rule 5: A model that the scheduler wants kept goes last, one process after another. It comes back
 #         only into memory that nobody else uses, so it and a task never push each other out.
-# Rule 6: Once a person's request has waited PATIENCE_MS for its model, the models in its way stay
-#         only as long as they took to load.
+# Rule 6: Once an online request has waited PATIENCE_MS for its model, the models that block it stay
+# only as long as they took to load.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -28,10 +28,10 @@ from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, guessed_memo
 STEP: Final = 1.1
 """Needs are rounded up to the next power of this, so that small changes do not count."""
 ONLINE_MS: Final = 1_000
-"""A model that answered a request of a person so recently counts as one that has tasks."""
+"""A model that served an online request this recently counts as having tasks."""
 PATIENCE_MS: Final = 1_000
 TURN_MS: Final = 200
-"""The shortest stay then: enough for the requests that have waited for that model."""
+"""The minimum residency under rule 6: enough for the requests that waited for that model."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
 
@@ -41,7 +41,7 @@ class Model(msgspec.Struct):
     measured: bool = False
     processes: int = 0  # for which memory is reserved
     loading: bool = False
-    is_news: bool = False  # it was loaded since others were told of it
+    is_news: bool = False  # it was loaded since the last report
     leaving: bool = False  # it is unloaded as soon as its present tasks are done
     tasks: int = 0  # that need it now
     waiting: int = 0  # tasks and requests that wait for its load, and begin as soon as that has ended
@@ -51,8 +51,8 @@ class Model(msgspec.Struct):
     load_ms: int = 0  # how long the last load took
     loaded_ms: int = 0  # when it was loaded
     used_ms: int = 0  # when it was needed last
-    online_ms: int = -ONLINE_MS  # when it last answered a request of a person
-    awaited_ms: int | None = None  # since when a person's request waits for it to be loaded
+    online_ms: int = -ONLINE_MS  # when it last served an online request
+    awaited_ms: int | None = None  # since when an online request has waited for it to load
 
     @property
     def is_loaded(self) -> bool:
@@ -72,9 +72,9 @@ class Step(NamedTuple):
     """What to do next for a model that is to be loaded."""
 
     loads: bool = False  # its memory is reserved now
-    unload: tuple[Key, ...] = ()  # unload these, then ask again
-    spare: tuple[Key, ...] = ()  # end a process of each of these, then ask again
-    again_ms: int | None = None  # otherwise ask again then, or when a task has ended
+    unload: tuple[Key, ...] = ()  # unload these, then call again
+    spare: tuple[Key, ...] = ()  # end a process of each of these, then call again
+    again_ms: int | None = None  # otherwise call again then, or when a task has ended
 
 
 class ModelMemory:
@@ -113,14 +113,14 @@ class ModelMemory:
         model.tasks -= 1
         model.used_ms = model.task_ms = now_ms
 
-    def online(self, key: Key, asked_ms: int) -> None:
-        """The model last answered a request of a person then."""
+    def online(self, key: Key, at_ms: int) -> None:
+        """Record when the model last served an online request."""
         model = self.models.get(key)
         if model is not None:
-            model.online_ms, model.used_ms = asked_ms, max(model.used_ms, asked_ms)
+            model.online_ms, model.used_ms = at_ms, max(model.used_ms, at_ms)
 
     def awaited(self, key: Key, now_ms: int) -> None:
-        """A person's request needs the model."""
+        """An online request needs the model."""
         model = self.models[key]
         if not model.is_loaded and model.awaited_ms is None:
             model.awaited_ms = now_ms
@@ -221,11 +221,11 @@ class ModelMemory:
         model = self.models[key]
         model.loading, model.is_news, model.is_dismissed = False, True, False
         model.load_ms, model.loaded_ms, model.used_ms = max(1, load_ms), now_ms, now_ms
-        if model.awaited_ms is not None:  # or the next model would push it out before it has answered
+        if model.awaited_ms is not None:  # or the next model would push it out before it has responded
             model.online_ms, model.awaited_ms = now_ms, None
 
     def measured(self, key: Key, size: int) -> None:
-        """A process of the model has so many bytes of its own."""
+        """A process of the model uses `size` bytes of private memory."""
         model, need = self.models.get(key), MEMORY_BASE // 10
         while need < size:
             need = int(need * STEP)
@@ -241,7 +241,7 @@ class ModelMemory:
         model.loading, model.awaited_ms = model.processes > 0, None
 
     def give_up(self, key: Key, processes: int) -> None:
-        """So many processes of the model have ended, and nothing takes their place."""
+        """This many processes of the model have ended, and nothing takes their place."""
         model = self.models.get(key)
         if model is None:
             return
@@ -258,7 +258,7 @@ class ModelMemory:
                 f"allows {in_words(self.limit)}"
             )
 
-    # -- what others are told ----------------------------------------------------------------------
+    # -- reports -----------------------------------------------------------------------------------
 
     def tell(self) -> list[tuple[Key, Model]]:
         """The models that are loaded, and those that were for a moment since the last call."""
@@ -303,7 +303,7 @@ class ModelMemory:
                 found.append((0, one.used_ms, now_ms, other))
             else:
                 until_ms = one.loaded_ms + stay_ms(one.load_ms)
-                if not one.tasks and not one.kept:  # nobody tells when its requests have ceased
+                if not one.tasks and not one.kept:  # the end of its requests is not reported
                     until_ms = min(until_ms, one.online_ms + ONLINE_MS)
                 if awaited:
                     until_ms = min(until_ms, max(min(awaited) + PATIENCE_MS, one.loaded_ms + max(TURN_MS, one.load_ms)))

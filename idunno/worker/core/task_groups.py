@@ -1,11 +1,11 @@
-# Short tasks that a process answers in one request.
+# Groups short tasks, so that a process runs them in one request.
 #
-# Rule 1: a request wakes the process up, and its answer the agent. For a task of a millisecond that
-#         costs as much as its work. So a short task takes others along that wait for a slot,
-#         GROUP_US of measured work in all.
-# Rule 2: what was taken along unsuccessfully is computed as if nothing had happened.
+# Rule 1: a request wakes the process, and its response wakes the agent. For a task of a millisecond
+#         that costs as much as the work. So a short task is grouped with others that wait for a
+#         slot, up to GROUP_US of measured work in all.
+# Rule 2: a task that fails in a group is computed again on its own.
 # Rule 3: the last ones in the queue are taken, and no more than this slot's share: the other slots
-#         go on with the first ones meanwhile.
+#         continue with the first ones meanwhile.
 from __future__ import annotations
 
 from collections.abc import Sequence
@@ -24,9 +24,8 @@ class Task(Protocol):
 T = TypeVar("T", bound=Task)
 
 
-def taken_along(first: Task, queued: Sequence[T], slots: int) -> list[T]:
-    """The tasks that `first` takes along. `queued`: those that wait for a slot and are of its
-    kind."""
+def grouped_with(first: Task, queued: Sequence[T], slots: int) -> list[T]:
+    """The tasks to group with `first`. `queued`: tasks of its kind that wait for a slot."""
     left_us, found = GROUP_US - first.cost_us, list[T]()
     if not first.cost_us:
         return found

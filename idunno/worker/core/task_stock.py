@@ -3,10 +3,10 @@
 # Rule 1: a worker has one task for each slot, and one more whose input is fetched meanwhile. Others
 #         wait at the scheduler, where every worker may take them.
 # Rule 2: of short tasks it has more, up to STOCK_US of measured work for each slot. Otherwise the
-#         way to the scheduler would take longer than they do.
+#         round trip to the scheduler would take longer than they do.
 # Rule 3: each input of a task takes room in the cache. So there are no more tasks than by rule 1
 #         whose inputs are large and not here yet.
-# Rule 4: a lease that is more than that is not taken. The next poll does not name it, so it is
+# Rule 4: a lease beyond these limits is declined. The next poll does not name it, so it is
 #         given back and no attempt is counted.
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ STOCK_US: Final = 250_000
 INPUT_BYTES: Final = 1 << 20
 """A larger input counts as large."""
 HELD_MAX: Final = 128
-"""Of short tasks, reports under way included. If the worker is lost, each costs an attempt."""
+"""The cap on short tasks, reports in flight included. A lost worker costs each an attempt."""
 
 
 class TaskStock:

@@ -14,7 +14,7 @@ class TaskTimes(msgspec.Struct, gc=False):
     """One attempt at a task."""
 
     job: str
-    task: int  # -1: the queries of the input were counted
+    task: int  # -1: the task that counts the input's rows
     attempt: int
     model: str
     queries: int

@@ -3,7 +3,7 @@
 # Rule 1: one worker resolves, and stores the wheels (resolver.py, wheel_lists.py). All install
 #         exactly these, from the store (installed.py). A failure is not stored.
 # Rule 2: a model without requirements has the node's own packages.
-# Rule 3: a worker without a sandbox does nothing with the code of a user who is no admin.
+# Rule 3: a worker without a sandbox does not run the code of a user who is not an admin.
 from __future__ import annotations
 
 import asyncio
@@ -37,10 +37,10 @@ from idunno.worker.storage.stored_files import Files, on_disk
 
 FOLDER: Final = "environments"
 RESOLVING: Final = "resolving requirements.txt"
-LOOK_S: Final = 0.1
-"""How often a worker looks into its own machine for the list that another one makes."""
+CHECK_S: Final = 0.1
+"""How often a worker checks its state machine for the list that another worker is resolving."""
 INSTALLERS_MAX: Final = 2
-"""Processes that resolve, and as many that unpack."""
+"""The maximum number of processes that resolve, and of those that extract wheels."""
 
 
 class Progress:
@@ -50,8 +50,8 @@ class Progress:
         self.step, self.lines = "", LastLines()
 
     def __str__(self) -> str:
-        said = self.lines.newest().partition(" (from ")[0] if self.step == RESOLVING else ""
-        return f"pip: {said}" if said else self.step
+        line = self.lines.newest().partition(" (from ")[0] if self.step == RESOLVING else ""
+        return f"pip: {line}" if line else self.step
 
 
 class Environments(ModelCode):
@@ -140,7 +140,7 @@ class Environments(ModelCode):
         """The stored list, for which this worker waits while it is another's turn to make it."""
         while is_first is not None and not is_first.is_set() and self._machine.namespace.find(stored.name) is None:
             with suppress(TimeoutError):
-                await asyncio.wait_for(is_first.wait(), LOOK_S)
+                await asyncio.wait_for(is_first.wait(), CHECK_S)
         return await stored.read()
 
     async def _resolve(

@@ -1,6 +1,6 @@
 # The packages and environments on this worker's disk.
 #
-# Rule 1: a wheel is unpacked once, into packages/. An environment is a folder of hard links to its
+# Rule 1: a wheel is extracted once, into packages/. An environment is a folder of hard links to its
 #         packages, so two models with the same PyTorch have it once, on the disk and in memory.
 # Rule 2: an environment exists when its .json file does, which is written after all else is synced.
 #         What no such file names is removed.
@@ -83,7 +83,7 @@ class Installed:
         needed = await self.tidy(sizes)
         if needed > self._bytes_max:
             raise ModelFailed(
-                f"with its packages, those in use on this worker take {megabytes(needed)}, and may take "
+                f"with this model's, the packages in use on this worker take {megabytes(needed)}, but the limit is "
                 f"{megabytes(self._bytes_max)}: raise environments_disk in node.toml, or undeploy a model"
             )
         await on_disk(lambda: _commit(environment, sizes))

@@ -1,6 +1,5 @@
-# The confined process in which pip resolves
-# requirements, and downloads their wheels. Its arguments are those of pip, and then the wheels that
-# the model brings.
+# The sandboxed process in which pip resolves requirements and downloads their wheels. Its arguments
+# are those of pip, followed by the folder of the model's own wheels.
 #
 # Rule 1: an index page that fails ends the process. pip would skip the page, and take the package
 #         from another index or go back to an older release, and that choice would be stored.
@@ -19,14 +18,14 @@ from urllib.parse import urlsplit
 
 NICE: Final = 10
 ONLY_WHEELS: Final = (
-    f"only wheels for Python {sys.version_info.major}.{sys.version_info.minor} are installed: name a version that has "
-    "one, or make one by `pip wheel -w wheels NAME` beside requirements.txt"
+    f"only wheels for Python {sys.version_info.major}.{sys.version_info.minor} are installed: specify a version that has "
+    "one, or build one with `pip wheel -w wheels NAME` beside requirements.txt"
 )
 SKIPPED: Final = re.compile(
     r"Could not fetch URL (http\S+): (.*) - skipping|Skipping page (http\S+) because the GET request got (.*?)\. ",
     re.DOTALL,
 )
-"""What pip logs for a failed request, and for a response that is no index page."""
+"""What pip logs for a failed request, and for a response that is not an index page."""
 
 
 def main() -> None:
@@ -58,15 +57,15 @@ def main() -> None:
 
 def _failed_page(record: logging.LogRecord) -> str:
     """Why pip skips an index page, which it reports only in its log; "" for other records."""
-    said = SKIPPED.match(record.getMessage())
+    match = SKIPPED.match(record.getMessage())
     responses = (getattr(argument, "response", None) for argument in record.args or ())
-    if said is None or any(response is not None and is_absent(response) for response in responses):
+    if match is None or any(response is not None and is_absent(response) for response in responses):
         return ""
-    url, why = filter(None, said.groups())
+    url, why = filter(None, match.groups())
     why = why.partition(" for url: ")[0]
     if "(Caused by " in why:  # after the retries
         why = why.partition("(Caused by ")[2].removesuffix(")")
-    return f"the index does not answer at {url} ({why[-100:]})"
+    return f"the index does not respond at {url} ({why[-100:]})"
 
 
 def is_absent(response: Any) -> bool:
@@ -84,12 +83,12 @@ def _refuse_truncated_responses() -> None:
 
 
 def _check(wheel: str) -> None:
-    """pip would fetch whatever address a wheel names as its dependency."""
+    """pip would fetch whatever URL a wheel names as its dependency."""
     name = os.path.basename(wheel)
     try:
         with zipfile.ZipFile(wheel) as archive:
             texts = [archive.read(one) for one in archive.namelist() if one.endswith(".dist-info/METADATA")]
     except zipfile.BadZipFile as error:
-        sys.exit(f"ERROR: wheels/{name} is no wheel: {error}")
+        sys.exit(f"ERROR: wheels/{name} is not a wheel: {error}")
     if any(re.search(rb"(?im)(^|\r)requires-dist:([^\r\n]|[\r\n]+[ \t])*@", text) for text in texts):
-        sys.exit(f"ERROR: wheels/{name} needs a package by its address, which is not followed")
+        sys.exit(f"ERROR: wheels/{name} depends on a package by URL, which is not supported")

@@ -1,8 +1,7 @@
-# What this machine's configuration of pip says about
-# where packages come from.
+# Reads where packages come from in this machine's pip configuration.
 #
-# Why: the resolver is confined, so the node must know which files it needs. It gets the settings as
-#      variables, and does not read the configuration itself.
+# Why: the resolver is sandboxed, so the node must know which files it needs. It gets the settings
+#      as environment variables, and does not read the configuration itself.
 from __future__ import annotations
 
 import configparser
@@ -18,7 +17,7 @@ INDEXES: Final = ("index-url", "extra-index-url")
 WITH_FILES: Final = (*INDEXES, "find-links", "cert", "client-cert", "constraint")
 TAKEN: Final = (*WITH_FILES, "no-index", "trusted-host", "proxy", "timeout", "retries", "pre")
 DEFAULTS: Final = {"timeout": "10", "retries": "3"}
-"""Less than pip's 15 s and 5: somebody waits for a deploy, and other workers try again."""
+"""Less than pip's 15 s and 5: a user waits for a deploy, and other workers try again."""
 PROXIES: Final = ("http_proxy", "https_proxy", "all_proxy", "no_proxy")
 FILE_VARIABLES: Final = ("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NETRC")
 NAME_SERVICE: Final = ("/etc/resolv.conf", "/etc/hosts", "/etc/host.conf", "/etc/nsswitch.conf", "/etc/gai.conf")
@@ -53,7 +52,7 @@ def pip_settings(variables: Mapping[str, str]) -> PipSettings:
 
 
 def _files(variables: Mapping[str, str], home: str) -> list[str]:
-    """As pip's manual lists them, the weakest first."""
+    """As pip's manual lists them, lowest precedence first."""
     named = variables.get("PIP_CONFIG_FILE", "")
     if named == os.devnull:
         return []
@@ -68,5 +67,7 @@ def _configured(files: list[str]) -> list[tuple[str, str]]:
         try:
             parser.read(file, encoding="utf-8-sig")
         except (configparser.Error, UnicodeDecodeError):  # its text would quote a line, and so a password
-            raise InvalidArgument(f"the worker's {file} is no configuration of pip: see `pip config list`") from None
+            raise InvalidArgument(
+                f"the worker's {file} is not a valid pip configuration: see `pip config list`"
+            ) from None
     return [one for part in ("global", "install", "download") if part in parser for one in parser.items(part)]

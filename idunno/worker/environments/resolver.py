@@ -1,9 +1,9 @@
-# Has pip find the wheels that requirements need.
+# Runs pip to find the wheels that satisfy a model's requirements.
 #
-# Rule 1: only wheels are taken, because to build a package is to run its code with a network.
+# Rule 1: only wheels are taken, because building a package runs its code with network access.
 # Rule 2: if a model brings wheels, they are tried alone first, without any network.
-# Rule 3: if the index has answered and nothing fits, no other worker asks again. An index that is
-#         silent, or a full disk, may be this worker's own trouble.
+# Rule 3: if the index has responded and nothing matches, no other worker tries again. An
+# unreachable index or a full disk may be a problem of this worker only.
 from __future__ import annotations
 
 import hashlib

@@ -1,5 +1,5 @@
-# The confined process that unpacks one wheel into
-# `package/`, and compiles it, because the processes of models cannot store bytecode.
+# The sandboxed process that extracts one wheel into `package/`, and compiles it, because model
+# processes cannot store bytecode.
 #
 # Rule 1: only what Python imports is installed. Scripts, headers and other data of a wheel are left
 #         out, because a model starts no programs.

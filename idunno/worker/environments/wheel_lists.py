@@ -1,9 +1,8 @@
-# The wheels to which requirements were resolved, in the
-# store.
+# The lists of wheels to which requirements were resolved, in the file store.
 #
 # Rule 1: the first worker that stores a list decides for all that can install its wheels. Whoever
 #         loses that race goes on with the winner's.
-# Rule 2: a worker with another Python or processor adds a list of its own, with the same versions.
+# Rule 2: a worker with another Python or CPU type adds a list of its own, with the same versions.
 # Rule 3: the wheels are stored before the list that names them.
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ log = logging.getLogger("idunno.worker")
 FOLDER: Final = "cache"
 BYTES_MAX: Final = 4 * 1024**3
 FETCH_S: Final = 120.0
-"""For one entry: 4 GiB from a neighbour over gigabit take 35 s."""
+"""For one entry: 4 GiB from a peer over gigabit take 35 s."""
 ROOM_S: Final = 60.0
 """How long a request waits for others to release their pins."""
 
@@ -244,7 +244,7 @@ class Cache:
     def _chore_done(self, task: asyncio.Task[None]) -> None:
         self._chores.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            log.error("chore of the cache failed", exc_info=error)
+            log.error("cache cleanup failed", exc_info=error)
 
     def _number(self) -> int:
         if self._free_numbers:

@@ -1,10 +1,10 @@
-# The contracts of models, which lie in SDFS, one file a version.
+# Model signatures, stored in SDFS with one file per version.
 #
-# Rule 1: a contract is written once, by the first worker that loads the version. Whoever loses that
-#         race goes on with the winner's. It is written again only when real queries have settled
-#         whether they run together.
-# Rule 2: a contract names the files that it was made for. One of another model that had the same
-#         name and version counts as none.
+# Rule 1: a signature is written once, by the first worker that loads the version. A worker that
+# loses that race uses the winner's. It is rewritten only when real rows have decided whether they
+# can be batched.
+# Rule 2: a signature identifies the files that it was made for. One left by another model with the
+# same name and version is ignored.
 from __future__ import annotations
 
 import hashlib
@@ -24,14 +24,14 @@ from idunno.sdfs.client.upload import Source
 from idunno.sdfs.core.api import FileInfo, PutResponse
 
 STORE_S: Final = 300.0
-"""To read or write a contract: long enough to wait out elections and restarts of nodes."""
+"""To read or write a signature: long enough to wait out elections and restarts of nodes."""
 WRITES_MAX: Final = 5
-"""A write that is refused has found another worker's contract. Only a model that is deployed again
-and again at that moment takes it away before it is read."""
+"""A refused write has found another worker's signature. That vanishes before it is read only if the
+model is being redeployed repeatedly."""
 
 
 class Store(Protocol):
-    """The part of FileClient (sdfs/client/file_client.py) that holds contracts."""
+    """The part of FileClient (sdfs/client/file_client.py) that holds signatures."""
 
     async def put(
         self, source: Source, name: str, *, size: int | None, if_version: int | None, timeout_s: float, system: bool
@@ -41,7 +41,7 @@ class Store(Protocol):
 
 
 class StoredSignature:
-    """The contract of one version of a model, as it was read or written last."""
+    """The signature of one version of a model, as it was read or written last."""
 
     def __init__(self, store: Store, model: str, version: int, files: Sequence[ModelFile]) -> None:
         self._store, self._name = store, signatures.signature_name(model, version)
@@ -62,18 +62,18 @@ class StoredSignature:
             found = signatures.decode(content)
         except NotFound:
             self._version = 0
-        except DecodeError:  # a later release wrote it, or nobody knows who did: it is made anew
+        except DecodeError:  # a later release wrote it, or its origin is unknown: it is derived again
             return None
         else:
             self.signature = found if found.files == self._files else None
         return self.signature
 
     def signed(self, signature: Signature) -> Signature:
-        """The contract as one of this model's files."""
+        """The signature with the digest of this model's files."""
         return msgspec.structs.replace(signature, files=self._files)
 
     async def write(self, signature: Signature) -> Signature:
-        """Store the contract, unless another worker was faster. Returns the one that counts. Raises
+        """Store the signature, unless another worker was faster. Returns the one in effect. Raises
         IdunnoError."""
         signature = self.signed(signature)
         content = signatures.encode(signature)
@@ -100,6 +100,6 @@ class StoredSignature:
 
 
 def digest(files: Sequence[ModelFile]) -> str:
-    """What the files of a model hold, in 16 hex digits."""
+    """A hash of the content of a model's files, in 16 hex digits."""
     parts = [f"{file.path}\n{' '.join(block.block for block in file.blocks)}" for file in files]
     return hashlib.sha256("\n".join(sorted(parts)).encode()).hexdigest()[:16]

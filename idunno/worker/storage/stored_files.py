@@ -1,5 +1,5 @@
-# Moves whole files between the store and this machine's disk, past
-# the cache: wheels and the data of trainings may be larger than that, and are needed only once.
+# Moves whole files between the store and this machine's disk, bypassing the cache: wheels and
+# training data may be larger than the cache, and are needed only once.
 #
 # Rule 1: a file streams, so its size costs no memory.
 from __future__ import annotations
@@ -34,7 +34,7 @@ async def on_disk(work: Callable[[], T]) -> T:
     try:
         return await asyncio.to_thread(work)
     except OSError as error:
-        raise DiskFailed(f"the worker's disk refused: {reason(error)}") from error
+        raise DiskFailed(f"disk error on the worker: {reason(error)}") from error
 
 
 async def read(files: Files, name: str) -> tuple[bytes, int]:
@@ -85,7 +85,7 @@ async def _sink(path: str, size: int) -> AsyncIterator[Sink]:
     free = await on_disk(free_bytes)
     if size > max(DISK_LEAST_BYTES, free - DISK_KEPT_BYTES):
         name = os.path.basename(path)
-        raise Exhausted(f"{name} has {megabytes(size)}, and the worker's disk has only {megabytes(free)} free")
+        raise Exhausted(f"{name} takes {megabytes(size)}, and the worker's disk has only {megabytes(free)} free")
     with await on_disk(lambda: open(path, "wb")) as file:
 
         async def sink(offset: int, piece: Buffer) -> None:

@@ -1,15 +1,12 @@
-# Finds the queries of a task that kill the model's process, so
-# that the others get their answers.
+# Finds the rows of a task that kill the model's process, so that the other rows get their outputs.
 #
-# Rule 1: a process answers the parts of a task one after another. So its death tells which part
-#         killed it, and a new process goes on with that one. 4,096 queries are searched with three
-#         deaths.
-# Rule 2: the worker that finds such queries names them in its report of a failed attempt. The next
-#         worker (the same one if it is alone) runs each of them alone in a new process. A query
-#         that fails there again gets that error as its answer, if the model answers others
-#         afterwards.
-# Rule 3: the system kills processes when the machine lacks memory (signal 9), and the agent kills
-#         slow ones. Neither says anything about a query.
+# Rule 1: a process runs the parts of a task one after another. So its death shows which part killed
+# it, and a new process continues with that part. Searching 4,096 rows costs three deaths.
+# Rule 2: the worker that finds such rows names them in its report of a failed attempt. The next
+# worker (the same one if it is alone) runs each of them alone in a new process. A row that fails
+# there again gets that error as its result, if the model handles other rows afterwards.
+# Rule 3: the kernel kills processes when the machine lacks memory (signal 9), and the agent kills
+# slow ones. Neither is blamed on a row.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
@@ -20,23 +17,23 @@ from idunno.ipc.control import Ran
 from idunno.worker.hosting.process import ModelDied, Runner
 
 PARTS: Final = 16
-"""Into how many parts a deadly part is cut."""
+"""The number of parts into which a part with poison rows is split."""
 FOUND_MAX: Final = 16
 """In one attempt. Each costs up to four loads of the model."""
 
 
 class PoisonRows(ModelFailed):
-    """These queries fail alone. Another worker has to confirm that."""
+    """These rows fail when run alone. Another worker has to confirm that."""
 
     def __init__(self, queries: Collection[int], last: str) -> None:
         numbers = ", ".join(map(str, sorted(queries)))
-        them = "one query fails" if len(queries) == 1 else f"{len(queries)} queries fail"
-        super().__init__(f"{them} alone, too (numbers from 0: {numbers}): {last}")
+        them = "one row also fails" if len(queries) == 1 else f"{len(queries)} rows also fail"
+        super().__init__(f"{them} alone (numbered from 0: {numbers}): {last}")
         self.queries = sorted(queries)
 
 
 class Holder(Protocol):
-    """The part of Host (model_host.py) that gives processes."""
+    """The part of ModelHost (hosting/host.py) that provides processes."""
 
     async def renew(self, dead: Runner) -> Runner:
         """Another process with the model, in place of a dead one that was acquired. Raises
@@ -65,8 +62,8 @@ class Processes:
         return self._clock() >= self._ends_s or not self.alive
 
     async def run(self, first: int, last: int, bad: dict[int, str]) -> Ran:
-        """Answer queries [first, last), those of `bad` with the errors given there. Raises
-        ModelDied and other ModelFailed, NotReady."""
+        """Run rows [first, last); those in `bad` get the errors given there. Raises ModelDied and
+        other ModelFailed, NotReady."""
         if self.runner is None:
             raise AssertionError("a task goes on without a process")
         if not self.runner.alive:
@@ -74,19 +71,21 @@ class Processes:
             self.runner = await self._host.renew(dead)
         left_s = self._ends_s - self._clock()
         if left_s <= 0:
-            raise ModelFailed(f"the task was not finished within {self._limit_s:g} s, with the search for bad queries")
+            raise ModelFailed(
+                f"the task was not finished within {self._limit_s:g} s, including the search for poison rows"
+            )
         return await self._run(self.runner, first, last, bad, left_s)
 
 
-async def answer(processes: Processes, first: int, last: int, named: Collection[int]) -> Ran:
-    """Answer the task [first, last). `named`: its queries that failed alone on another worker.
+async def run_task(processes: Processes, first: int, last: int, named: Collection[int]) -> Ran:
+    """Run the task [first, last). `named`: its rows that failed alone on another worker.
 
-    Raises DeadlyQueries if there are others of that kind, and ModelFailed.
+    Raises PoisonRows if there are others of that kind, and ModelFailed.
     """
     bad: dict[int, str] = {}
-    for query in named:
-        if error := await _fails_alone(processes, query):
-            bad[query] = error
+    for row in named:
+        if error := await _fails_alone(processes, row):
+            bad[row] = error
     try:
         ran = await processes.run(first, last, bad)
     except ModelDied as death:
@@ -98,22 +97,22 @@ async def answer(processes: Processes, first: int, last: int, named: Collection[
         raise PoisonRows({*bad, *found}, next(iter(found.values()))) from death
     short = set(ran.short) - bad.keys()
     if short:
-        raise PoisonRows({*bad, *short}, "there is no memory for them")
+        raise PoisonRows({*bad, *short}, "there is not enough memory for them")
     return ran
 
 
-async def _fails_alone(processes: Processes, query: int) -> str:
-    """The error with which the query fails alone in a new process; "" if it does not."""
+async def _fails_alone(processes: Processes, row: int) -> str:
+    """The error with which the row fails alone in a new process; "" if it does not."""
     while True:
         new = not processes.alive
         try:
-            await processes.run(query, query + 1, {})
+            await processes.run(row, row + 1, {})
             return ""
         except ModelDied as death:
             if death.killed:
                 raise
             if new:
-                return f"the model's process died of this query: {death.how}"
+                return f"the model's process died of this row: {death.how}"
         except ModelFailed as error:
             if processes.late:
                 raise
@@ -121,7 +120,7 @@ async def _fails_alone(processes: Processes, query: int) -> str:
 
 
 async def _search(processes: Processes, first: int, last: int, bad: dict[int, str]) -> dict[int, str]:
-    """The queries that kill the process, and how, as far as there is time."""
+    """The rows that kill the process, and how, as far as there is time."""
     found: dict[int, str] = {}
     poison = [(first, last)]
     while poison:

@@ -2,8 +2,8 @@
 #
 # Rule 1: planning goes first, because a new job has no tasks before. One job is planned beside the
 #         tasks that compute.
-# Rule 2: models take turns. So a single task does not wait until all short tasks of a large job are
-#         done that the worker has in stock.
+# Rule 2: models take turns. So a single task does not wait for all the short tasks of a large job
+# that the worker holds.
 from __future__ import annotations
 
 import asyncio
@@ -16,7 +16,7 @@ import msgspec
 from idunno.worker.core.model_memory import Key
 
 MODELS_MAX: Final = 1_000
-"""Of which the last turn is remembered."""
+"""The number of models whose last turn is remembered."""
 
 
 class _Waiting(msgspec.Struct, eq=False):

@@ -43,19 +43,19 @@ from idunno.scheduler.core.dispatch.task_size import Cost
 from idunno.sdfs.client.file_client import Uploaded, source_of
 from idunno.sdfs.client.upload import Source
 from idunno.wire.calls import Method
-from idunno.worker.core.task_groups import taken_along
+from idunno.worker.core.task_groups import grouped_with
 from idunno.worker.core.task_times import TaskTimes
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.process import Runner
 from idunno.worker.storage.cache import Cache, Fetcher, Part, Pin
 from idunno.worker.storage.signatures import Store
-from idunno.worker.tasks.poison_rows import PoisonRows, Processes, Run, answer
+from idunno.worker.tasks.poison_rows import PoisonRows, Processes, Run, run_task
 from idunno.worker.tasks.slots import Slots
 
 log = logging.getLogger("idunno.worker")
 
 PLAN: Final = -1
-"""The task number that stands for counting the queries of a job's input."""
+"""The task number that stands for counting the rows of a job's input."""
 STORE_S: Final = 300.0
 """To store an output: long enough to wait out elections and restarts of nodes."""
 ERROR_CHARACTERS_MAX: Final = 1_000
@@ -87,7 +87,7 @@ class Files(Fetcher, Store, Protocol):
         ...
 
 
-class Insist(Protocol):
+class CallWithRetries(Protocol):
     async def __call__(self, method: Method[Q, A], request: Q, body: Buffer = b"") -> A: ...
 
 
@@ -102,13 +102,13 @@ class Workplace(msgspec.Struct, frozen=True, kw_only=True):
     slots: Slots
     stores: asyncio.Semaphore  # for outputs that are stored as blocks: each takes memory
     task_limit_s: float
-    temporary: str  # the folder for outputs on their way
+    temporary: str  # the folder for outputs that are not stored yet
     host: Callable[[tuple[str, int]], ModelHost | None]
-    insist: Insist
+    call_with_retries: CallWithRetries
     freed: Callable[[], None]  # called when a task was computed, and another may be asked for
     others: Callable[[], Iterable[Work]]  # all tasks of this worker
     slot_count: int
-    ailing: Callable[[], None]  # called when this worker itself failed, not the model or the input
+    back_off: Callable[[], None]  # called when this worker itself failed, not the model or the input
     numbers: Iterator[int] = msgspec.field(
         default_factory=itertools.count
     )  # of output files: job ids cannot name files
@@ -123,7 +123,7 @@ class Work:
         self.held = Held(lease.job, lease.task, lease.attempt)
         self._computing_from_s: float | None = None
         self._has_file = True  # as far as is known, there is an output file to be removed
-        self._answered: Ran | None = None  # another task took this one along
+        self._group_result: Ran | None = None  # its result, if it ran in another task's group
         self.model = (lease.model, lease.model_version)
         self.state = "fetching"
         now_s = asyncio.get_running_loop().time()
@@ -156,7 +156,7 @@ class Work:
             log.info("task given back", extra=self._fields(error))
             self.given_back, self.times.error = True, "given back"
         except IdunnoError as error:
-            log.warning("report not taken", extra=self._fields(error))
+            log.warning("task report rejected", extra=self._fields(error))
         finally:
             self._step("ended")
             if self._has_file:
@@ -172,16 +172,16 @@ class Work:
             self.times.error = error.code
             of_machine = isinstance(error, (DiskFailed, Exhausted))
             # Every user may search the logs, and other errors may quote the job's data.
-            said = str(error) if of_machine else f"{error.code}: the job's results say more"
-            log.warning("attempt failed", extra=self._fields(error) | {"error": said})
+            message = str(error) if of_machine else f"{error.code}: see the job's results"
+            log.warning("attempt failed", extra=self._fields(error) | {"error": message})
             if of_machine:
-                self._place.ailing()
+                self._place.back_off()
             await self._fail(error)
             return
         if isinstance(result, TaskDone):
-            await self._place.insist(TASK_DONE, result, body)
+            await self._place.call_with_retries(TASK_DONE, result, body)
         else:
-            await self._place.insist(PLAN_DONE, result)
+            await self._place.call_with_retries(PLAN_DONE, result)
 
     async def _attempt(self) -> tuple[TaskDone | PlanDone, bytes]:
         """Return the report and its body.
@@ -235,13 +235,13 @@ class Work:
         )
 
     async def _compute(self, path: str) -> Ran | Counted:
-        """Return the child's account of the input for PLAN, otherwise of the task."""
+        """Return the child's row count for PLAN, otherwise its result for the task."""
         lease, host = self.lease, self._host()
         if host is None:
             raise NotReady(f"model {lease.model} version {lease.model_version} is not held here any more")
-        if self._answered is not None:
-            host.cost.timed(self._answered.timing)
-            return self._answered
+        if self._group_result is not None:
+            host.cost.timed(self._group_result.timing)
+            return self._group_result
         runner, limit_s = await host.acquire(), self._limit_s(host)
         self._computing_from_s = asyncio.get_running_loop().time()
         processes = Processes(host, runner, self._runner_of(path), asyncio.get_running_loop().time, limit_s)
@@ -249,32 +249,32 @@ class Work:
         try:
             if lease.task == PLAN:
                 counted = await runner.count(path, lease.input_kind, timeout_s=limit_s, rules=lease.rules)
-                await self._time_queries(host, runner, path, counted)
+                await self._time_rows(host, runner, path, counted)
                 if counted.queries > 1 and host.signature is not None and (note := batching_note(host.signature)):
                     note = "; ".join(filter(None, (counted.note, note)))
                     counted = msgspec.structs.replace(counted, note=one_line(note, characters_max=NOTE_CHARACTERS_MAX))
                 outcome: Ran | Counted = counted
             else:
-                outcome = await self._answer(host, processes)
+                outcome = await self._run_rows(host, processes)
             done = True
             return outcome
         except (asyncio.CancelledError, PoisonRows):
-            done = True  # we stopped or killed the process, or a query did: the model did not crash by itself
+            done = True  # we stopped or killed the process, or a row did: the model did not crash by itself
             raise
         finally:
             if processes.runner is not None:
                 await host.release(processes.runner, done=done)
 
-    async def _answer(self, host: ModelHost, processes: Processes) -> Ran:
+    async def _run_rows(self, host: ModelHost, processes: Processes) -> Ran:
         lease = self.lease
-        ran = await answer(processes, lease.first, lease.last, lease.poison)
+        ran = await run_task(processes, lease.first, lease.last, lease.poison)
         new, runner = ran.signature, processes.runner
         if new is not None and runner is not None and not await host.settled(new, runner):
-            ran = await answer(processes, lease.first, lease.last, lease.poison)
+            ran = await run_task(processes, lease.first, lease.last, lease.poison)
         host.cost.timed(ran.timing)
         if ran.done + ran.errors != lease.last - lease.first:
             raise ModelFailed(
-                f"the process of model {lease.model} answered {ran.done + ran.errors} queries of a task "
+                f"the process of model {lease.model} returned {ran.done + ran.errors} rows for a task "
                 f"of {lease.last - lease.first}"
             )
         return ran
@@ -289,15 +289,15 @@ class Work:
             and other.lease.job == self.lease.job
             and other.lease.task != PLAN
             and not other.lease.poison
-            and other._answered is None
+            and other._group_result is None
         ]
 
-    def take_answer(self, ran: Ran) -> None:
-        """Another task took this one along."""
+    def take_result(self, ran: Ran) -> None:
+        """Accept the result that another task's group computed."""
         if ran.signature is None and not ran.short and ran.done + ran.errors == self.lease.last - self.lease.first:
-            self._answered = ran
+            self._group_result = ran
 
-    async def _time_queries(self, host: ModelHost, runner: Runner, path: str, counted: Counted) -> None:
+    async def _time_rows(self, host: ModelHost, runner: Runner, path: str, counted: Counted) -> None:
         lease, out, limit_s = self.lease, self._place.disk.local_path(self._out), self._limit_s(host)
 
         async def run(queries: int, *, is_again: bool = False) -> Timing:
@@ -306,19 +306,19 @@ class Work:
             )
             if ran.signature is not None:
                 await host.settled(ran.signature, runner)
-                if not is_again:  # each query was run alone, too, which tasks will not do
+                if not is_again:  # each row was run alone, too, which tasks will not do
                     return await run(queries, is_again=True)
             return ran.timing
 
         await host.cost.measure(run, counted.queries)
 
     def _runner_of(self, path: str) -> Run:
-        """How a process answers some queries of the input at `path`."""
+        """A function that runs rows of the input at `path` in a process."""
         lease, out = self.lease, self._place.disk.local_path(self._out)
 
         async def run(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
             is_whole = not bad and (first, last) == (lease.first, lease.last)
-            others = taken_along(self, self._alike(), self._place.slot_count) if is_whole else []
+            others = grouped_with(self, self._alike(), self._place.slot_count) if is_whole else []
             ran = await runner.run(
                 path,
                 lease.input_kind,
@@ -331,8 +331,8 @@ class Work:
                 inline=INLINE_BYTES_MAX,
                 more=[(other.lease.first, other.lease.last) for other in others],
             )
-            for other, answered in zip(others, ran.more, strict=False):
-                other.take_answer(answered)
+            for other, result in zip(others, ran.more, strict=False):
+                other.take_result(result)
             return ran
 
         return run
@@ -389,7 +389,7 @@ class Work:
             fatal=isinstance(error, InvalidArgument),
             poison=error.queries if isinstance(error, PoisonRows) else [],
         )
-        await self._place.insist(ATTEMPT_FAILED, failed)
+        await self._place.call_with_retries(ATTEMPT_FAILED, failed)
 
     async def _remove_output(self) -> None:
         try:

@@ -63,7 +63,7 @@ async def test_an_index_that_does_not_answer_is_named_without_its_password(tmp_p
     with socket.create_server(("127.0.0.1", 0)) as silent:
         place = f"127.0.0.1:{silent.getsockname()[1]}"
         environments = worker(tmp_path, store, PIP_INDEX_URL=f"http://me:hunter2@{place}", PIP_TIMEOUT="0.1")
-        with pytest.raises(ModelFailed, match=f"the index does not answer at http://.*{place}") as caught:
+        with pytest.raises(ModelFailed, match=f"the index .* http://.*{place}") as caught:
             await installed(environments, [store.file("requirements.txt", b"low")])
     assert "hunter2" not in str(caught.value)
     assert not isinstance(caught.value, Unresolvable)  # another worker may reach it
@@ -74,7 +74,7 @@ async def test_a_wheel_that_needs_an_address_is_refused(tmp_path):
     store = Store()
     path = wheel(tmp_path, "top", "1.0", f"low @ {tmp_path.as_uri()}/low-1.0.tar.gz")
     files = [store.file("requirements.txt", b"top"), store.file(f"wheels/{path.name}", path.read_bytes())]
-    with pytest.raises(ModelFailed, match="needs a package by its address"):
+    with pytest.raises(ModelFailed, match="by URL"):
         await installed(worker(tmp_path, store), files)
 
 

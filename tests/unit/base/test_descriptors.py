@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from idunno.base import descriptors
-from idunno.base.buffers import ROOM_BYTES, is_room, room
+from idunno.base.buffers import BUFFER_BYTES, borrow, is_pooled
 from idunno.base.descriptors import ALIGN_BYTES, STEP_BYTES, is_direct, read_direct, read_view, write_direct
 from idunno.base.disk import Buffer
 from idunno.node.system.disk import RealDisk, ThreadOffload
@@ -82,7 +82,7 @@ def test_a_large_piece_is_read_to_where_it_stays_and_stays_as_it_was_while_other
     size = 512 * 1024
     write_direct(descriptor, 0, [b"a" * size, b"b" * size, b"c" * size])
     first = read_view(descriptor, 0, size)
-    assert is_room(first)
+    assert is_pooled(first)
     assert [read_view(descriptor, at * size, size)[7] for at in (1, 2, 1, 2)] == [*b"bcbc"]
     assert first == b"a" * size
     assert read_view(descriptor, 2 * size + ALIGN_BYTES, size) == b"c" * (size - ALIGN_BYTES)
@@ -112,13 +112,13 @@ def test_a_disk_that_takes_a_part_or_refuses_is_written_to_in_the_usual_way(
 
 def roomed(content: bytes) -> memoryview:
     """Read-only bytes that lie at a page."""
-    memory = room(ROOM_BYTES)[: len(content)]
+    memory = borrow(BUFFER_BYTES)[: len(content)]
     memory[:] = content
     return memory.toreadonly()
 
 
 def test_whole_pages_of_a_room_are_written_from_where_they_lie(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def copied(room: memoryview, views: list[memoryview]) -> int:
+    def copied(borrow: memoryview, views: list[memoryview]) -> int:
         raise AssertionError("there was no need of a copy")
 
     pieces = [os.urandom(ALIGN_BYTES), os.urandom(3 * ALIGN_BYTES)]

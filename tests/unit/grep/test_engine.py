@@ -178,8 +178,8 @@ def test_a_file_that_breaks_is_named_and_what_was_read_is_kept(error: Exception)
         (Query("x", limit=100_001), "limit of 100001"),
         (Query("x", level="loud"), "'loud' is not a level"),
         (Query("x", since_ms=2, until_ms=1), "begins (since) after its end (until)"),
-        (Query("x", since_ms=-1), "not a possible time"),
-        (Query("x", until_ms=10**18), "not a possible time"),
+        (Query("x", since_ms=-1), "valid time"),
+        (Query("x", until_ms=10**18), "valid time"),
         (Query("x", nodes=["n"] * 1_001), "1001 nodes"),
     ],
 )

@@ -14,4 +14,4 @@ async def test_the_log_names_a_failed_attempt_without_the_data_of_its_job(tmp_pa
         await until(lambda: len(w.scheduler.failed) == 1)
     assert "Ada" in w.scheduler.failed[0].error
     (record,) = [record for record in caplog.records if record.msg == "attempt failed"]
-    assert (record.job, record.error) == ("job", "invalid-argument: the job's results say more")
+    assert (record.job, record.error) == ("job", "invalid-argument: see the job's results")

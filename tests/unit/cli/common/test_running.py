@@ -344,9 +344,9 @@ def test_an_end_is_how_long_from_now_and_never_over_or_unclear() -> None:
     for bad, why in {
         "18": "write 18:00, or 90s",
         "20261224": "write 18:00, or 90s",
-        "0s": "not more than 0",
+        "0s": "more than 0",
         "99999w": "100 years",
-        "2026-12-23T09:29:00Z": "is over: now it is",
+        "2026-12-23T09:29:00Z": "in the past",
         "25:00": "is not a time",
         "0001-01-01": "is",
         "noon": "is not a time",

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.worker.core.task_groups import GROUP_MAX, taken_along
+from idunno.worker.core.task_groups import GROUP_MAX, grouped_with
 
 
 class Task:
@@ -27,6 +27,6 @@ class Task:
 )
 def test_a_short_task_takes_others_along(first_us: int, cost_us: int, queued: int, slots: int, taken: int) -> None:
     waiting = [Task(cost_us) for _ in range(queued)]
-    found = taken_along(Task(first_us), waiting, slots)
+    found = grouped_with(Task(first_us), waiting, slots)
     assert len(found) == taken
     assert found == waiting[len(waiting) - taken :]

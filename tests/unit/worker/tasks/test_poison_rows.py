@@ -10,7 +10,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.latency import Timing
 from idunno.ipc.control import Ran
 from idunno.worker.hosting.process import ModelDied
-from idunno.worker.tasks.poison_rows import PoisonRows, Processes, answer
+from idunno.worker.tasks.poison_rows import PoisonRows, Processes, run_task
 
 LIMIT_S = 300.0
 
@@ -61,24 +61,24 @@ async def test_queries_that_kill_are_found_by_one_worker_and_answered_with_an_er
     rng = random.Random(seed)
     poison = sorted(rng.sample(range(5_000, 9_096), seed + 1))
     first = Host(*poison)
-    with pytest.raises(PoisonRows, match=r"alone, too \(numbers from 0: .*signal 11") as found:
-        await answer(first.processes(), 5_000, 9_096, [])
+    with pytest.raises(PoisonRows, match=r"from 0: .*signal 11") as found:
+        await run_task(first.processes(), 5_000, 9_096, [])
     assert found.value.queries == poison
     assert first.started <= 1 + 3 * len(poison)
 
     second = Host(*poison)
-    ran = await answer(second.processes(), 5_000, 9_096, found.value.queries)
+    ran = await run_task(second.processes(), 5_000, 9_096, found.value.queries)
     assert (ran.done, ran.errors) == (4_096 - len(poison), len(poison))
 
 
 async def test_a_query_that_another_worker_can_answer_gets_its_answer() -> None:
-    ran = await answer(Host().processes(), 0, 100, [7, 8])
+    ran = await run_task(Host().processes(), 0, 100, [7, 8])
     assert (ran.done, ran.errors) == (100, 0)
 
 
 async def test_a_query_is_not_blamed_for_the_death_of_an_old_process() -> None:
     """The process is worn out by earlier tasks, and dies at the next request."""
-    ran = await answer(Host().processes(worn=1), 0, 100, [7])
+    ran = await run_task(Host().processes(worn=1), 0, 100, [7])
     assert (ran.done, ran.errors) == (100, 0)
 
 
@@ -86,39 +86,39 @@ async def test_a_query_is_not_blamed_for_the_death_of_an_old_process() -> None:
 async def test_processes_that_the_system_kills_say_nothing_about_queries(named: list[int]) -> None:
     host = Host(7, killed=True)
     with pytest.raises(ModelDied):
-        await answer(host.processes(), 0, 100, named)
+        await run_task(host.processes(), 0, 100, named)
     assert host.started == 0
 
 
 @pytest.mark.parametrize("named", [[], [7]])
 async def test_a_process_that_is_too_slow_says_nothing_about_queries(named: list[int]) -> None:
     with pytest.raises(ModelFailed, match="did not finish"):
-        await answer(Host(slow=True).processes(), 0, 100, named)
+        await run_task(Host(slow=True).processes(), 0, 100, named)
 
 
 async def test_an_error_needs_other_queries_that_succeed() -> None:
     with pytest.raises(ModelFailed, match="all were rejected"):
-        await answer(Host(7).processes(), 7, 8, [7])
+        await run_task(Host(7).processes(), 7, 8, [7])
 
 
 async def test_a_death_that_no_query_repeats_fails_the_attempt_alone() -> None:
     with pytest.raises(ModelDied):
-        await answer(Host().processes(worn=1), 0, 100, [])
+        await run_task(Host().processes(worn=1), 0, 100, [])
 
 
 async def test_a_search_ends_after_some_queries_and_the_next_worker_goes_on() -> None:
     poison, named = range(0, 4_000, 100), list[int]()
     for known in (16, 32, 40):
         with pytest.raises(PoisonRows) as found:
-            await answer(Host(*poison).processes(), 0, 4_000, named)
+            await run_task(Host(*poison).processes(), 0, 4_000, named)
         named = found.value.queries
         assert len(named) == known
-    assert (await answer(Host(*poison).processes(), 0, 4_000, named)).errors == 40
+    assert (await run_task(Host(*poison).processes(), 0, 4_000, named)).errors == 40
 
 
 async def test_a_query_without_memory_is_tried_by_another_worker_first() -> None:
     host = Host()
     host.short = [5]
     with pytest.raises(PoisonRows, match="no memory") as found:
-        await answer(host.processes(), 0, 10, [])
+        await run_task(host.processes(), 0, 10, [])
     assert found.value.queries == [5]
