@@ -1,8 +1,8 @@
 # The scheduler as the node sees it. It has the handlers, takes in the
-# machine's effects, and starts and stops the leader's work.
+# state machine's effects, and starts and stops the leader's work.
 #
-# Rule 1: Every node answers what its machine knows. What only the leader knows is asked of the
-#         leader, on behalf of the same actor.
+# Rule 1: Every node responds from its own state machine. Calls about what only the leader knows are
+# forwarded to it, on behalf of the same actor.
 # Rule 2: A node acts as the scheduler exactly from role_changed(True) to role_changed(False).
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ from idunno.wire.calls import Registrar
 
 log = logging.getLogger("idunno.scheduler")
 
-JOBS_LOOKED_AT: Final = 200
+JOBS_CHECKED: Final = 200
 """For `status`: about 1 ms."""
 
 
 class SchedulerService:
-    """Construct it with the restored machine, `start` it before the first effect, and then pass it
-    all effects.
+    """Construct it with the restored state machine, `start` it before the first effect, and then
+    pass it all effects.
 
     `members`: the members as membership sees them. Call all methods on the event loop on which
     `start` ran.
@@ -83,11 +83,11 @@ class SchedulerService:
         machine = self._cluster.machine
         self._window.observe(machine.now_ms, self._clock_ms())
         for record in machine.registry.models():
-            self._look_at_work(record.model)
+            self._check_work(record.model)
 
     async def stop(self) -> None:
-        """Answer the long polls, and cancel the scheduler's work. The handlers may still be called,
-        and answer NotLeader."""
+        """End the long polls, and cancel the scheduler's work. The handlers may still be called,
+        and raise NotLeader."""
         self.role_changed(False, Term(0))
         self._waiters.close()
         await self._ending.ended()
@@ -97,7 +97,7 @@ class SchedulerService:
         self.applied((effect,))
 
     def applied(self, effects: Iterable[Effect]) -> None:
-        """Take in the machine's effects, in order, right after each apply."""
+        """Record the state machine's effects, in order, right after each apply."""
         clock_ms = self._clock_ms()
         self._window.observe(self._cluster.machine.now_ms, clock_ms)
         leading = self._leading
@@ -112,7 +112,7 @@ class SchedulerService:
                     if leading is not None:
                         leading.job_changed(job, task)
                 case ModelChanged(model):
-                    self._look_at_work(model)
+                    self._check_work(model)
                     self._waiters.tell(f"model {model}")
                     if leading is not None:
                         leading.model_changed(model)
@@ -165,10 +165,10 @@ class SchedulerService:
         """How many tasks are at workers; 0 where this node does not lead."""
         return len(self._leading.dispatch.leases) if self._leading is not None else 0
 
-    def set_aside(self, *, errors: bool) -> dict[str, str]:
+    def excluded(self, *, errors: bool) -> dict[str, str]:
         """Why workers get no tasks, by the workers' names; empty where this node does not lead.
         `errors`: with the last error of each, for admins."""
-        return self._leading.set_aside(errors=errors) if self._leading is not None else {}
+        return self._leading.excluded(errors=errors) if self._leading is not None else {}
 
     def unconfined(self) -> dict[str, str]:
         """Why workers have no sandbox, by their names; empty where this node does not lead."""
@@ -182,7 +182,7 @@ class SchedulerService:
             return {}
         machine, found = self._cluster.machine, dict[str, str]()
         work = Work(machine, self._leading.dispatch)
-        for record in islice(machine.ledger.unfinished(), JOBS_LOOKED_AT):
+        for record in islice(machine.ledger.unfinished(), JOBS_CHECKED):
             if record.model not in found and not work.leased[record.job]:
                 found[record.model] = job_waits_for(machine, record, work)
         return {model: why for model, why in found.items() if why}
@@ -211,11 +211,11 @@ class SchedulerService:
     def _job_changed(self, job: str) -> None:
         record = self._cluster.machine.ledger.find(job)
         if record is not None and not record.digest:
-            self._look_at_work(record.model)
+            self._check_work(record.model)
         if record is None or record.state in FINISHED:
             self._waiters.tell(f"end of {job}")
         self._waiters.tell(f"job {job}")
 
-    def _look_at_work(self, model: str) -> None:
+    def _check_work(self, model: str) -> None:
         machine = self._cluster.machine
         self._window.waiting(model, machine.ledger.unanswered(model) > 0, machine.now_ms)

@@ -168,7 +168,7 @@ class StatusService:
             lost,
             disks,
             corrupt,
-            self._scheduler.set_aside(errors=errors),
+            self._scheduler.excluded(errors=errors),
             self._scheduler.jobs_wait(),
             self._scheduler.unconfined(),
         )

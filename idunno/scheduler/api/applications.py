@@ -1,5 +1,5 @@
-# The calls of clients about applications, trials, and the
-# settings of models. They are promised: fields may be added, and none goes or changes.
+# The client RPCs for applications, rollouts and model settings. They are stable: fields may be
+# added, but none is removed or changed.
 from __future__ import annotations
 
 from typing import Any, Final
@@ -12,17 +12,17 @@ from idunno.wire.calls import Empty, Method, Role
 
 
 class Variant(msgspec.Struct, AsDataclass, frozen=True):
-    """A model that a stage may ask."""
+    """A model that a stage may call."""
 
     model: str
     version: int = 0
-    """0: the one that serves."""
+    """0: the serving version."""
     weight: int = 1
-    """Its share of the requests, against the weights of the others."""
+    """Its share of the requests, relative to the weights of the other variants."""
     shadow: bool = False
-    """It is asked after the answer has left, and only compared with that."""
+    """It is called after the response is sent, and its output is only compared with that."""
     when: str = ""
-    """In a stage that is chosen: the answer that chooses it. "": all other answers."""
+    """In a `choose` stage: the previous output that selects it. "": any other output."""
 
     def __str__(self) -> str:
         return f"{self.model}@{self.version}" if self.version else self.model
@@ -33,14 +33,14 @@ class Stage(msgspec.Struct, AsDataclass, frozen=True):
 
     variants: list[Variant]
     mode: str = "split"
-    """split: one variant answers, by the weights. join: all do, and the answers to a row become one
-    object. choose: the answer of the stage before says which variant gets that stage's input."""
+    """split: one variant is picked by weight. join: all run, and their outputs for a row become one
+    object. choose: the previous stage's output selects the variant that gets that stage's input."""
     output: str = ""
-    """The part of each answer that goes on, such as "label". "": all of it."""
+    """The part of each output that is passed on, such as "label". "": all of it."""
 
 
 class Application(msgspec.Struct, AsDataclass, frozen=True):
-    """A name that is asked like a model. The answer of each stage is the input of the next."""
+    """A pipeline that is called like a model. Each stage's output is the next stage's input."""
 
     name: str
     stages: list[Stage] = []
@@ -48,27 +48,27 @@ class Application(msgspec.Struct, AsDataclass, frozen=True):
     input_type: str = ""
     """bytes | integers | floats | doubles | strings: other requests are refused. "": any."""
     latency_ms: float = 0.0
-    """After this time the default is answered, or an error. 0: there is no bound."""
+    """The latency SLO. After this time, the default or an error is returned. 0: no limit."""
     default: Any = None
-    """The answer to each row if the models are late or away: a JSON value. None: an error."""
+    """The output for each row if the models are late or down: a JSON value. None: an error."""
     cache_s: int = 0
-    """For so long an equal request gets the same answer."""
+    """For this many seconds, an identical request gets the cached response."""
     durable: bool = False
     """Requests survive the loss of nodes, once they are acknowledged."""
     # The cluster fills in what follows.
     owner: str = ""
     trial: bool = False
-    """It stands for the canary or shadow of the model with this name."""
+    """True if it represents the canary or shadow of the model with this name."""
     reason: str = ""
-    """Which of its models do not answer, and why."""
+    """Which of its models cannot serve, and why."""
 
     def variants(self) -> list[Variant]:
-        """Of all stages."""
+        """The variants of all stages."""
         return [variant for stage in self.stages for variant in stage.variants]
 
 
 class VariantStats(msgspec.Struct, AsDataclass):
-    """What a variant came to. It counts requests, but compares rows."""
+    """The statistics of a variant. It counts requests, but compares rows."""
 
     stage: int
     model: str
@@ -77,31 +77,31 @@ class VariantStats(msgspec.Struct, AsDataclass):
     answered: int = 0
     failed: int = 0
     seconds: float = 0.0
-    """For all that it answered."""
+    """The total latency of its successful requests."""
     compared: int = 0
-    """Rows that another version has answered, too."""
+    """Rows for which another version has produced an output too."""
     different: int = 0
-    """Of these, with another label, text, whole number or shape."""
+    """Compared rows with a different label, string, integer or shape."""
     deviating: int = 0
-    """Of the others, with a float that is off by more than a thousandth."""
+    """Other compared rows, with a float that differs by more than a thousandth."""
     skipped: int = 0
-    """Requests that have passed it by, because it was not ready, or as a shadow far behind."""
+    """Requests that skipped it, because it was not ready or was a shadow that lagged far behind."""
 
 
 class ApplicationStats(msgspec.Struct, AsDataclass):
-    """What the requests came to, since the gateways of the nodes began."""
+    """The request statistics since the nodes' gateways started."""
 
     answered: int = 0
     defaults: int = 0
-    """Of those that were answered."""
+    """Successful requests that got the default."""
     failed: int = 0
     variants: list[VariantStats] = []
     unreachable: list[str] = []
-    """Nodes whose figures are missing."""
+    """Nodes whose statistics are missing."""
 
 
 def trial_of(model: str, version: int, percent: int) -> Application:
-    """A trial as an application. `percent` is 0 for a shadow."""
+    """A canary or shadow as an application. `percent` is 0 for a shadow."""
     tried = Variant(model, version, percent) if percent else Variant(model, version, shadow=True)
     return Application(model, [Stage([Variant(model, 0, 100 - percent), tried])], trial=True)
 
@@ -133,7 +133,7 @@ class ListApplications(msgspec.Struct, frozen=True):
 
 
 class Applications(msgspec.Struct, frozen=True):
-    """Sorted by name. An application comes before the trial of a model with its name."""
+    """Sorted by name. An application comes before the rollout of a model with its name."""
 
     applications: list[Application]
     more: bool = False
@@ -185,6 +185,6 @@ PROMOTE: Final = Method("model.promote", PromoteVersion, ModelInfo, Role.USER, k
 STORED_MODEL: Final = Method("model.stored", ByVersion, StoredModel, Role.READER)
 CONFIGURE: Final = Method("model.configure", ConfigureModel, Changed, Role.USER, known_by="request")
 SPREAD_NEWS: Final = Method("routes.spread", Empty, Empty, Role.USER, provisional=True)
-"""It is answered when every node's gateway knows all that was acknowledged before."""
+"""It returns when every node's gateway has seen all changes that were acknowledged before."""
 HEAR_S: Final = 2.0
-"""So long SPREAD_NEWS waits for a node. A dead one is known to be dead after about this time."""
+"""How long SPREAD_NEWS waits for a node. A dead one is detected after about this time."""

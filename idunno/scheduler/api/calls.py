@@ -1,5 +1,5 @@
-# The calls of clients about models and jobs. They are promised:
-# fields may be added, and none goes or changes.
+# The client RPCs for models and jobs. They are stable: fields may be added, but none is removed or
+# changed.
 from __future__ import annotations
 
 from typing import Final, Literal, TypeAlias
@@ -30,8 +30,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     weight: float = 1.0
     workers_min: int = 0
     workers_max: int = 0
-    # The version is tried beside the one that serves, with so many percent of the requests; 0: as a
-    # shadow.
+    # The version runs as a canary with this percentage of the requests; 0: as a shadow.
     trial: int | None = None
 
 
@@ -52,7 +51,7 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     runtime: str
     reason: str = ""
     failures: list[str] = []
-    outage_s: float = 0.0  # for how long nobody could answer while this version was set up
+    outage_s: float = 0.0  # for how long no worker could serve while this version was set up
     owner: str = ""
     created: str = ""  # when the oldest version that is kept was deployed
     updated: str = ""  # when this one was
@@ -60,7 +59,7 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
 
 
 def outage_in_words(seconds: float) -> str:
-    return f"the only worker had no room for both versions, so nobody could answer for {seconds:.1f} s"
+    return f"the only worker had no room for both versions, so the model was unavailable for {seconds:.1f} s"
 
 
 class GetModel(msgspec.Struct, frozen=True):
@@ -78,7 +77,7 @@ class ByModel(msgspec.Struct, frozen=True):
 
 class ListModels(msgspec.Struct, frozen=True):
     after: str = ""  # names greater than this: for paging
-    own: bool = False  # as the asked node last heard of them, which needs no quorum
+    own: bool = False  # from the called node's own state, which needs no quorum
 
 
 class Models(msgspec.Struct, frozen=True):
@@ -100,7 +99,8 @@ class RollbackModel(msgspec.Struct, frozen=True):
 
 
 class LoadModel(msgspec.Struct, frozen=True):
-    """`loaded` False: the model answers nothing until it is loaded again. Unfinished jobs go on."""
+    """`loaded` False: the model serves no requests until it is loaded again. Unfinished jobs go
+    on."""
 
     model: str
     loaded: bool
@@ -108,7 +108,8 @@ class LoadModel(msgspec.Struct, frozen=True):
 
 
 class Versions(msgspec.Struct, frozen=True):
-    """Those that can serve, rising: the present one, and the earlier ones whose files are kept."""
+    """Those that can serve, ascending: the current one, and the earlier ones whose files are
+    kept."""
 
     versions: list[int]
 
@@ -126,7 +127,7 @@ CHUNK_NOTE: Final = b"chunk"
 
 
 class PredictFile(msgspec.Struct, frozen=True):
-    """Answer the rows of a file at once. Its content is the caller's stream."""
+    """Predict the rows of a file online. Its content is the caller's stream."""
 
     model: str
     version: int = 0  # 0: the one that serves
@@ -144,10 +145,10 @@ class Prediction(msgspec.Struct, frozen=True):
     version: int
     rows: int
     note: str = ""
-    variants: list[str] = []  # of an application: the models that have answered
-    default: str = ""  # why the answers are an application's default; "": they are not
+    variants: list[str] = []  # of an application: the models that have responded
+    default: str = ""  # why the outputs are an application's default; "": they are not
     request: str = ""  # its id, for a trace
-    needs_s: float = 0.0  # nothing was asked, since the model may take longer: send it again with this timeout
+    needs_s: float = 0.0  # nothing was run, since the model may take longer: send it again with this timeout
 
 
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")
@@ -164,7 +165,7 @@ BATCH_SIZE: Final = Method("model.batch-size", BatchSize, ModelInfo, Role.USER, 
 
 
 JOB_ID_CHARS: Final = 32
-"""The length of the ids that our clients make. A shorter text may be the beginning of an id, in
+"""The length of the ids that our clients make. A shorter string may be the beginning of an id, in
 calls that only look at a job."""
 
 
@@ -190,15 +191,15 @@ class JobInfo(msgspec.Struct, AsDataclass, frozen=True):
     model: str
     state: str  # planning | running | success | failed | cancelled
     queries: int
-    done: int  # queries answered, with an output or an error of their own
+    done: int  # rows processed, with an output or an error of their own
     errors: int  # of those, with an error
     tasks: TaskCounts
     submitted: str
     finished: str | None
     seconds: float
     reason: str = ""  # why it failed, or what it waits for
-    note: str = ""  # what the user must hear about how the input was read
-    # When the finished job is forgotten with its results; None: when somebody forgets it.
+    note: str = ""  # a warning about how the input was read
+    # When the finished job is forgotten with its results; None: when a user forgets it.
     kept_until: str | None = None
     is_request: bool = False  # it is a durable request
 
@@ -226,12 +227,12 @@ class Jobs(msgspec.Struct, frozen=True):
 class JobRequest(msgspec.Struct, frozen=True):
     job: str
     request: str = ""
-    first: int = 0  # OUTPUTS only: begin with the task that holds this query
+    first: int = 0  # OUTPUTS only: begin with the task that holds this row
 
 
 class OutputInfo(msgspec.Struct, AsDataclass, frozen=True):
     """A task's part of the results. A failed task has no file: `error` is the result of each of its
-    queries."""
+    rows."""
 
     task: int
     first: int
@@ -239,7 +240,7 @@ class OutputInfo(msgspec.Struct, AsDataclass, frozen=True):
     name: str = ""
     size: int = 0
     error: str = ""
-    errors: int = -1  # errors among the queries in the file; -1: the answering node does not say
+    errors: int = -1  # errors among the rows in the file; -1: the node does not report it
 
 
 class Outputs(msgspec.Struct, frozen=True):
@@ -258,7 +259,7 @@ CANCEL: Final = Method("job.cancel", JobRequest, JobInfo, Role.USER, known_by="r
 FORGET: Final = Method("job.forget", JobRequest, Empty, Role.USER, known_by="request")
 OUTPUTS: Final = Method("job.outputs", JobRequest, Outputs, Role.READER)
 
-# -- the operator's questions ----------------------------------------------------------------------
+# -- statistics ------------------------------------------------------------------------------------
 
 
 class ModelRate(msgspec.Struct, AsDataclass, frozen=True):
@@ -266,7 +267,7 @@ class ModelRate(msgspec.Struct, AsDataclass, frozen=True):
     rate: float  # queries/s over the last 10 s
     queries_done: int
     workers: int
-    waiting: int  # queries not yet answered
+    waiting: int  # rows not yet processed
 
 
 class Rates(msgspec.Struct, AsDataclass, frozen=True):
@@ -275,7 +276,7 @@ class Rates(msgspec.Struct, AsDataclass, frozen=True):
 
 
 class Times(msgspec.Struct, AsDataclass, frozen=True):
-    """Processing time of a query, in seconds."""
+    """Processing time of a row, in seconds."""
 
     model: str
     count: int

@@ -1,5 +1,4 @@
-# The call that tells how far workers are with a model's
-# packages.
+# The RPC that reports the workers' progress in installing a model's packages.
 from __future__ import annotations
 
 from typing import Final
@@ -12,7 +11,7 @@ from idunno.wire.calls import Method, Role
 class AskSetup(msgspec.Struct, frozen=True):
     model: str
     version: int
-    own: bool = False  # only what the asked node does itself
+    own: bool = False  # only what the called node does itself
 
 
 class Setup(msgspec.Struct, frozen=True):

@@ -1,5 +1,5 @@
-# Calls about applications, trials, and the settings of
-# models. Any node answers them: nothing here is a choice of the leader.
+# Handlers for applications, rollouts and model settings. Any node serves them: nothing here is a
+# choice of the leader.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -59,7 +59,7 @@ class ApplicationCalls:
         for variant in variants(record):
             if machine.registry.find(variant.model) is None and not request.missing_models:
                 is_application = machine.applications.find(variant.model) is not None
-                what = "is an application, but a stage asks models" if is_application else "is not deployed"
+                what = "is an application, but a stage can only call models" if is_application else "is not deployed"
                 raise NotFound(f"application {record.name}: {variant.model} {what}; see `idunno models`")
         return await self._propose(c.SetApplication(record, request.only_new), call)
 
@@ -120,7 +120,7 @@ class ApplicationCalls:
 def check_raised(machine: ClusterStateMachine) -> None:
     """Raises Conflict."""
     if (version := machine.roster.machine_version) < c.SINCE[c.SetApplication]:
-        raise Conflict(f"the cluster's machine version {version} has no applications: run `idunno upgrade`")
+        raise Conflict(f"the cluster's state machine version {version} has no applications: run `idunno upgrade`")
 
 
 def _named(machine: ClusterStateMachine, name: str) -> Iterator[Application]:

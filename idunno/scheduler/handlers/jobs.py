@@ -5,7 +5,7 @@
 # Rule 2: To look at a job, the beginning of its id is enough. A call that changes a job needs the
 #         whole id, so that a retry is about the same job.
 # Rule 3: Only the leader knows which tasks are at work and what a job waits for, so it is asked for
-#         that. Outputs are read from any machine.
+#         that. Outputs are read on any node.
 from __future__ import annotations
 
 import asyncio
@@ -49,7 +49,7 @@ from idunno.scheduler.state.views import Work, job_info
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, Role, left_s
 
 JOBS_SHOWN: Final = 1_000
-"""In one answer. They take less than 0.5 MiB, and their reasons as much again."""
+"""In one response. They take less than 0.5 MiB, and their reasons as much again."""
 REASON_BYTES_MAX: Final = 400
 """In a list. A single job is shown with its whole reason, which includes what each worker of its
 model says."""
@@ -59,16 +59,16 @@ whole ids."""
 JOBS_SLICE: Final = 100
 """Rows made in one turn of the loop: 1 to 2 ms."""
 OUTPUTS_BYTES_MAX: Final = HEADER_BYTES_MAX - 64 * 1024
-"""The limit for the rows of one answer: about 7,000 tasks. The caller asks for later ones with
+"""The limit for the rows of one response: about 7,000 tasks. The caller asks for later ones with
 `first`."""
 OUTPUT_ROW_BYTES: Final = 80
-"""A row without its texts: seven keys and five numbers in MessagePack."""
+"""A row without its strings: seven keys and five numbers in MessagePack."""
 OUTPUT_ERROR_MAX: Final = 300
 INPUT_BLOCKS_MAX: Final = 2_000
 """A lease names all blocks of the input. For 16 GiB that makes 200 KiB of lease."""
 GATHER_S: Final = 0.1
-"""A long poll about a running job is answered no sooner than this after the first change, so that a
-thousand completions a second do not cause a thousand answers."""
+"""A long poll for a running job returns no sooner than this after the first change, so that a
+thousand completions a second do not cause a thousand responses."""
 
 
 def _in_short(row: JobInfo) -> JobInfo:
@@ -214,7 +214,7 @@ class JobCalls:
     def _lead(self) -> SchedulerLeader:
         leading = self._leading()
         if leading is None:
-            raise NotLeader("this node is not the scheduler, or no longer")
+            raise NotLeader("this node is not the scheduler")
         return leading
 
 

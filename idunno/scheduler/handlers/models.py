@@ -1,6 +1,6 @@
 # Calls about models. The leader chooses the workers of a deploy.
-# It also lists the models, because only it knows which workers fail. Any node answers the other
-# calls from its machine.
+# It also lists the models, because only it knows which workers fail. Any node serves the other
+# calls from its state machine.
 from __future__ import annotations
 
 import asyncio
@@ -59,10 +59,10 @@ WEIGHT_MIN: Final = 0.001
 WEIGHT_MAX: Final = 1000.0
 WORKERS_MAX: Final = 10_000
 MODELS_MAX: Final = 5_000
-"""The limit for deployed models: a worker is told the names of all its models in one answer, about
-105 bytes each."""
+"""The limit for deployed models: a worker is told the names of all its models in one response,
+about 105 bytes each."""
 FILES_BYTES_MAX: Final = HEADER_BYTES_MAX - 64 * 1024
-"""The limit for a model's file names and block ids, because a worker is told them in one answer.
+"""The limit for a model's file names and block ids, because a worker is told them in one response.
 About 12,000 blocks (90 GiB)."""
 
 
@@ -70,7 +70,7 @@ def check_batch_size(batch_size: int) -> int:
     """Raises InvalidArgument."""
     if not 0 <= batch_size <= QUERIES_MAX:
         raise InvalidArgument(
-            f"the batch size is {batch_size}: use 1 to {QUERIES_MAX} queries per task, or 0 to have it chosen"
+            f"the batch size is {batch_size}: use 1 to {QUERIES_MAX} rows per task, or 0 to have it chosen"
         )
     return batch_size
 
@@ -111,7 +111,9 @@ class ModelCalls:
         check_kind(request.runtime)
         machine = self._cluster.machine
         if request.trial is not None and (version := machine.roster.machine_version) < SINCE[Promote]:
-            raise Conflict(f"the cluster's machine version {version} has no trials: run `idunno upgrade`")
+            raise Conflict(
+                f"the cluster's state machine version {version} has no canaries or shadows: run `idunno upgrade`"
+            )
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_bounds(machine, request.model, files)
         command = Deploy(
@@ -148,13 +150,15 @@ class ModelCalls:
     async def rollback(self, call: Call[RollbackModel]) -> ModelInfo:
         request, actor = call.request, call.actor
         if not 0 <= request.to < 1 << 63:
-            raise InvalidArgument(f"there is no version {request.to}: versions are 1 and more")
+            raise InvalidArgument(f"there is no version {request.to}: versions start at 1")
 
         async def here(timeout_s: float) -> ModelInfo:
             machine = self._cluster.machine
             serving, version = machine.registry.get(request.model), machine.roster.machine_version
             if version < SINCE[Rollback]:  # nodes of older releases would stop at the command
-                raise Conflict(f"the cluster's machine version {version} keeps no earlier models: run `idunno upgrade`")
+                raise Conflict(
+                    f"the cluster's state machine version {version} keeps no earlier models: run `idunno upgrade`"
+                )
             goal = machine.registry.version(request.model, request.to or serving.before) or serving
             workers = self._first_workers(
                 request.model, goal.workers_wanted, goal.workers_min, goal.workers_max, goal.owner, goal.runtime
@@ -172,7 +176,9 @@ class ModelCalls:
             machine = self._cluster.machine
             record, version = machine.registry.get(request.model), machine.roster.machine_version
             if version < SINCE[SetLoaded]:  # nodes of older releases would stop at the command
-                raise Conflict(f"the cluster's machine version {version} unloads no models: run `idunno upgrade`")
+                raise Conflict(
+                    f"the cluster's state machine version {version} cannot unload models: run `idunno upgrade`"
+                )
             assign: tuple[NodeId, ...] = ()
             if request.loaded:
                 wanted = record.workers_wanted, record.workers_min, record.workers_max
@@ -223,19 +229,19 @@ class ModelCalls:
         """The model with its failing workers, which only the leader knows."""
         info, leading = model_info(machine, record), self._leading()
         errors = actor.may(Role.ADMIN)
-        set_aside = leading.set_aside(record.model, errors=errors) if leading is not None else {}
+        excluded = leading.excluded(record.model, errors=errors) if leading is not None else {}
         if leading is not None:
             on = {machine.roster.name(node) for node in leading.dispatch.turns.loaded_on(record.model)}
             workers = [msgspec.structs.replace(one, loaded=True) if one.node in on else one for one in info.workers]
             info = msgspec.structs.replace(info, workers=workers)
-        if not set_aside:
+        if not excluded:
             return info
         reasons = [info.reason] if info.reason else []
         return msgspec.structs.replace(
             info,
-            reason="; ".join([*reasons, *(f"{name} {why}" for name, why in set_aside.items())]),
+            reason="; ".join([*reasons, *(f"{name} {why}" for name, why in excluded.items())]),
             workers=[
-                msgspec.structs.replace(worker, error=worker.error or set_aside.get(worker.node, ""))
+                msgspec.structs.replace(worker, error=worker.error or excluded.get(worker.node, ""))
                 for worker in info.workers
             ],
         )
@@ -257,12 +263,16 @@ class ModelCalls:
 
 
 def _check(request: DeployModel) -> None:
-    """Check what can be checked without the machine. Raises InvalidArgument."""
+    """Check what can be checked without the state machine. Raises InvalidArgument."""
     check_label("model", request.model)
     check_batch_size(request.batch_size)
     if not (math.isfinite(request.weight) and WEIGHT_MIN <= request.weight <= WEIGHT_MAX):
         raise InvalidArgument(f"the weight is {request.weight:g}: it must be {WEIGHT_MIN:g} to {WEIGHT_MAX:g}")
-    for what, count in (("workers", request.workers), ("least", request.workers_min), ("most", request.workers_max)):
+    for what, count in (
+        ("workers", request.workers),
+        ("minimum", request.workers_min),
+        ("maximum", request.workers_max),
+    ):
         if not 0 <= count <= WORKERS_MAX:
             raise InvalidArgument(f"{what} workers: {count} must be 0 to {WORKERS_MAX}")
     if request.workers_max and request.workers_min > request.workers_max:
@@ -277,7 +287,7 @@ def _check_bounds(machine: ClusterStateMachine, model: str, files: tuple[ModelFi
         blocks, size = sum(len(file.blocks) for file in files), sum(file.size for file in files)
         raise InvalidArgument(
             f"model {model} has {size} bytes in {len(files)} files and {blocks} blocks, too many "
-            f"to tell a worker in {FILES_BYTES_MAX} bytes: use fewer files and blocks"
+            f"to send to a worker in {FILES_BYTES_MAX} bytes: use fewer files and blocks"
         )
     if machine.registry.find(model) is None and sum(1 for _ in machine.registry.each()) >= MODELS_MAX:
         raise Exhausted(f"{MODELS_MAX} models are deployed, which is the limit: undeploy one first")

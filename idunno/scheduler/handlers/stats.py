@@ -1,4 +1,4 @@
-# The operator's questions: rates, times, assignments, and why.
+# Handlers for statistics: rates, times, assignments and `explain`.
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -156,7 +156,7 @@ class StatsCalls:
     def _lead(self) -> SchedulerLeader:
         leading = self._leading()
         if leading is None:
-            raise NotLeader("this node is not the scheduler, or no longer")
+            raise NotLeader("this node is not the scheduler")
         return leading
 
 
@@ -214,9 +214,9 @@ def node_waits_for(machine: ClusterStateMachine, dispatch: Dispatch, node: NodeR
     if loading:
         return f"loading {', '.join(loading)}"
     if not worker.leases:
-        aside = [one.model or "any model" for one in dispatch.verdicts.set_aside() if one.node == node.node]
-        if aside:
-            return f"set aside: tasks of {', '.join(aside)} fail on it, so it is only tried again now and then"
+        excluded = [one.model or "any model" for one in dispatch.verdicts.excluded() if one.node == node.node]
+        if excluded:
+            return f"excluded: tasks of {', '.join(excluded)} fail on it, so it is only retried occasionally"
         ready = sum(dispatch.queues.ready_of_model(model) for model in worker.ready)
         failed = sorted(model for model, state in states.items() if state == "failed")
         if failed and not ready:

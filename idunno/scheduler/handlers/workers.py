@@ -1,10 +1,10 @@
-# The calls of workers: polls and reports. Only the leader answers
-# them; otherwise the worker's agent asks another node.
+# Handlers for the polls and reports of workers. Only the leader serves them; otherwise the worker's
+# agent tries another node.
 #
 # Rule 1: A node speaks only for itself: the node named in a request must be the one that sent it.
-# Rule 2: A report is answered when it is in the log. An error that no retry can mend ends the
+# Rule 2: A report is acknowledged when it is in the log. An error that no retry can fix ends the
 #         attempt. So a result that is refused again and again counts as a failure, like that of any
-#         other poisonous task.
+#         other poison task.
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -175,11 +175,11 @@ class WorkerCalls:
         return Empty()
 
     async def demand(self, call: Call[Demands]) -> Empty:
-        self._leader_for(call, call.request.node).demand_heard(call.request)
+        self._leader_for(call, call.request.node).report_demand(call.request)
         return Empty()
 
     def _outage_ms(self, report: WorkerReport) -> int:
-        """For how long nobody could answer with the version that serves."""
+        """For how long the serving version was unavailable."""
         machine = self._cluster.machine
         serving = machine.registry.find(report.model) if report.displaced_ms else None
         if serving is None or serving.version == report.version or machine.roster.machine_version < 5:
@@ -189,8 +189,9 @@ class WorkerCalls:
         return report.displaced_ms if holders & present == {report.node} else 0
 
     def _is_known(self, report: WorkerReport) -> bool:
-        """Whether the machine says so already. Workers report all their models whenever one of them
-        changes. If every report were written, a thousand models would cost a million entries."""
+        """Whether the state machine has this state already. Workers report all their models
+        whenever one of them changes. If every report were written, a thousand models would cost a
+        million entries."""
         record = self._cluster.machine.registry.version(report.model, report.version)
         if record is None:
             return False
@@ -205,7 +206,7 @@ class WorkerCalls:
             )
         leading = self._leading()
         if leading is None:
-            raise NotLeader("this node is not the scheduler: ask the coordinator's leader")
+            raise NotLeader("this node is not the scheduler: call the coordinator's leader")
         return leading
 
     def _reported(self, leading: SchedulerLeader, job: str, task: int, node: NodeId) -> None:

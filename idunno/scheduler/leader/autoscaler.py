@@ -1,5 +1,4 @@
-# Gathers what core/placement.py goes by, and carries out what it
-# decides.
+# Gathers the inputs of core/placement/placement.py, and carries out its decisions.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
@@ -15,7 +14,7 @@ from idunno.scheduler.core.placement.placement import Change, Keep, Lack, Move, 
 from idunno.scheduler.leader.model_holders import ModelHolders
 
 EVERY_MS: Final = 1_000
-"""As often as there are new figures."""
+"""The interval at which gateways report."""
 
 
 class Autoscaler:
@@ -78,7 +77,7 @@ class Autoscaler:
         eligible = [] if is_moving else [node for node in self._holders.eligible() if node in workers]
         versions = []
         for key, record in records.items():
-            if record is not None and self._holders.answers(record):
+            if record is not None and self._holders.gets_requests(record):
                 versions.append(self._version(record, workers, eligible, uses.get(key, {}), kept.get(key, {})))
             elif key in kept:
                 versions.append(Version(key=key, holders=frozenset(), need=0, kept=kept[key]))

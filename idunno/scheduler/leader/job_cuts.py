@@ -1,4 +1,4 @@
-# Cuts the rest of a running job anew when its tasks take far more or
+# Repartitions the rest of a running job when its tasks take far more or
 # less time than they should (docs/decisions/0019-running-jobs-are-repartitioned.md).
 #
 # Rule 1: The median of the last tasks decides, so one slow worker or one odd task changes nothing.
@@ -39,7 +39,7 @@ class JobCuts:
         self._results: dict[str, _Results] = {}
 
     def timed(self, job: str, task: int, timing: Timing) -> None:
-        """A task has got its result, and took so long."""
+        """A task has got its result, and took this long."""
         record = self._cluster.machine.ledger.find(job)
         if record is None or not timing.count or not self._may_be_cut(record):
             return
@@ -75,7 +75,7 @@ class JobCuts:
         if rest.numbers and is_far_off(size_now, size):
             took_ms = (cost.call_us + size_now * cost.query_us) / 1000
             why = (
-                f"the last {rest.queries} queries of job {record.job} are cut into tasks of {size}: "
+                f"the last {rest.queries} rows of job {record.job} are split into tasks of {size}: "
                 f"those of {size_now} take about {took_ms:.0f} ms"
             )
             command = CutJob(record.job, len(record.cuts), rest.task, size)

@@ -1,11 +1,12 @@
 # The scheduler's work while this node leads, for one term. It is the
 # shell around the pure cores.
 #
-# Rule 1: This file decides nothing; the cores do. It answers polls, proposes commands, and tells
-#         the cores what was applied.
-# Rule 2: The commands to propose are computed anew from the machine at every tick (proposals.py).
-#         So a failed proposal is repeated by itself, and one that became pointless is not.
-# Rule 3: No state survives the term. `stop` answers all polls with NotLeader and cancels all tasks.
+# Rule 1: This file decides nothing; the cores do. It responds to polls, proposes commands, and
+#         tells the cores what was applied.
+# Rule 2: The commands to propose are computed again from the state machine at every tick
+#         (proposals.py). So a failed proposal is repeated by itself, and one that became pointless
+#         is not.
+# Rule 3: No state survives the term. `stop` ends all polls with NotLeader and cancels all tasks.
 from __future__ import annotations
 
 import asyncio
@@ -54,7 +55,7 @@ class SchedulerLeader:
         config: SchedulerConfig,
         machine_ms: Callable[[], int],
     ) -> None:
-        """`machine_ms`: the present machine time, for texts that people read."""
+        """`machine_ms`: the present machine time, for messages to users."""
         self.term, self.me = term, me
         self._cluster, self._members, self._config, self._machine_ms = cluster, members, config, machine_ms
         self._loop = asyncio.get_running_loop()
@@ -70,8 +71,8 @@ class SchedulerLeader:
         self._recall = Recall(self.dispatch.health)
         self._timer: asyncio.TimerHandle | None = None
         self._soon: asyncio.Handle | None = None
-        self._again_ms = 0  # when `_look` is called for a worker that may load another model then
-        # What the next turn of the loop must check. `_look` does it once for all changes of this
+        self._again_ms = 0  # when `_check` is called for a worker that may load another model then
+        # What the next turn of the loop must check. `_check` does it once for all changes of this
         # turn.
         self._rejudge = self._retell = True
         self.assigned = Assigned(cluster.machine.registry.all_versions(), self._rank)
@@ -113,7 +114,7 @@ class SchedulerLeader:
         await self.proposals.stop()
         log.info("scheduler ended", extra={"term": self.term})
 
-    # -- what is heard -----------------------------------------------------------------------------
+    # -- inputs ------------------------------------------------------------------------------------
 
     def model_changed(self, model: str) -> None:
         record = self._cluster.machine.registry.find(model)
@@ -142,13 +143,13 @@ class SchedulerLeader:
             elif worker is not None and worker.boot < boot:
                 self._lost(node, f"worker {worker.name} was restarted")
         self._present = now
-        self._look_at_pauses()
-        self.holders.look_at_all()
+        self._check_pauses()
+        self.holders.check_all()
         self._rejudge = True
         self._soon_again()
 
     def member_changed(self, changed: Changed) -> None:
-        """Take in what membership says. The leases of a lost worker come back before the roster
+        """Record what membership reports. The leases of a lost worker come back before the roster
         shows the loss."""
         if changed.member.state in GONE:
             self._lost(changed.member.node, f"worker {changed.member.name} is {changed.member.state}: {changed.reason}")
@@ -159,7 +160,7 @@ class SchedulerLeader:
         self._rejudge = True
         self._soon_again()
 
-    def demand_heard(self, told: Demands) -> None:
+    def report_demand(self, told: Demands) -> None:
         self.autoscaler.demand.heard(told.node, told.demands, self._now())
         self.counts.heard(told.demands)
 
@@ -174,7 +175,7 @@ class SchedulerLeader:
         if record is None or record.state in FINISHED:
             versions = self._cluster.machine.registry.versions(record.model) if record is not None else ()
             if record is not None and (len(versions) > 1 or any(one.unloaded_by for one in versions)):
-                self.holders.look_at(record.model)  # it may have been the last job of its version
+                self.holders.check(record.model)  # it may have been the last job of its version
             self._unopened.pop(job, None)
             self.dispatch.poison.drop(job)
             self.cuts.job_ended(job)
@@ -203,7 +204,7 @@ class SchedulerLeader:
         self.dispatch.verdicts.judge(record.model, record.job, task, None, attempts[-1].error, self._now())
 
     def task_completed(self, job: str, task: int, node: NodeId, errors: int) -> None:
-        """`node` has answered the task, `errors` of its queries with an error."""
+        """`node` has completed the task, `errors` of its rows with an error."""
         self._stamp()
         if not errors:
             self.dispatch.poison.drop(job, task)
@@ -234,11 +235,11 @@ class SchedulerLeader:
         self.sync_task(job, task)
         self._carry_out(self.dispatch.reported(job, task, node))
 
-    def set_aside(self, model: str | None = None, *, errors: bool) -> dict[str, str]:
+    def excluded(self, model: str | None = None, *, errors: bool) -> dict[str, str]:
         """The workers that get no tasks of the model (None: of any one model), by name, with the
         reasons. Only admins may see the `errors`, which may hold another user's data."""
         told: dict[str, list[str]] = {}
-        for one in self.dispatch.verdicts.set_aside(model):
+        for one in self.dispatch.verdicts.excluded(model):
             error = f"; the last error: {one.error}" if errors else ""
             told.setdefault(self._name(one.node), []).append(f"{one.why(self._now())}{error}")
         return {name: "; ".join(reasons) for name, reasons in told.items()}
@@ -256,8 +257,8 @@ class SchedulerLeader:
         NotFound."""
         record = self._cluster.machine.roster.node(request.node)
         if self.holders.unconfined.heard(request.node, request.unconfined):
-            self.holders.look_at_all()
-        # The poll is open before the core is called, because the core's outputs may answer this
+            self.holders.check_all()
+        # The poll is open before the core is called, because the core's outputs may respond to this
         # very poll.
         with self._polls.opened(request) as poll:
             self._stamp()
@@ -278,7 +279,7 @@ class SchedulerLeader:
                 request.has_spare,
             )
             self._carry_out(self.dispatch.poll(polled, self._now()))
-            return await self._polls.answer(poll, min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2))
+            return await self._polls.respond(poll, min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2))
 
     # -- inside ------------------------------------------------------------------------------------
 
@@ -354,9 +355,9 @@ class SchedulerLeader:
     # -- periodic work -----------------------------------------------------------------------------
 
     def _soon_again(self) -> None:
-        """Call `_look` once in the next turn of the loop, however much changed in this one."""
+        """Call `_check` once in the next turn of the loop, however much changed in this one."""
         if self._soon is None and not self._stopped:
-            self._soon = self._loop.call_soon(self._look)
+            self._soon = self._loop.call_soon(self._check)
 
     def _tick(self) -> None:
         if self._stopped:
@@ -365,7 +366,7 @@ class SchedulerLeader:
             self._timer.cancel()
         self._timer = self._loop.call_later(self._config.tick_s, self._tick)
         self._stamp()
-        self._look_at_pauses()  # one may have ended
+        self._check_pauses()  # one may have ended
         self._carry_out(self.dispatch.tick(self._now()))
         for key, end in list(self._ends.items()):
             self.proposals.begin(("end", *key), self._end(end))
@@ -373,27 +374,27 @@ class SchedulerLeader:
         self.counts.tick(self._now())
         self._retell |= self.autoscaler.tick()
         self._rejudge = True
-        self._look()
+        self._check()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._soon = None
         self._stamp()
         self._open_some()
         self._carry_out(self.dispatch.wake(self._now()))
         if self._retell:
             self._retell = False
-            self._polls.tell_news()
+            self._polls.send_changes()
         if self._rejudge:
             self._rejudge = False
             self._write_presence()
         self.holders.arrange()
 
-    def _look_at_pauses(self) -> None:
+    def _check_pauses(self) -> None:
         now_ms, machine = self._machine_ms(), self._cluster.machine
         paused = frozenset(record.node for record in machine.roster.nodes() if not may_work(record, now_ms))
         if paused != self.dispatch.paused:
             self.dispatch.pause(paused)
-            self.holders.look_at_all()
+            self.holders.check_all()
 
     def _write_presence(self) -> None:
         roster = self._cluster.machine.roster.nodes()

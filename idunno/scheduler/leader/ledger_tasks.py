@@ -8,7 +8,7 @@ from idunno.scheduler.core.dispatch.queues import NOWHERE, PLAN, FailedOn
 
 
 class LedgerReady:
-    """The queues.Ready of the present machine."""
+    """The queues.Ready of the present state machine."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -46,8 +46,8 @@ class LedgerReady:
         return self._cluster.machine.ledger.counts(job).ready if self._is_running(job) else 0
 
     def version(self, model: str, version: int) -> int:
-        """Up to machine version 4 a deploy removes the old version, and its jobs go on with the new
-        one."""
+        """Up to state machine version 4 a deploy removes the old version, and its jobs go on with
+        the new one."""
         record = self._cluster.machine.registry.version(model, version)
         record = record or self._cluster.machine.registry.find(model)
         return record.version if record is not None else version

@@ -1,8 +1,8 @@
 # Long polls that wait for a model or a job to change.
 #
-# Rule 1: A caller looks, waits, and looks again. A wake-up only says that something changed, never
-#         what.
-# Rule 2: The number of waiting calls is limited. Beyond `waiters_max` a long poll is answered
+# Rule 1: A caller checks, waits, and checks again. A wake-up only signals that something changed,
+# never what.
+# Rule 2: The number of waiting calls is limited. Beyond `waiters_max` a long poll returns
 #         without waiting.
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ class Waiters:
                 future.set_result(None)
 
     async def wait(self, key: str, timeout_s: float) -> bool:
-        """Returns True when `key` was told; False when the time is over, or when too many calls
+        """Returns True when `key` was signalled; False on timeout, or when too many calls
         wait already.
 
         There is no await before the registration here, so no change can come between the caller's
-        look and it.
+        check and it.
         """
         if timeout_s <= 0 or self._count >= self._max:
             return False

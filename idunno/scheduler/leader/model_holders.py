@@ -1,9 +1,9 @@
-# Keeps the log's word on which workers hold which version true.
-# It is the shell around core/model_placement.py.
+# Keeps the log's record of which workers hold which version up to date. It is the I/O shell around
+# core/placement/holders.py.
 #
-# Rule 1: A model is looked at when it or the roster has changed, or when a proposal about it has
+# Rule 1: A model is checked when it or the roster has changed, or when a proposal about it has
 #         ended: at once if that changed something, otherwise at the next tick.
-# Rule 2: Only a few models are looked at in one turn of the loop, because there may be a thousand
+# Rule 2: Only a few models are checked in one turn of the loop, because there may be a thousand
 #         models and a hundred nodes.
 from __future__ import annotations
 
@@ -63,12 +63,12 @@ class ModelHolders:
         self._moves_from = {
             key: node for key, node in self._moves_from.items() if key[0] != model or (key[1], node) in held
         }
-        self.look_at(model)
+        self.check(model)
 
-    def look_at(self, model: str) -> None:
+    def check(self, model: str) -> None:
         self.due[model] = None
 
-    def look_at_all(self) -> None:
+    def check_all(self) -> None:
         # Models that already wait keep their place. If the roster changes all the time, the last
         # models by name would otherwise never get a turn.
         self.due.update(dict.fromkeys(record.model for record in self._cluster.machine.registry.models()))
@@ -90,7 +90,7 @@ class ModelHolders:
         """Those of the eligible nodes that may hold this version."""
         return self.unconfined.able(eligible, self._cluster.machine.roster, record.owner, record.runtime)
 
-    def answers(self, record: ModelRecord) -> bool:
+    def gets_requests(self, record: ModelRecord) -> bool:
         """Whether requests go to this version."""
         machine = self._cluster.machine
         asked = machine.registry.get(record.model).version, *machine.asked_versions(record.model)
@@ -103,11 +103,11 @@ class ModelHolders:
         machine = self._cluster.machine
         present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
         eligible, load = self.eligible(), self._assigned.load()
-        busy = {subject[1] for subject in self._proposals.under_way if subject[0] == "deploy"}
+        busy = {subject[1] for subject in self._proposals.in_flight if subject[0] == "deploy"}
         for model in list(islice(self.due, MODELS_A_TURN)):
             del self.due[model]
             if model in busy:
-                continue  # decide again when the proposal that is under way has ended
+                continue  # decide again when the proposal that is in flight has ended
             for record in machine.registry.versions(model):
                 for command in self._changes(record, self.able(record, eligible), present, load):
                     self._propose(command)
@@ -123,7 +123,7 @@ class ModelHolders:
         model, version = record.model, record.version
         machine, paused = self._cluster.machine, self._dispatch.paused
         coming, retried = machine.registry.coming(model), self._may_retry.pop((model, version), set())
-        if not self.answers(record) and (coming is None or version != coming.version):
+        if not self.gets_requests(record) and (coming is None or version != coming.version):
             if not machine.ledger.needs(model, version):
                 serving = machine.registry.get(model).version
                 why = f"{record.unloaded_by} has unloaded it" if record.unloaded_by else f"version {serving} serves"
@@ -139,7 +139,7 @@ class ModelHolders:
 
     def _proposed(self, model: str, changed: bool) -> None:
         if changed:
-            self.look_at(model)
+            self.check(model)
             self._again()
         else:
             self.later.add(model)

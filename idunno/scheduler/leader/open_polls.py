@@ -1,9 +1,9 @@
 # The polls of workers that wait at the scheduler, and their
-# answers.
+# responses.
 #
 # Rule 1: A node has one open poll. An older one came over a broken connection or from an older
 #         process.
-# Rule 2: A poll is answered as soon as the worker is to hold or keep other models than it knows.
+# Rule 2: A poll returns as soon as the models that the worker should hold or keep have changed.
 from __future__ import annotations
 
 import asyncio
@@ -21,19 +21,19 @@ from idunno.models.signature import RULES
 from idunno.scheduler.core.common.messages import Lease as LeaseMessage
 from idunno.scheduler.core.common.messages import Poll, PollResponse
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.leases import Answer, Lease
+from idunno.scheduler.core.dispatch.leases import Lease, PollResult
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.core.placement.assignments import Assigned
 from idunno.wire.calls import HEADER_BYTES_MAX
 
-ANSWER_BYTES_MAX: Final = HEADER_BYTES_MAX - 64 * 1024
+RESPONSE_BYTES_MAX: Final = HEADER_BYTES_MAX - 64 * 1024
 """The limit for a poll's leases and assignments: a lease names up to 2,000 blocks, and a worker
 with many slots asks for many leases."""
 
 
 class OpenPoll(msgspec.Struct, frozen=True):
     request: Poll
-    future: asyncio.Future[Answer]
+    future: asyncio.Future[PollResult]
 
 
 class OpenPolls:
@@ -55,29 +55,29 @@ class OpenPolls:
                 del self._open[request.node]
                 self._dispatch.poll_over(request.node)
 
-    async def answer(self, poll: OpenPoll, limit_s: float) -> PollResponse:
-        """Wait at most so long until there is something to say. Raises NotLeader."""
-        answer = Answer(poll.request.node)
+    async def respond(self, poll: OpenPoll, limit_s: float) -> PollResponse:
+        """Wait at most `limit_s` until there is something to send. Raises NotLeader."""
+        result = PollResult(poll.request.node)
         if poll.future.done():
-            answer = poll.future.result()
+            result = poll.future.result()
         elif not self._has_news(poll.request):
             try:
                 async with asyncio.timeout(max(0.0, limit_s)):
-                    answer = await poll.future
+                    result = await poll.future
             except TimeoutError:
-                # The timeout and the answer may come in the same turn of the loop. An answer with
-                # leases must not get lost.
+                # The timeout and the response may come in the same turn of the loop. A response
+                # with leases must not get lost.
                 if poll.future.done() and not poll.future.cancelled():
-                    answer = poll.future.result()
-        return self._answer(poll.request, answer)
+                    result = poll.future.result()
+        return self._response(poll.request, result)
 
-    def give(self, answer: Answer) -> None:
+    def give(self, result: PollResult) -> None:
         """The dispatcher has this for a worker."""
-        poll = self._open.pop(answer.node, None)
+        poll = self._open.pop(result.node, None)
         if poll is not None and not poll.future.done():
-            poll.future.set_result(answer)
+            poll.future.set_result(result)
 
-    def tell_news(self) -> None:
+    def send_changes(self) -> None:
         for node, poll in list(self._open.items()):
             if not poll.future.done() and self._has_news(poll.request):
                 self._cut_short(node)
@@ -98,27 +98,27 @@ class OpenPolls:
         poll = self._open.pop(node, None)
         if poll is not None and not poll.future.done():
             self._dispatch.poll_over(node)
-            poll.future.set_result(Answer(node))
+            poll.future.set_result(PollResult(node))
 
-    def _answer(self, request: Poll, answer: Answer) -> PollResponse:
+    def _response(self, request: Poll, result: PollResult) -> PollResponse:
         mark, assignments = self._assigned.of(request.node)
         told = assignments if mark != request.assignments_seen else None
         # A worker that was just lost keeps what it has, which its next poll tells again.
         keep = self._dispatch.kept.of(request.node) if request.node in self._dispatch.workers else request.kept
-        left_bytes = ANSWER_BYTES_MAX - len(msgspec.msgpack.encode((told, keep)))
+        left_bytes = RESPONSE_BYTES_MAX - len(msgspec.msgpack.encode((told, keep)))
         leases: list[LeaseMessage] = []
-        for lease, version in answer.leases:
+        for lease, version in result.leases:
             message = self._message(lease, version)
             if message is None:
                 continue
             left_bytes -= len(msgspec.msgpack.encode(message))
             if left_bytes < 0 and leases:
                 # The worker's next poll does not name the other leases, so it gets them again, as
-                # after a lost answer.
+                # after a lost response.
                 break
             leases.append(message)
         return PollResponse(
-            term=self._term, leases=leases, assignments_mark=mark, assignments=told, drop=list(answer.drop), keep=keep
+            term=self._term, leases=leases, assignments_mark=mark, assignments=told, drop=list(result.drop), keep=keep
         )
 
     def _message(self, lease: Lease, version: int) -> LeaseMessage | None:

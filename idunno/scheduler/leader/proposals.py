@@ -1,7 +1,7 @@
 # The scheduler's own commands on their way into the log.
 #
-# Rule 1: Only one proposal about the same thing is under way at a time.
-# Rule 2: One that fails is logged and not repeated here: the next tick decides anew.
+# Rule 1: Only one proposal about the same thing is in flight at a time.
+# Rule 2: One that fails is logged and not repeated here: the next tick decides again.
 from __future__ import annotations
 
 import asyncio
@@ -31,14 +31,14 @@ class Proposals:
         self._stopped = False
 
     @property
-    def under_way(self) -> KeysView[Subject]:
+    def in_flight(self) -> KeysView[Subject]:
         return self._tasks.keys()
 
     def begin(
         self, subject: Subject, work: Coroutine[Any, Any, bool], ended: Callable[[bool], None] = lambda changed: None
     ) -> None:
-        """Run `work` unless some is under way about the same subject. `ended` hears whether it has
-        changed anything."""
+        """Run `work` unless some is in flight about the same subject. `ended` is told whether it
+        has changed anything."""
         if subject in self._tasks or self._stopped:
             work.close()
             return
@@ -52,7 +52,9 @@ class Proposals:
                 fields = {"what": str(subject), "error": str(error), "code": error.code}
                 log.warning("scheduler's command failed", extra=fields)
             elif error is not None:
-                log.error("scheduler's command failed by a bug", extra={"what": str(subject)}, exc_info=error)
+                log.error(
+                    "scheduler's command failed with an internal error", extra={"what": str(subject)}, exc_info=error
+                )
             ended(error is None and task.result())
 
         self._tasks[subject] = asyncio.create_task(work)

@@ -1,6 +1,6 @@
-# Adds the queries of requests to each model's count and times.
+# Adds the rows of requests to each model's count and times.
 #
-# Rule 1: They go into the log once a window, in one command, because a cluster may answer requests
+# Rule 1: They go into the log once a window, in one command, because a cluster may serve requests
 #         all day. Until then they are added to what the log says.
 # Rule 2: A command is not repeated, so nothing counts twice. A scheduler that is lost takes at most
 #         a window's counts with it.

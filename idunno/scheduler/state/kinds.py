@@ -1,7 +1,7 @@
 # Whether this node serves a kind of model.
 #
 # Rule 1: The leader checks the kind before it deploys a model, and each worker checks it before it
-#         sets the model up, because their releases and plug-ins may differ. The replicated machine
+#         sets the model up, because their releases and plug-ins may differ. The state machine
 #         accepts any kind.
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-# Which workers have a model loaded, as people are told.
+# Which workers have a model loaded, as reported to users.
 #
-# Rule 1: nothing is said as long as all workers have room for all models with work. What is loaded
-#         is the workers' own business then.
+# Rule 1: nothing is reported as long as all workers have room for all models with work. What is
+#         loaded is the workers' own business then.
 from __future__ import annotations
 
 from collections import defaultdict
@@ -46,7 +46,7 @@ def waits_for_memory(dispatch: Dispatch, model: str, version: int, spread: float
     memory = " and ".join(in_words(limit) for limit in sorted(limits))
     apart = f", and their rates are {spread:.0%} apart" if spread else ""
     return (
-        f"models take turns, because they do not fit together into {memory} (now at work: {now}){apart}; more memory "
+        f"models take turns, because they do not fit together into {memory} (running now: {now}){apart}; more memory "
         "(model_memory in node.toml) or another worker would help"
     )
 

@@ -22,7 +22,7 @@ def as_told_to(actor: Actor, owner: str, error: str) -> str:
 
 
 def as_told_over_http(model: str, death: str) -> str:
-    """How a process has ended, and where its lines are to be seen."""
+    """How a process ended, and where to find its last lines."""
     if LAST_LINES not in death:
         return death
     way = f"the model's owner sees what it printed by sending the same input with `idunno predict {model}`"

@@ -1,9 +1,9 @@
-# Workers that cannot confine a process, and the code that they may
+# Workers that cannot sandbox a process, and the code that they may
 # run.
 #
 # Rule 1: such a worker runs only the code of admins, who could run anything on it anyway. It judges
 #         that itself. The scheduler only spares it what it would refuse.
-# Rule 2: this is soft state: each poll says it again.
+# Rule 2: this is soft state: each poll repeats it.
 from __future__ import annotations
 
 from idunno.base.errors import InvalidArgument
@@ -27,7 +27,7 @@ def is_trusted(roster: Roster, owner: str) -> bool:
 
 
 def refusal(why: str, owner: str) -> str:
-    return f"this worker has no sandbox, because {why}; so it runs only the code of admins, and {owner} is none"
+    return f"this worker has no sandbox, because {why}; so it runs only the code of admins, and {owner} is not an admin"
 
 
 class Unconfined:
@@ -35,7 +35,7 @@ class Unconfined:
         self._why: dict[NodeId, str] = {}
 
     def heard(self, node: NodeId, why: str) -> bool:
-        """Take in what a poll says. Returns whether that is news."""
+        """Record the reason from a poll. Returns whether it has changed."""
         is_news = self._why.pop(node, "") != why
         if why:
             self._why[node] = why
@@ -46,7 +46,7 @@ class Unconfined:
 
     def able(self, nodes: list[NodeId], roster: Roster, owner: str, kind: str) -> list[NodeId]:
         """Those of the nodes that would take this owner's model. If none would, all are named, so
-        that the owner hears their reason instead of waiting."""
+        that the owner sees their reason instead of waiting."""
         if not self._why or not runs_code(kind) or is_trusted(roster, owner):
             return nodes
         return [node for node in nodes if node not in self._why] or nodes

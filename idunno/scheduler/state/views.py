@@ -1,7 +1,7 @@
-# Models and jobs as people see them, and what they wait for.
+# Models and jobs as users see them, and what they wait for.
 #
-# Rule 1: The functions are pure. They use the machine and, where this node leads, the dispatcher.
-#         On other nodes, what only the leader knows is missing.
+# Rule 1: The functions are pure. They use the state machine and, where this node leads, the
+#         dispatcher. On other nodes, what only the leader knows is missing.
 # Rule 2: Every wait has a reason with its numbers. If nothing is waited for, there is no reason.
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ SLOW_SHOWN: Final = 3
 
 
 class Work:
-    """The work of the dispatcher's workers, counted once for all rows of an answer. Do not hold it
+    """The work of the dispatcher's workers, counted once for all rows of a response. Do not hold it
     across awaits."""
 
     def __init__(self, machine: ClusterStateMachine, dispatch: Dispatch) -> None:
@@ -87,8 +87,8 @@ def shown_state(record: ModelRecord) -> str:
 
 
 def awaited_info(machine: ClusterStateMachine, model: str, version: int) -> ModelInfo:
-    """What the caller that waits for this version must hear. Released clients take a later version
-    for the news that theirs was replaced. Raises NotFound."""
+    """What a caller that waits for this version gets. Released clients take a later version to mean
+    that theirs was replaced. Raises NotFound."""
     serving, coming = machine.registry.get(model), machine.registry.coming(model)
     if (trial := machine.registry.trial(model)) is not None:
         coming = machine.registry.version(model, trial.version)
@@ -97,7 +97,7 @@ def awaited_info(machine: ClusterStateMachine, model: str, version: int) -> Mode
     newer = next((one for one in (serving, coming) if one is not None and one.version >= version), None)
     if newer is not None:
         return model_info(machine, newer)
-    why = f"it was given up: version {serving.version} serves"
+    why = f"it was abandoned: version {serving.version} serves"
     return msgspec.structs.replace(
         model_info(machine, serving),
         version=version,
@@ -122,15 +122,14 @@ def coming_says(machine: ClusterStateMachine, serving: ModelRecord) -> str:
         return ""
     if trial is not None and coming.state == "deployed":
         how = f"with {trial.percent} % of the requests" if trial.percent else "as a shadow"
-        return f"version {coming.version} is on trial {how}: see `idunno app show {serving.model}`"
+        return f"version {coming.version} is being rolled out {how}: see `idunno app show {serving.model}`"
     if coming.state == "failed":
         return f"version {coming.version} failed: {_model_reason(machine, coming)}"
     return f"version {coming.version} is being set up: {coming.reason}"
 
 
 def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
-    """The reason from the machine. For a failed model it is what the workers said, each sentence
-    once."""
+    """The state machine's reason. For a failed model: the workers' errors, each once."""
     if record.state != "failed" or not record.failures:
         looks = record.state == "undeployed" and not record.workers
         resting = [one.name for one in machine.roster.nodes() if looks and not may_work(one, machine.now_ms)]
@@ -143,7 +142,7 @@ def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
 
 
 def _said(words: Iterable[tuple[str, str]]) -> str:
-    """`n1, n2: loading; n3: away (failed)`: nodes with the same word are named together."""
+    """`n1, n2: loading; n3: away (failed)`: nodes with the same status are named together."""
     names: dict[str, list[str]] = {}
     for name, word in words:
         by_word = names.setdefault(word, [])
@@ -192,7 +191,7 @@ def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | 
     if record.state in FINISHED:
         return ""
     if record.digest:
-        return f"it is a durable request, and waits for the answer of {record.model}"
+        return f"it is a durable request, and is waiting for the response of {record.model}"
     model = machine.registry.find(record.model)
     if model is None:
         return f"model {record.model} is no longer deployed"
@@ -203,10 +202,10 @@ def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | 
     dispatch, leased = work.dispatch, work.leased[record.job]
     task = dispatch.leases.get((record.job, PLAN))
     if task is not None:
-        return f"planning: {machine.roster.name(task.node)} is counting the input's queries"
+        return f"planning: {machine.roster.name(task.node)} is counting the input's rows"
     ready = dispatch.queues.ready_of_job(record.job)
     if dispatch.recovering and ready:
-        return f"recovering: the new scheduler is waiting for {work.awaited()} to say what they work on"
+        return f"recovering: the new scheduler is waiting for {work.awaited()} to report their tasks"
     if not leased and (why := work.model_waits_for(record.model, record.model_version)):
         return why
     if not ready and leased:
@@ -220,7 +219,7 @@ def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | 
     if not leased and (failed_on := dispatch.queues.failed_on(record.job)):
         what = "planning" if record.state == "planning" else "what is left"
         return f"{what} failed on {_names(machine, failed_on)}, and waits for another worker of {record.model}"
-    return "planning: the input's queries are counted next" if record.state == "planning" else ""
+    return "planning: the input's rows are counted next" if record.state == "planning" else ""
 
 
 def _slow_tasks(dispatch: Dispatch) -> dict[str, list[str]]:

@@ -80,7 +80,7 @@ async def test_a_wheel_that_needs_an_address_is_refused(tmp_path):
 
 async def test_a_worker_without_a_sandbox_takes_only_the_code_of_admins(tmp_path):
     environments = worker(tmp_path, Store(), is_on=False)
-    with pytest.raises(ModelFailed, match=r"no sandbox, because .* sandbox = false.* ann is none"):
+    with pytest.raises(ModelFailed, match=r"no sandbox, because .* sandbox = false.* ann is not"):
         environments.environment(Assignment("m", 1, "python", [], owner="ann"), [], asyncio.Event())
     for kind, owner in (("onnx", "ann"), ("python", "root@local")):
         async with environments.environment(Assignment("m", 1, kind, [], owner=owner), [], asyncio.Event()) as folder:

@@ -15,13 +15,13 @@ PAUSE_MAX_MS = 40_000
 """Shorter than the product's, because the world has to wait for so long."""
 
 
-def set_aside(cluster: Cluster) -> list[Exclusion]:
+def excluded(cluster: Cluster) -> list[Exclusion]:
     leader = cluster.world.leader()
     assert leader is not None
     assert leader.node is not None
     leading = leader.node.scheduler.leading()
     assert leading is not None
-    return leading.dispatch.verdicts.set_aside()
+    return leading.dispatch.verdicts.excluded()
 
 
 @pytest.mark.parametrize("bad", cases([2], [1]))
@@ -44,14 +44,14 @@ def test_workers_that_fail_every_task_lose_no_query_and_come_back_when_they_are_
         info = job.info
         assert info is not None
         assert (info.state, info.done, info.errors) == ("success", 40, 0), info.reason
-        assert {one.node for one in set_aside(cluster)} == {machine.id for machine in worst}
+        assert {one.node for one in excluded(cluster)} == {machine.id for machine in worst}
         assert all(0 < machine.counts["task refused"] <= 8 for machine in worst)
 
         for machine in worst:
             machine.cost.refuses = False
         await asyncio.sleep(PAUSE_MAX_MS / 1000)
         await client.inside(lambda: client.run_job("model", 40, 1))
-        assert set_aside(cluster) == []
+        assert excluded(cluster) == []
         await cluster.end()
 
     cluster.world.run(story, limit_s=900)

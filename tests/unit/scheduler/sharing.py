@@ -15,7 +15,7 @@ from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
-from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, Polled, PollResult
 from idunno.scheduler.core.dispatch.queues import JobHead
 from idunno.worker.core.model_memory import Key, ModelMemory
 from idunno.worker.core.task_stock import AHEAD, HELD_PER_SLOT
@@ -99,7 +99,7 @@ class Worker:
             self.heard = number
             self.world.carry_out(self.world.dispatch.poll(polled, int(self.world.now_ms)))
 
-    def take(self, answer: Answer, number: int) -> None:
+    def take(self, answer: PollResult, number: int) -> None:
         if not self.alive or number != self.polls:
             return  # the poll was cut, and the answer with it
         for held in answer.drop:

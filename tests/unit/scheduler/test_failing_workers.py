@@ -35,9 +35,9 @@ async def models(world: World, at: int) -> list[ModelInfo]:
     return list(answer.models)
 
 
-def set_aside(world: World) -> dict[str, str]:
+def excluded(world: World) -> dict[str, str]:
     assert world.leader is not None
-    return world.leader.service.set_aside(errors=True)
+    return world.leader.service.excluded(errors=True)
 
 
 async def three_fail(world: World) -> None:
@@ -58,7 +58,7 @@ async def test_a_worker_that_fails_tasks_gets_none_and_status_models_and_explain
         assert (await world.poll(BAD)).leases == []
         assert [lease.task for lease in (await world.poll(GOOD)).leases] == [0]
 
-        why, _, rest = set_aside(world)["n2"].partition(" again in ")  # some seconds
+        why, _, rest = excluded(world)["n2"].partition(" again in ")  # some seconds
         assert why == "gets no tasks of digits: 3 in a row failed on it, and on no other worker; it is tried"
         assert rest.endswith(" s; the last error: no memory")
         for at in (1, 4):
@@ -70,7 +70,7 @@ async def test_a_worker_that_fails_tasks_gets_none_and_status_models_and_explain
             reasons = [decision.why.partition(" again in ")[0] for decision in told.decisions]
             assert f"n2 {why}" in reasons
         told = await world.call(EXPLAIN, Explain("n2"), ROOT)
-        assert told.waits_for.startswith("set aside: tasks of digits fail on it")
+        assert told.waits_for.startswith("excluded: tasks of digits fail on it")
         told = await world.call(EXPLAIN, Explain("j1"), ROOT)
         last = (
             "task 2 of job j1 failed on n2; another worker may take it, or the same one if no other does within 30 s; "
@@ -89,7 +89,7 @@ async def test_only_admins_see_the_errors_of_others_and_all_see_since_when_a_wor
         for actor, errors in ((ROOT, True), (BOB, False)):
             [model] = (await world.call(MODELS, ListModels(), actor)).models
             told = await world.call(EXPLAIN, Explain("n2"), actor)
-            status = world.leader.service.set_aside(errors=actor.may(Role.ADMIN))["n2"]
+            status = world.leader.service.excluded(errors=actor.may(Role.ADMIN))["n2"]
             for text in (model.reason, status, str(told.decisions)):
                 assert ("no memory" in text, "it has failed for" in text) == (errors, True)
 
@@ -115,7 +115,7 @@ async def test_the_next_scheduler_knows_who_fails_and_tries_it_with_one_task() -
         world.lead(4)
         for worker in (1, BAD, GOOD, 4, 5):
             await world.poll(worker, free=0)
-        await until(lambda: set(set_aside(world)) == {"n2"})
+        await until(lambda: set(excluded(world)) == {"n2"})
         [lease] = (await world.poll(BAD, free=2)).leases
         assert lease.task == 3  # not one that failed on it
         await fails(world, BAD, lease)
@@ -137,11 +137,11 @@ async def test_the_next_scheduler_forgives_a_worker_that_was_lost_and_one_with_a
         world.lead(4)
         for worker in (1, BAD, GOOD, 4, 5):
             await world.poll(worker, free=0, boot=int(worker == GOOD))
-        await until(lambda: set_aside(world) != {})
-        assert set(set_aside(world)) == {"n2"}
+        await until(lambda: excluded(world) != {})
+        assert set(excluded(world)) == {"n2"}
         files = [FileVersion("m.onnx", "models/digits", 1)]
         await world.call(DEPLOY, DeployModel("digits", "onnx", files, "deploy anew"))
-        assert set_aside(world) == {}
+        assert excluded(world) == {}
 
 
 async def test_a_worker_that_was_lost_may_go_on_with_its_tasks_at_once() -> None:
@@ -208,7 +208,7 @@ async def test_queries_that_kill_a_process_are_named_to_the_next_worker_and_blam
             [again] = (await world.poll(GOOD)).leases
             assert (again.task, again.poison) == (task, [lease.first + 3])
             await world.finish(GOOD, again, errors=1)
-        assert set_aside(world) == {}
+        assert excluded(world) == {}
         done = await info(world)
         assert (done.state, done.done, done.errors) == ("success", 40, 4)
 

@@ -28,7 +28,7 @@ def test_models_that_take_turns_are_named_with_their_workers_the_limit_and_what_
     world = a_world(120)
     world.run(20_000)
     said = waits_for_memory(world.dispatch, "digits", 1)
-    assert said.startswith("models take turns, because they do not fit together into 120 MB (now at work: n")
+    assert said.startswith("models take turns, because they do not fit together into 120 MB (running now: n")
     assert " for digits, n" in said
     assert said.endswith(" for cnn); more memory (model_memory in node.toml) or another worker would help")
 

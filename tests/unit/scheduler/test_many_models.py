@@ -138,11 +138,11 @@ async def test_who_lists_the_models_has_only_those_looked_at_that_fail(monkeypat
         assert leading is not None
         for task in range(3):
             leading.dispatch.health.judge("m07", ("j1", task), {node_id(2)}, None, "no memory", 0)
-        looked, aside = [], Health._aside
+        looked, excluded = [], Health._excluded
 
         def counted(health: Health, model: str, holders: Set[NodeId]) -> Set[NodeId]:
             looked.append(model)
-            return aside(health, model, holders)
+            return excluded(health, model, holders)
 
         monkeypatch.setattr(Health, "_aside", counted)
         listed = await world.call(MODELS, ListModels())

@@ -191,7 +191,7 @@ async def test_rollbacks_go_back_one_by_one_and_a_deploy_that_was_given_up_says_
         new = await deploy(world, "d4")
         assert (await world.call(ROLLBACK, RollbackModel("digits", "r4"))).state == "deployed"
         told = await world.call(GET_MODEL, GetModel("digits", 0.0, new))
-        assert (told.version, told.state, told.reason) == (4, "failed", "it was given up: version 1 serves")
+        assert (told.version, told.state, told.reason) == (4, "failed", "it was abandoned: version 1 serves")
 
 
 async def test_a_job_whose_version_was_replaced_before_the_upgrade_goes_on_with_the_one_that_serves() -> None:
@@ -290,4 +290,4 @@ async def test_a_deployer_hears_for_how_long_nobody_could_answer(nodes, error, o
         assert (await roll("first")).outage_s == 0
         second = await roll("second", error)
         assert second.outage_s == outage_s
-        assert ("nobody could answer for 4.5 s" in second.reason) == bool(error)
+        assert ("for 4.5 s" in second.reason) == bool(error)

@@ -205,7 +205,7 @@ async def test_a_job_from_submit_to_its_outputs() -> None:
         assert (await submitted(world)).state == "planning"
         [plan] = (await world.poll(2)).leases
         assert (plan.task, plan.input_name, plan.input_blocks[0].size) == (-1, ".idunno/jobs/j1/input", 10)
-        assert (await info(world)).reason == "planning: n2 is counting the input's queries"
+        assert (await info(world)).reason == "planning: n2 is counting the input's rows"
         await world.at_leader(PLAN_DONE, PlanDone(node_id(2), "j1", 100), 2)
         found = await info(world)
         assert (found.state, found.queries, found.tasks.ready) == ("running", 100, 4)  # 32 queries a task, unmeasured

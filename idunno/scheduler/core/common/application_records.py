@@ -1,5 +1,5 @@
 # An application as clients see it, and as the
-# replicated machine keeps it.
+# state machine stores it.
 from __future__ import annotations
 
 import math
@@ -18,7 +18,7 @@ def record_of(application: Application) -> ApplicationRecord:
         stages=msgspec.convert(msgspec.to_builtins(application.stages), tuple[StageRecord, ...]),
         labels=tuple(sorted(application.labels.items())),
         input_type=application.input_type,
-        latency_us=thousandths("the latency bound", application.latency_ms),
+        latency_us=thousandths("the latency SLO", application.latency_ms),
         default="" if application.default is None else msgspec.json.encode(application.default).decode(),
         cache_s=application.cache_s,
         durable=application.durable,

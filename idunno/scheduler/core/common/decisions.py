@@ -24,7 +24,7 @@ _NUMBER: Final = re.compile(r"\b\d+\b")
 
 
 class Decided(msgspec.Struct, frozen=True):
-    at_ms: int  # the leader's wall clock, for people to read
+    at_ms: int  # the leader's wall clock, for display
     about: tuple[str, ...]
     why: str
     times: int = 1

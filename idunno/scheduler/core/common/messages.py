@@ -1,4 +1,4 @@
-# Calls between workers and the scheduler. api.py has those of
+# Calls between workers and the scheduler. api/ has those of
 # clients.
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from idunno.wire.calls import Empty, Method, Role
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """A task that is handed to a worker. Task -1: count the queries of the job's input
+    """A task that is handed to a worker. Task -1: count the rows of the job's input
     (PlanDone)."""
 
     job: str
@@ -29,7 +29,7 @@ class Lease(msgspec.Struct, frozen=True):
     input_name: str
     input_version: int
     rules: str = ""  # of reading the input; "": the first release's
-    # Queries that failed alone on another worker: each is run alone first (deadly_queries.py).
+    # Rows that failed alone on another worker: each is run alone first (poison_rows.py).
     poison: list[int] = msgspec.field(default=[], name="deadly")
 
 
@@ -71,7 +71,7 @@ class LoadedModel(msgspec.Struct, frozen=True):
     version: int
     memory: int  # bytes of one process
     load_ms: int
-    query_us: int = 0  # the present cost of a query; 0: not measured yet
+    query_us: int = 0  # the present cost of a row; 0: not measured yet
     is_gone: bool = False  # it was loaded since the last poll, but is not any more
     processes: int = 1
 
@@ -85,22 +85,22 @@ class Kept(msgspec.Struct, frozen=True):
 
 
 class Poll(msgspec.Struct, frozen=True):
-    """A worker asks for tasks, and says what it has. The answer comes when there is something to
-    say, or after `wait_s`."""
+    """A worker asks for tasks and reports its state. The response comes when there is something to
+    send, or after `wait_s`."""
 
     node: NodeId
     boot: int
     free: int  # how many leases it would take now
     ready: list[tuple[str, int]]  # (model, version) of which it takes tasks
     held: list[Held]  # the tasks that it works on: a new scheduler takes these leases over
-    assignments_seen: int  # `assignments_mark` of the last answer
+    assignments_seen: int  # `assignments_mark` of the last response
     wait_s: float
     # Those of `ready` that are loaded. None: the release of the worker loads all.
     loaded: list[LoadedModel] | None = None
     memory: int = 0  # bytes that it may use for models; 0: unknown
     room: int = 0  # bytes of that which are free
     unconfined: str = ""  # why it has no sandbox; "": it has one
-    kept: list[Kept] = []  # `keep` of the last answer
+    kept: list[Kept] = []  # `keep` of the last response
     has_spare: bool = False  # it takes one lease more than `free` if that is urgent
 
 
@@ -145,7 +145,7 @@ class AttemptFailed(msgspec.Struct, frozen=True):
     attempt: int
     error: str
     fatal: bool = False
-    poison: list[int] = msgspec.field(default=[], name="deadly")  # queries that failed alone
+    poison: list[int] = msgspec.field(default=[], name="deadly")  # rows that failed alone
 
 
 class WorkerReport(msgspec.Struct, frozen=True):

@@ -1,5 +1,4 @@
-# Cuts lists that may not fit one answer. The rows have a known
-# order.
+# Splits ordered lists that may not fit in one response into pages.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -9,7 +8,7 @@ import msgspec
 
 PAGE_BYTES_MAX: Final = 256 * 1024
 """The limit for a page's rows, not counting the last: about 10 ms of the loop. A single row is much
-smaller than the room that is left in an answer."""
+smaller than the room that is left in a response."""
 
 R = TypeVar("R", bound=msgspec.Struct)
 

@@ -19,7 +19,7 @@ from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.membership.core.events import MemberView
 
 STEADY_MS: Final = 500
-"""One protocol period of the detector. A node that is back has answered a ping by then."""
+"""One protocol period of the detector. A node that is back has acknowledged a ping by then."""
 UNSEEN_MS: Final = 10_000
 """If the roster calls a node present, but the detector has not seen its present boot for this long,
 the node counts as failed. Gossip needs a few periods at most."""
@@ -63,13 +63,13 @@ def _verdict(record: NodeRecord, state: str, boot: int, for_ms: int, reason: str
     """The command for a node that has been in `state` for `for_ms`, if there is anything to
     write."""
     wanted, needs_ms, why = {
-        "active": ("present", 0 if record.presence == "present" else STEADY_MS, "answers again"),
-        "failed": ("failed", 0, reason or "does not answer"),
-        "deleted": ("failed", 0, reason or "does not answer"),
+        "active": ("present", 0 if record.presence == "present" else STEADY_MS, "responds again"),
+        "failed": ("failed", 0, reason or "does not respond"),
+        "deleted": ("failed", 0, reason or "does not respond"),
         "stopped": ("stopped", 0, reason or "was stopped"),
         "left": ("stopped", 0, reason or "is leaving"),
-        "unseen": ("failed", UNSEEN_MS, "has not been heard of since this leader took over"),
-        "older": ("failed", UNSEEN_MS, "only an older boot of it was heard of: its data directory may be an old image"),
+        "unseen": ("failed", UNSEEN_MS, "has not been seen since this leader took over"),
+        "older": ("failed", UNSEEN_MS, "only an older boot of it was seen: its data directory may be an old image"),
     }.get(state, (record.presence, 0, ""))  # "suspicious" is not a verdict yet
     if record.presence == wanted or for_ms < needs_ms:
         return None

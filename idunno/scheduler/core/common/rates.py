@@ -1,12 +1,12 @@
 # Queries per second of each model over the last 10 s, and how far
 # apart the models are.
 #
-# Rule 1: The rates count what the replicated machine completed, in machine time. So every node can
-#         answer, and all agree.
+# Rule 1: The rates count what the state machine completed, in machine time. So every node can
+#         report them, and all agree.
 # Rule 2: Between two entries, machine time is the newest stamp plus the time that has passed on
 #         this node's own clock.
 # Rule 3: The spread includes only models that had work waiting during the whole window. A model
-#         without work is slow only because nobody asks it.
+#         without work is slow only because it gets no requests.
 from __future__ import annotations
 
 from collections import deque
@@ -24,7 +24,7 @@ class RateWindow:
     """Feed it with `completed` and `waiting`; ask with the node's own steady clock in ms."""
 
     def __init__(self) -> None:
-        self._sums: dict[str, deque[list[int]]] = {}  # model -> [bucket, queries], rising
+        self._sums: dict[str, deque[list[int]]] = {}  # model -> [bucket, rows], rising
         # Since when, in machine time, the model has had work without a pause.
         self._waiting_since: dict[str, int] = {}
         self._offset_ms = 0  # machine time minus this node's clock, when last seen
@@ -51,14 +51,14 @@ class RateWindow:
             self._drop_old(sums, at_ms)
 
     def waiting(self, model: str, has_work: bool, at_ms: int) -> None:
-        """Whether `model` has unanswered queries, from machine time `at_ms` on."""
+        """Whether `model` has pending rows, from machine time `at_ms` on."""
         if has_work:
             self._waiting_since.setdefault(model, at_ms)
         else:
             self._waiting_since.pop(model, None)
 
     def rates(self, clock_ms: int) -> dict[str, float]:
-        """Queries/s of every model that completed any queries in the window."""
+        """Queries/s of every model that completed any rows in the window."""
         now_ms = self.machine_ms(clock_ms)
         found: dict[str, float] = {}
         for model in sorted(self._sums):

@@ -1,13 +1,13 @@
-# Slow tasks that a second worker works on, too.
+# Backup tasks: a second worker also runs a task that is slow.
 #
 # Rule 1: A task gets a second copy if a worker has nothing to do, has the model loaded, and would
 #         have done the task in a third of the time that the first worker has been computing it, as
-#         that worker says. Time for fetching, waiting and loading does not count.
+#         that worker reports. Time for fetching, waiting and loading does not count.
 # Rule 2: The first result counts. While both copies live, the end of one only removes it: no
 #         attempt ends, and the task is not handed out again.
 # Rule 3: `leases` has one copy of each task. If that ends first, the other one takes its place.
 # Rule 4: After a copy has failed, the attempt gets no other. A task that hangs wherever it runs
-#         would else go from worker to worker, and never use up an attempt.
+#         would otherwise go from worker to worker, and never use up an attempt.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
@@ -22,7 +22,7 @@ from idunno.scheduler.core.dispatch.queues import JobHead
 
 SLOWER_BY: Final = 3
 SLOW_MS: Final = 2_000
-"""Shorter tasks are not worth it: the workers are asked once a second."""
+"""Shorter tasks are not worth it: workers are checked once a second."""
 
 TaskKey: TypeAlias = tuple[str, int]  # job, task
 
@@ -31,7 +31,7 @@ class BackupTasks:
     def __init__(self, workers: dict[NodeId, Worker], leases: dict[TaskKey, Lease]) -> None:
         self._workers, self._leases = workers, leases
         self._copies: dict[TaskKey, Lease] = {}
-        # By worker: what a query of each loaded model costs there, in us.
+        # By worker: what a row of each loaded model costs there, in us.
         self._costs: dict[NodeId, dict[tuple[str, int], int]] = {}
 
     def polled(self, node: NodeId, loaded: Collection[LoadedModel]) -> None:
@@ -104,7 +104,7 @@ class BackupTasks:
         return sorted(found, key=lambda lease: lease.computes_for(now_ms), reverse=True)
 
     def _cost_us(self, worker: Worker, key: tuple[str, int]) -> int:
-        """What a query costs on that worker; 0: it has not loaded the model, or nobody has measured
+        """What a row costs on that worker; 0: it has not loaded the model, or nobody has measured
         it."""
         here = self._costs.get(worker.node, {}).get(key)
         if here is None or key[1] not in worker.ready.get(key[0], ()):

@@ -5,16 +5,16 @@
 #         many attempts have ended. This file never guesses that: `completed`, `ended` and `close`
 #         tell it once the change is applied.
 # Rule 2: A worker gets tasks only of models that it calls ready, and no more tasks than it has
-#         asked for, but for one that is urgent. As long as there is such a task, it gets one at
+#         asked for, except for one that is urgent. As long as there is such a task, it gets one at
 #         every poll. The order among models, clients and jobs is in queues.py. A worker does not
-#         get tasks that failed on it while another worker may take them. While it is set aside, it
+#         get tasks that failed on it while another worker may take them. While it is excluded, it
 #         gets one task now and then (health.py). A paused worker ends the tasks that it has, and
 #         counts as one that has no model ready.
 # Rule 3: The leases of a lost worker end at once. But a task is handed out again only when the end
-#         of its attempt is applied, so that the log counts the attempts of a poisonous task,
+#         of its attempt is applied, so that the log counts the attempts of a poison task,
 #         whichever node leads.
 # Rule 4: A new leader withholds the tasks that the log calls ready, because workers may already
-#         have them. It waits until every awaited worker has said what it holds, but at most
+#         have them. It waits until every awaited worker has reported what it holds, but at most
 #         GRACE_MS. Handing out a task twice is harmless (a second completion changes nothing), but
 #         it is waste.
 # Rule 5: A task that waits at a worker for SLOW_MS, behind a slow one or for memory, is taken back
@@ -32,7 +32,7 @@ from idunno.scheduler.core.common.messages import Held
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS, BackupTasks
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.dispatch.health import Health
-from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled, Worker
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, Polled, PollResult, Worker
 from idunno.scheduler.core.dispatch.model_turns import ModelTurns
 from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead, Pick, Queues, Ready, Tried
@@ -40,22 +40,23 @@ from idunno.scheduler.core.dispatch.verdicts import Verdicts
 from idunno.scheduler.core.placement.kept_models import KeptModels
 
 GRACE_MS: Final = 3_000
-"""How long a new leader waits for workers that have not said what they hold. A worker polls again
-within the time that a new connection takes."""
+"""How long a new leader waits for workers that have not reported what they hold. A worker polls
+again within the time that a new connection takes."""
 SILENT_MS: Final = 30_000
-"""A worker that has not polled for this long is lost, whatever membership says: three long polls of
-10 s."""
+"""A worker that has not polled for this long is lost, whatever membership reports: three long polls
+of 10 s."""
 URGED_MAX: Final = 4
-"""Models that are looked at for an urgent task, each time that a task ends."""
+"""The number of models checked for an urgent task whenever a task ends."""
 LEASES_MAX: Final = 64
-"""The most leases that a poll may ask for. This bounds the answer, whatever the worker says."""
+"""The most leases that a poll may ask for. This bounds the response, whatever the worker
+reports."""
 
 
 class Dispatch:
     """The dispatcher of one term. The same calls in the same order give the same outputs. Times are
     in ms of one steady clock.
 
-    `wall_ms` is only written into decisions, for people to read.
+    `wall_ms` is only written into decisions, for display.
     """
 
     def __init__(self, now_ms: int, awaited: Iterable[NodeId], decisions: Decisions, ready: Ready) -> None:
@@ -75,14 +76,14 @@ class Dispatch:
         )
         self.decisions = decisions
         self.wall_ms = 0
-        self._planning: dict[str, int] = {}  # client -> plannings under way
+        self._planning: dict[str, int] = {}  # client -> plannings in flight
         self._awaited = set(awaited)
         self._grace_until_ms = now_ms + GRACE_MS
         self.recovering = bool(self._awaited)
 
     @property
     def awaited(self) -> frozenset[NodeId]:
-        """The workers that have not said yet what they hold."""
+        """The workers that have not reported yet what they hold."""
         return frozenset(self._awaited)
 
     # -- jobs --------------------------------------------------------------------------------------
@@ -98,7 +99,7 @@ class Dispatch:
         return self._void(job, sorted(self.queues.drop_job(job)))
 
     def cut(self, job: str, cuts: tuple[Cut, ...]) -> list[Output]:
-        """The open job was cut anew. Call `wake` afterwards."""
+        """The open job was repartitioned. Call `wake` afterwards."""
         void = self.queues.cut(job, cuts)
         for lease in (self.leases[job, task] for task in void):
             self.queues.refund(lease.head, lease.queries)
@@ -166,7 +167,7 @@ class Dispatch:
     # -- workers -----------------------------------------------------------------------------------
 
     def poll(self, polled: Polled, now_ms: int) -> list[Output]:
-        """Take in a worker's poll. The worker counts as waiting until an Answer for it comes out,
+        """Record a worker's poll. The worker counts as waiting until a PollResult for it comes out,
         or until `poll_over`. Raises Conflict."""
         outputs: list[Output] = []
         self.poll_over(polled.node)
@@ -194,7 +195,7 @@ class Dispatch:
         self.copies.polled(worker.node, polled.loaded or ())
         self.turns.polled(worker.node, polled.loaded, at_work, now_ms, memory=polled.memory, room=polled.room)
         outputs += self._heard_from(worker.node, now_ms)
-        worker.waiting = True  # only now, because its answer must carry `drop`
+        worker.waiting = True  # only now, because its response must carry `drop`
         outputs += self._serve(worker, now_ms, drop)
         return outputs + self.wake(now_ms) if gave_back else outputs
 
@@ -207,7 +208,7 @@ class Dispatch:
                 self._holds(worker, worker.loaded)
 
     def poll_over(self, node: NodeId) -> None:
-        """The node's poll was answered in another way, timed out, or was cut."""
+        """The node's poll got its response in another way, timed out, or was cut."""
         worker = self.workers.get(node)
         if worker is not None:
             worker.waiting = False
@@ -223,7 +224,7 @@ class Dispatch:
             self._holds(worker, {})
             # If the worker is alive after all, its poll must not wait on, because this scheduler
             # has forgotten the worker.
-            outputs = [Answer(node)] if worker.waiting else []
+            outputs = [PollResult(node)] if worker.waiting else []
             held = list(worker.leases.values())
             worker.leases.clear()
             ended = [lease for lease in held if not lease.reporting and not self.copies.leave(lease)]
@@ -232,7 +233,7 @@ class Dispatch:
         return outputs
 
     def not_awaited(self, node: NodeId, now_ms: int) -> list[Output]:
-        """The node failed, so a new leader need not wait for it to say what it holds."""
+        """The node failed, so a new leader need not wait for it to report what it holds."""
         return self._heard_from(node, now_ms)
 
     def tick(self, now_ms: int) -> list[Output]:
@@ -272,7 +273,7 @@ class Dispatch:
             given = self._urge(now_ms)
         for node in given:
             self.workers[node].waiting = False
-        return [Answer(node, tuple(leases)) for node, leases in given.items()]
+        return [PollResult(node, tuple(leases)) for node, leases in given.items()]
 
     def at_hand(self, model: str) -> int:
         """How many workers can begin with tasks of the model at once, because they have loaded
@@ -290,12 +291,12 @@ class Dispatch:
         if not leases and not drop:
             return []
         worker.waiting = False
-        return [Answer(worker.node, tuple(leases), drop)]
+        return [PollResult(worker.node, tuple(leases), drop)]
 
     def _urge(self, now_ms: int) -> dict[NodeId, list[tuple[Lease, int]]]:
         """If it is the turn of a model that has no task at any worker, give one to a busy worker
         that has loaded it. Otherwise a small job would wait twice for a worker to ask: to be
-        planned, and to be answered."""
+        planned, and to be run."""
         for model in self.queues.clock.next_few(URGED_MAX) if len(self.queues.clock) > 1 else ():
             if any(lease.head.model == model for lease in self.leases.values()):
                 continue
@@ -347,7 +348,7 @@ class Dispatch:
                 f"{lease.what} of job {pick.head.job}, attempt {pick.attempt + 1}, went to "
                 f"{worker.name}: {model} comes first of {len(order)} models with work, "
                 f"{self.queues.ready_of_model(model)} more of its tasks are ready, and it is "
-                f"{self.queues.clock.lag(model):.0f} queries behind the model that was served most",
+                f"{self.queues.clock.lag(model):.0f} rows behind the model that was served most",
                 model,
                 pick.head.job,
                 worker.node,
@@ -449,7 +450,7 @@ class Dispatch:
             )
         for key, lease in list(worker.leases.items()):
             if key not in kept and not lease.reporting:
-                # It is taken back, or the answer with this lease got lost. No worker has begun:
+                # It is taken back, or the response with this lease got lost. No worker has begun:
                 # no attempt ended, and the task is as ready as before.
                 if self.copies.leave(lease):
                     continue
@@ -491,7 +492,7 @@ class Dispatch:
         for copy, version in self.copies.offers(lambda head: self._key(head)[1], self._may_help, now_ms):
             worker = self.workers[copy.node]
             worker.waiting = False
-            outputs.append(Answer(worker.node, ((copy, version),)))
+            outputs.append(PollResult(worker.node, ((copy, version),)))
             first = self.leases[copy.head.job, copy.task]
             self._decided(
                 f"task {copy.task} of job {copy.head.job} went to {worker.name}, too: {self._name(first.node)} has "
@@ -530,13 +531,13 @@ class Dispatch:
         return self.wake(now_ms)
 
     def _tell_void(self, lease: Lease) -> list[Output]:
-        """Tell the worker that its task is void. It hears that now if its poll is open, otherwise
+        """Tell the worker that its task is void. It learns that now if its poll is open, otherwise
         at its next poll, which names what it holds."""
         worker = self.workers.get(lease.node)
         if worker is None or not worker.waiting or lease.ended:
             return []
         worker.waiting = False
-        return [Answer(worker.node, (), (lease.held,))]
+        return [PollResult(worker.node, (), (lease.held,))]
 
     def _name(self, node: NodeId) -> str:
         worker = self.workers.get(node)

@@ -1,16 +1,15 @@
-# Whose turn it is, so that each gets queries per second in
-# proportion to its weight.
+# Fair queueing: each model or client gets queries per second in proportion to its weight.
 #
-# Rule 1: Each key (a model or a client) has a virtual time. Served queries advance it by queries /
-#         weight, and the key that is furthest behind goes first. Queries are counted, not tasks or
-#         seconds: a model whose query costs 50 times more gets 50 times more machine time.
+# Rule 1: Each key (a model or a client) has a virtual time. Served rows advance it by rows /
+#         weight, and the key that is furthest behind goes first. Rows are counted, not tasks or
+#         seconds: a model whose row costs 50 times more gets 50 times more compute time.
 # Rule 2: Keys cannot hoard credit. A key that was idle comes back at the current virtual time
 #         (start-time fair queueing, Goyal et al. 1996, section 2). A key that could not be served
 #         lags by at most CREDIT_GRAINS of the largest tasks, its own or others'.
 # Rule 3: The same clock shares between models (by weight) and between the clients of a model
 #         (weight 1 each).
 # Rule 4: The first key, the key furthest ahead and the largest grain are at the ends of sorted
-#         lists. So a task costs a search in these lists, not a look at every key.
+#         lists. So a task costs a search in these lists, not a scan of all keys.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
@@ -32,7 +31,7 @@ one task)."""
 
 
 class _Share(msgspec.Struct):
-    time: float = 0.0  # virtual: queries per weight 1
+    time: float = 0.0  # virtual: rows per weight 1
     weight: int = WEIGHT_ONE
     grain: float = 0.0  # how far the last task advanced `time`
     active: bool = False
@@ -47,7 +46,7 @@ class FairClock(Generic[K]):
         self._grains: list[float] = []  # the grains of the active keys, rising
         self._idle = 0
         self._floor = 0.0  # the virtual time of the system; it never goes back
-        self.credit = 0.0  # how far a key may lag in any case, in queries per weight
+        self.credit = 0.0  # how far a key may lag in any case, in rows per weight
 
     def __len__(self) -> int:
         """How many keys are active."""
@@ -102,7 +101,7 @@ class FairClock(Generic[K]):
         self._raise_floor()
 
     def refund(self, key: K, queries: int) -> None:
-        """`queries` were charged, but came back unanswered."""
+        """`queries` were charged, but came back without a result."""
         share = self._shares.get(key)
         if share is not None:
             self._set(key, share, share.time - queries * WEIGHT_ONE / share.weight, share.grain)
@@ -131,7 +130,7 @@ class FairClock(Generic[K]):
         return [key for at, key in self._order[:most] if at <= time + self._shares[first].grain]
 
     def lag(self, key: K) -> float:
-        """How far `key` is behind the active key that is furthest ahead, in queries per weight."""
+        """How far `key` is behind the active key that is furthest ahead, in rows per weight."""
         return max(0.0, self._order[-1][0] - self.time(key)) if self._order else 0.0
 
     def _set(self, key: K, share: _Share, time: float, grain: float) -> None:

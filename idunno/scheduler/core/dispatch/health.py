@@ -5,11 +5,11 @@
 #         against it. If the task fails on a second worker too, the task is to blame, and the strike
 #         is taken back. If another worker then does the task, the workers that failed at it get
 #         their strikes back.
-# Rule 2: A worker that has failed STRIKES tasks of a model since its last success with it is set
-#         aside for that model. If there are SEVERAL such models, and none that works, it is set
-#         aside for all. After a pause, which doubles each time, it gets one task to try. One
+# Rule 2: A worker that has failed STRIKES tasks of a model since its last success with it is
+#         excluded for that model. If there are SEVERAL such models, and none that works, it is
+#         excluded for all. After a pause, which doubles each time, it gets one task to try. One
 #         success brings it back.
-# Rule 3: If all workers that hold a model would be set aside, none of them is. There is no other
+# Rule 3: If all workers that hold a model would be excluded, none of them is. There is no other
 #         worker to compare them with, and a cluster of bad workers should do what it can.
 # Rule 4: All this follows from the ended attempts of tasks, which the ledger keeps. So a new
 #         scheduler can judge them again.
@@ -27,9 +27,9 @@ from idunno.coordinator.state_machine.schema.records import Attempt
 STRIKES: Final = 3
 """One failure may be chance, and two may be two bad tasks."""
 SEVERAL: Final = 2
-"""Models with which a worker fails before the worker itself is to blame."""
+"""The number of models that must fail on a worker before the worker itself is blamed."""
 STRIKES_KEPT: Final = 16
-"""For each worker and model. The pause has long stopped growing by then."""
+"""Per worker and model. The pause has long stopped growing by then."""
 PAUSE_FIRST_MS: Final = 5_000
 """A process that lacked memory for a moment has recovered after this time."""
 PAUSE_MAX_MS: Final = 300_000
@@ -104,7 +104,7 @@ class Health:
         self._failing: defaultdict[str, set[NodeId]] = defaultdict(set)
         self._failing_always: set[NodeId] = set()
 
-    # -- what is heard -----------------------------------------------------------------------------
+    # -- inputs ------------------------------------------------------------------------------------
 
     def judge(
         self, model: str, task: TaskKey, failed_on: Set[NodeId], done_by: NodeId | None, error: str, now_ms: int
@@ -113,7 +113,7 @@ class Health:
 
         `failed_on`: the workers on which the task has failed so far.
         `done_by`: the worker that did the task; None: the attempt failed.
-        Returns whether `set_aside` may have changed.
+        Returns whether `excluded` may have changed.
         """
         changed = False
         if done_by is not None:
@@ -174,12 +174,12 @@ class Health:
         several = sum(strikes.count >= STRIKES for strikes in worker.strikes.values()) >= SEVERAL
         return _put(self._failing_always, node, several and not worker.well) or changed
 
-    # -- what follows ------------------------------------------------------------------------------
+    # -- decisions ---------------------------------------------------------------------------------
 
     def may_take(self, node: NodeId, model: str, holders: Set[NodeId], busy_with: Set[str], now_ms: int) -> bool:
         """Whether `node` gets a task of the model now. `busy_with`: the models of the tasks that it
         has."""
-        if node not in self._aside(model, holders):
+        if node not in self._excluded(model, holders):
             return True
         busy = bool(busy_with) if node in self._failing_always else model in busy_with
         return not busy and now_ms >= self._again_ms(node, model)
@@ -188,19 +188,19 @@ class Health:
         """Whether `node` may take a task that failed on `failed_on`. False if it is meant for a
         better one of `holders`.
 
-        The best worker is one without strikes, then one that is not set aside, and only then one
+        The best worker is one without strikes, then one that is not excluded, and only then one
         that has failed at this very task.
         """
-        for worse in (failed_on | self._struck.get(model, set()), failed_on | self._aside(model, holders)):
+        for worse in (failed_on | self._struck.get(model, set()), failed_on | self._excluded(model, holders)):
             if len(holders) > len(worse & holders):
                 return node not in worse
         return True
 
-    def set_aside(self, holders: Mapping[str, Set[NodeId]]) -> list[Exclusion]:
-        """The workers that are set aside now. `holders`: the holders of each model."""
+    def excluded(self, holders: Mapping[str, Set[NodeId]]) -> list[Exclusion]:
+        """The workers that are excluded now. `holders`: the holders of each model."""
         found: dict[tuple[NodeId, str], Exclusion] = {}
         for model in holders if self._failing_always else holders.keys() & self._failing.keys():
-            for node in self._aside(model, holders[model]):
+            for node in self._excluded(model, holders[model]):
                 about, strikes = "" if node in self._failing_always else model, self._counting(node, model)
                 last = max(strikes, key=lambda one: one.last_ms)
                 tasks = sum(one.count for one in strikes)
@@ -208,15 +208,15 @@ class Health:
                 found[node, about] = Exclusion(node, about, tasks, last.error, self._again_ms(node, model), since_ms)
         return [found[key] for key in sorted(found)]
 
-    def _aside(self, model: str, holders: Set[NodeId]) -> Set[NodeId]:
-        """The holders that are set aside. If all of them would be, none is."""
+    def _excluded(self, model: str, holders: Set[NodeId]) -> Set[NodeId]:
+        """The holders that are excluded. If all of them would be, none is."""
         if not self._failing_always and not self._failing.get(model):
             return set()
-        aside = (self._failing_always | self._failing.get(model, set())) & holders
-        return aside if len(aside) < len(holders) else set()
+        excluded = (self._failing_always | self._failing.get(model, set())) & holders
+        return excluded if len(excluded) < len(holders) else set()
 
     def _counting(self, node: NodeId, model: str) -> list[_Strikes]:
-        """The strikes for which `node` is set aside."""
+        """The strikes for which `node` is excluded."""
         strikes = self._workers[node].strikes
         return list(strikes.values()) if node in self._failing_always else [strikes[model]]
 

@@ -1,10 +1,10 @@
 # Models that go first although they are ahead of their share.
 #
-# Rule 1: Shares are counted in queries, and a task of a model with cheap queries may be hours ahead
-#         of a model with expensive ones. So no query counts as cheaper than a fiftieth of any
-#         other: a model with work gets a task at least as often as if its own queries cost so much.
+# Rule 1: Shares are counted in rows, and a task of a model with cheap rows may be hours ahead
+#         of a model with expensive ones. So no row counts as cheaper than a fiftieth of any
+#         other: a model with work gets a task at least as often as if its own rows cost so much.
 #         Other models are never late, however far ahead they are.
-# Rule 2: A model is looked at once a second, and then goes first once.
+# Rule 2: A model is checked once a second, and then goes first once.
 # Rule 3: If a worker has to load it for that, it gets several tasks there. They count together, or
 #         each such turn would take it further ahead.
 from __future__ import annotations
@@ -19,7 +19,7 @@ from idunno.scheduler.core.dispatch.fairness import FairClock
 
 CHEAPER_BY: Final = 50
 TURN_MS: Final = 1_500
-"""So long after a model went first, its tasks belong to the same turn."""
+"""For this long after a model went first, its tasks belong to the same turn."""
 
 
 class _Last(msgspec.Struct, frozen=True):
@@ -33,7 +33,7 @@ class _Last(msgspec.Struct, frozen=True):
 
 class LateModels:
     def __init__(self, clock: FairClock[str], query_us: Callable[[str, int], int]) -> None:
-        """`query_us`: returns what a query of a model's version costs; 0: not known."""
+        """`query_us`: returns what a row of a model's version costs; 0: not known."""
         self._clock, self._query_us = clock, query_us
         self._last: dict[str, _Last] = {}
         self._late: dict[str, None] = {}
@@ -59,12 +59,12 @@ class LateModels:
         order = self._clock.order()
         weights = sum(map(self._clock.weight, order))
         costs = {model: self._query_us(model, last.version) for model in order if (last := self._last.get(model))}
-        dearest_us = max((costs.get(model) or math.inf for model in order), default=0)
+        costliest_us = max((costs.get(model) or math.inf for model in order), default=0)
         self._late = {
             model: None
             for model in order
             if (last := self._last.get(model)) is not None
-            and 0 < CHEAPER_BY * costs[model] < dearest_us
+            and 0 < CHEAPER_BY * costs[model] < costliest_us
             and (now_ms - last.given_ms) * 1000 * max(1, workers(model)) * self._clock.weight(model)
             >= CHEAPER_BY * costs[model] * last.queries * (weights - self._clock.weight(model))
         }

@@ -1,5 +1,4 @@
-# What the dispatcher knows of workers and their tasks, what it
-# hears, and what it wants to be done.
+# The dispatcher's records of workers and their tasks, and its inputs and outputs.
 from __future__ import annotations
 
 from typing import TypeAlias
@@ -20,9 +19,9 @@ class Lease(msgspec.Struct):
     queries: int
     reporting: bool = False  # the end of the attempt is being written into the log
     ended: bool = False  # the task was given back, but the end of the attempt is not applied yet
-    computing_from_ms: int | None = None  # since when the worker computes it, as it says
+    computing_from_ms: int | None = None  # since when the worker computes it, as it reports
     queued_ms: int = 0  # as in the worker's last poll
-    has_failed: bool = False  # another copy of this attempt has
+    has_failed: bool = False  # another copy of this attempt has failed
 
     @property
     def held(self) -> Held:
@@ -46,7 +45,7 @@ class Worker(msgspec.Struct):
     ready: dict[str, set[int]] = msgspec.field(default_factory=dict)  # the same, or nothing during a pause
     free: int = 0
     has_spare: bool = False
-    waiting: bool = False  # a poll of the worker is unanswered
+    waiting: bool = False  # a poll of the worker is open
     leases: dict[tuple[str, int], Lease] = msgspec.field(default_factory=dict)
 
 
@@ -66,9 +65,9 @@ class Polled(msgspec.Struct, frozen=True):  # input
     has_spare: bool = False
 
 
-class Answer(msgspec.Struct, frozen=True):  # output
-    """Answer the open poll of `node` with new leases, each with the model version that the worker
-    has, and with the leases it holds that are void."""
+class PollResult(msgspec.Struct, frozen=True):  # output
+    """Respond to the open poll of `node` with new leases, each with the model version that the
+    worker has, and with the leases it holds that are void."""
 
     node: NodeId
     leases: tuple[tuple[Lease, int], ...] = ()
@@ -86,4 +85,4 @@ class EndAttempt(msgspec.Struct, frozen=True):  # output
     error: str
 
 
-Output: TypeAlias = Answer | EndAttempt
+Output: TypeAlias = PollResult | EndAttempt

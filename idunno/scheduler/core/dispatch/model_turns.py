@@ -1,17 +1,16 @@
-# Of which models a worker is handed tasks, when it has not
-# loaded all that have work.
+# Decides which models' tasks a worker gets when it has not loaded all models that have work.
 #
 # Rule 1: A worker works on what it has loaded, and on what fits beside that. Among these the order
 #         is that of virtual time, as if all models were loaded everywhere.
 # Rule 2: It is handed a task for which it must unload a model in use only if it gets nothing else,
 #         if the model is loaded nowhere, or if the model is clearly behind its share. Of several
-#         such models the one goes first that has waited longest.
+#         such models the one that has waited longest goes first.
 # Rule 3: Such loads take at most a tenth of a worker's time, so models that load slowly change
-#         places less often. A worker that leaves a cheap model for a far dearer one rests later.
-# Rule 4: While a worker goes over to another model, it gets tasks of that one first, so that the
+#         places less often. A worker that leaves a cheap model for a far costlier one rests later.
+# Rule 4: While a worker switches to another model, it gets tasks of that one first, so that the
 #         old one can be unloaded.
 # Rule 5: A task that has failed goes to every worker that serves its model, loaded or not.
-# Rule 6: A worker of a release that does not say what it has loaded counts as having loaded all.
+# Rule 6: A worker of a release that does not report what it has loaded counts as having loaded all.
 from __future__ import annotations
 
 import math
@@ -28,27 +27,26 @@ from idunno.scheduler.core.dispatch.late_models import LateModels
 from idunno.scheduler.core.placement.load_costs import STAY_LOADS_MIN, guessed_memory, stay_ms
 
 LOAD_MS: Final = 200
-"""Of a model that nobody has loaded yet."""
+"""The assumed load time of a model that no worker has loaded yet."""
 SAVED_MS: Final = 10_000
-"""The time without a change that counts. Afterwards several changes may follow at once."""
+"""The most time without a switch that is saved up. It allows several switches in a row."""
 BEHIND_MS: Final = 500
 """A model is clearly behind when it lacks what each model gets in this time: a twentieth of the
 window in which rates are compared."""
 FAR_MS: Final = 5_000
 """A model that lacks what each model gets in this time does not wait until a worker has rested."""
-DEARER_BY: Final = 4
-"""Between models that are nearer in cost per weight, a turn makes no lead that a round cannot
-make up."""
+COSTLIER_BY: Final = 4
+"""Between models that are closer in cost per weight, one round makes up the lead of any turn."""
 PATIENT_MS: Final = 2_000
-"""So soon it shows whether one worker more was enough for a model."""
-LOOK_MS: Final = 20
-"""A worker with short tasks is handed a thousand a second. Whether it should change models need not
-be asked for each."""
+"""The time that it takes to see whether one more worker was enough for a model."""
+CHECK_MS: Final = 20
+"""A worker with short tasks gets a thousand a second. Whether it should switch models need not be
+checked for each."""
 LEFT_MS: Final = 500
 """A worker asks for more within a quarter of a second, unless its tasks are long."""
 WINDOW_MS: Final = 10_000
-FIGURES_MS: Final = 1_000
-"""A new scheduler first has to see for so long how fast the models are."""
+OBSERVED_MS: Final = 1_000
+"""How long a new scheduler observes the models' rates before it relies on them."""
 LONG_AGO_MS: Final = 1_000_000
 SLOW_MS: Final = 1_000
 """A model that loads for longer does not change places within a window, so whole workers are
@@ -66,7 +64,7 @@ class Choice(NamedTuple):
 
 
 class Loaded(NamedTuple):
-    """The models of a worker, for people."""
+    """The models of a worker, for display."""
 
     models: frozenset[Key]
     loading: frozenset[Key]
@@ -77,11 +75,11 @@ class Loaded(NamedTuple):
 class _Worker(msgspec.Struct):
     rested_ms: int  # when it may change models again
     changed_ms: int = 0  # when it did so last
-    looked_ms: int = 0  # when it was last looked whether it should
+    checked_ms: int = 0  # when that was last checked
     memory: int = 0  # bytes for models
     room: int = 0  # of these, the free ones
     used: int = 0  # and those of all processes of its loaded models
-    said: set[Key] = msgspec.field(default_factory=set)  # what it has loaded, as it says
+    reported: set[Key] = msgspec.field(default_factory=set)  # what it has loaded, as it reports
     used_ms: dict[Key, int] = msgspec.field(default_factory=dict)
     """The models that are loaded, or that it was handed tasks of since its last poll, each with the
     time until which it was seen to have tasks."""
@@ -109,10 +107,10 @@ class ModelTurns:
         self._left_ms: dict[str, int] = {}  # since when tasks are left to those that have the model loaded
         self.again_ms: int | None = None  # when `choices` may have more for an idle worker
         self._is_scarce = False  # whether a worker has lately not had room for all models with work
-        self._given = 0.0  # queries per weight, of all models
+        self._given = 0.0  # rows per weight, of all models
         self._marks: deque[tuple[int, float]] = deque()  # times, and `_given` then
 
-    # -- what is heard -----------------------------------------------------------------------------
+    # -- inputs ------------------------------------------------------------------------------------
 
     def polled(
         self,
@@ -124,20 +122,20 @@ class ModelTurns:
         memory: int,
         room: int,
     ) -> None:
-        """The worker says what it has loaded. `held`: the models of the tasks that it has.
+        """The worker reports what it has loaded. `held`: the models of the tasks that it has.
         `memory`, `room`: bytes for models, and how many of them are free."""
         if loaded is None:
             self.lost(node)
             return
         worker = self._workers.setdefault(node, _Worker(now_ms - LONG_AGO_MS))
         self._known.update(((one.model, one.version), one) for one in loaded)
-        said = {(one.model, one.version) for one in loaded if not one.is_gone}
+        reported = {(one.model, one.version) for one in loaded if not one.is_gone}
         now_used = dict.fromkeys(worker.held.union(held), now_ms)
-        used_ms = {key: now_used.get(key) or worker.used_ms.get(key, 0) for key in said.union(held)}
+        used_ms = {key: now_used.get(key) or worker.used_ms.get(key, 0) for key in reported.union(held)}
         self._has(node, worker, used_ms)
-        worker.held, worker.said, worker.memory, worker.room = set(held), said, memory, room
+        worker.held, worker.reported, worker.memory, worker.room = set(held), reported, memory, room
         worker.used = sum(one.memory * one.processes for one in loaded if not one.is_gone)
-        worker.going = (worker.going & worker.held) - said
+        worker.going = (worker.going & worker.held) - reported
         if held:
             worker.idle_ms = None
         elif worker.idle_ms is None:
@@ -187,14 +185,14 @@ class ModelTurns:
         self._marks.append((now_ms, self._given))
         while now_ms - self._marks[0][0] > WINDOW_MS:
             self._marks.popleft()
-        # Who waits for its turn must not lose what it is owed meanwhile.
+        # A model that waits for its turn must not lose what it is owed meanwhile.
         self._clock.credit = self._each_gets(WINDOW_MS) if self._is_scarce else 0.0
         self._is_scarce = False
 
-    # -- what follows ------------------------------------------------------------------------------
+    # -- decisions ---------------------------------------------------------------------------------
 
     def query_us(self, model: str, version: int) -> int:
-        """The present cost of a query, as a worker has measured it; 0: nobody has."""
+        """The present cost of a row, as a worker has measured it; 0: nobody has."""
         known = self._known.get((model, version))
         return known.query_us if known is not None else 0
 
@@ -204,7 +202,7 @@ class ModelTurns:
         return known.memory if known is not None else guessed_memory(self._file_bytes(*key))
 
     def memory(self, node: NodeId) -> int:
-        """The worker's bytes for models; 0 if it does not say that."""
+        """The worker's bytes for models; 0 if it does not report that."""
         worker = self._workers.get(node)
         return worker.memory if worker is not None else 0
 
@@ -214,12 +212,12 @@ class ModelTurns:
         return self._on.get(model, frozenset())
 
     def seen(self, node: NodeId) -> Loaded | None:
-        """What the worker has loaded; None if it does not say that."""
+        """What the worker has loaded; None if it does not report that."""
         worker = self._workers.get(node)
         if worker is None:
             return None
-        loading = frozenset(worker.used_ms.keys() - worker.said)
-        return Loaded(frozenset(worker.said), loading, worker.used, worker.memory)
+        loading = frozenset(worker.used_ms.keys() - worker.reported)
+        return Loaded(frozenset(worker.reported), loading, worker.used, worker.memory)
 
     def load_ms(self, model: str, version: int) -> int | None:
         """How long the version last took to load; None: nobody has loaded it yet."""
@@ -266,8 +264,8 @@ class ModelTurns:
             return {model: found[model] for model in waiting}
 
         yield from (Choice(model, (version,)) for model, version in sorted(worker.going))
-        if now_ms >= worker.looked_ms + LOOK_MS:
-            worker.looked_ms = now_ms
+        if now_ms >= worker.checked_ms + CHECK_MS:
+            worker.checked_ms = now_ms
             waiting = far()
             self._is_scarce |= bool(waiting)
             if not worker.going:
@@ -307,7 +305,7 @@ class ModelTurns:
         if least is None:
             return
         if not is_last:
-            yield from self._far_dearer(worker, waiting, least, now_ms)
+            yield from self._far_costlier(worker, waiting, least, now_ms)
         for model, versions in waiting.items():
             behind, load_ms = least - self._clock.time(model), self._load_ms(model, versions)
             if self.loaded_on(model):
@@ -315,7 +313,7 @@ class ModelTurns:
                     continue
             elif behind < 0 and model not in self.late:
                 continue
-            # A model with cheap queries soon has what it lacks. By then the worker must have rested
+            # A model with cheap rows soon has what it lacks. By then the worker must have rested
             # enough to load another one, or else this one gets far ahead.
             query_us = max(self.query_us(model, version) for version in versions)
             catch_up_ms = max(0.0, behind) * self._clock.weight(model) / WEIGHT_ONE * query_us / 1000
@@ -325,19 +323,19 @@ class ModelTurns:
                 return  # nobody overtakes the one that has waited longest
             yield Choice(model, versions)
 
-    def _far_dearer(
+    def _far_costlier(
         self, worker: _Worker, waiting: Mapping[str, Collection[int]], least: float, now_ms: int
     ) -> Iterator[Choice]:
         """The models that are clearly behind and would keep the worker far longer than its own, the
-        dearest first. It goes over to them without a rest: it would spend that on a lead which
+        costliest first. It switches to them without a rest: it would spend that on a lead which
         takes the others many times as long to make up. It rests with them instead."""
 
-        def dearness(model: str, versions: Iterable[int]) -> int:
+        def cost(model: str, versions: Iterable[int]) -> int:
             return max(self.query_us(model, version) for version in versions) * self._clock.weight(model)
 
-        own = max(dearness(model, (version,)) for model, version in worker.used_ms if self._clock.is_active(model))
-        dearer = [one for one in waiting.items() if 0 < DEARER_BY * own <= dearness(*one)]
-        for model, versions in sorted(dearer, key=lambda one: -dearness(*one)):
+        own = max(cost(model, (version,)) for model, version in worker.used_ms if self._clock.is_active(model))
+        costlier = [one for one in waiting.items() if 0 < COSTLIER_BY * own <= cost(*one)]
+        for model, versions in sorted(costlier, key=lambda one: -cost(*one)):
             if least - self._clock.time(model) > self._enough(model, self._load_ms(model, versions), now_ms):
                 yield Choice(model, versions)
 
@@ -347,7 +345,7 @@ class ModelTurns:
         return patience if now_ms < until_ms else self._clearly(load_ms)
 
     def _be_patient(self, model: str, time: float, behind: float, load_ms: int, now_ms: int) -> None:
-        """A worker goes over to the model, which was at `time`. The next one does so only if that
+        """A worker switches to the model, which was at `time`. The next one does so only if that
         is not enough."""
         for other in [one for one in self._patience if self._clock.time(one) >= time]:
             going = (key[0] for node in self.loaded_on(other) for key in self._workers[node].going)
@@ -374,12 +372,12 @@ class ModelTurns:
         )
 
     def _clearly(self, load_ms: int) -> float:
-        """How far behind a model is that such a load is worth it for."""
+        """How far behind a model must be to justify such a load."""
         return self._each_gets(max(BEHIND_MS, 2 * load_ms))
 
     def _each_gets(self, in_ms: int) -> float:
-        """How many queries per weight each model has lately got in such a time."""
-        if not self._marks or self._marks[-1][0] - self._marks[0][0] < FIGURES_MS:
+        """How many rows per weight each model has lately got in such a time."""
+        if not self._marks or self._marks[-1][0] - self._marks[0][0] < OBSERVED_MS:
             return math.inf
         at_ms, given = self._marks[0]
         return (self._given - given) / max(1, len(self._clock)) * in_ms / (self._marks[-1][0] - at_ms)

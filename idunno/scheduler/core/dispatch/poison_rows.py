@@ -1,10 +1,10 @@
-# The queries that failed alone on a worker, until their
+# The rows that failed alone on a worker, until their
 # tasks have a result (worker/tasks/poison_rows.py has the search).
 #
 # Rule 1: this is soft state of one leader. After a change of leader, one more attempt searches for
 #         them again.
-# Rule 2: who finds new ones has made progress. So such an attempt is never the task's last, up to
-#         QUERIES_MAX queries of the task.
+# Rule 2: an attempt that finds new ones has made progress. So such an attempt is never the task's
+#         last, up to QUERIES_MAX rows of the task.
 from __future__ import annotations
 
 from collections import defaultdict

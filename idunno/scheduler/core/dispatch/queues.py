@@ -4,14 +4,14 @@
 # Rule 1: The order is: models by virtual time, clients of a model by virtual time, jobs of a client
 #         by submission, tasks of a job by number.
 # Rule 2: Planning (PLAN) goes before all other work of its model, because the size of a job is
-#         unknown until it is planned. Each client has only one planning under way at a time, so
+#         unknown until it is planned. Each client has only one planning in flight at a time, so
 #         that a flood of jobs delays no other client.
 # Rule 3: The cost of a choice grows with the number of models and clients that have work, never
 #         with the number of tasks.
 # Rule 4: A task is queued if the ledger calls it ready and no worker has it. So a job of a million
 #         tasks takes little memory here: a cursor, and the set of the tasks that were taken.
 # Rule 5: Tasks that failed are listed by the workers on which they failed. To find one for a worker
-#         costs a look at each list. A worker that is refused such tasks gets one when no other
+#         costs a check of each list. A worker that is refused such tasks gets one when no other
 #         worker has taken any for PATIENCE_MS. The last attempt of a task is an exception: it waits
 #         for another worker.
 # Rule 6: A job belongs to one version of its model, and only workers that have this version get its
@@ -31,7 +31,7 @@ from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE, FairClock
 
 PLAN: Final = -1
-"""The task number that stands for counting the queries of a job's input."""
+"""The task number that stands for counting the rows of a job's input."""
 PATIENCE_MS: Final = 30_000
 """How long a task waits for a worker on which it has not failed yet."""
 
@@ -239,7 +239,7 @@ class Queues:
         self._relist(known)
 
     def cut(self, job: str, cuts: tuple[Cut, ...]) -> list[int]:
-        """The job was cut anew. Returns which of its void tasks were taken."""
+        """The job was repartitioned. Returns which of its void tasks were taken."""
         known = self._jobs[job]
         known.head = msgspec.structs.replace(known.head, cuts=cuts)
         void = [task for task in (*known.out, *known.back) if any(cut.void_from <= task < cut.task for cut in cuts)]

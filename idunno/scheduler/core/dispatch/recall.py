@@ -23,7 +23,7 @@ class Recall:
         """Judge again the last tasks of a running job from an older term, by what the ledger says
         of them.
 
-        The ledger does not say when they failed. So a worker that is set aside may try the next
+        The ledger does not say when they failed. So a worker that is excluded may try the next
         task at once.
         """
         long_ago_ms, at = now_ms - PAUSE_MAX_MS, ledger.next_ready(record.job)

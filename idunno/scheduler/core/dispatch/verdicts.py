@@ -1,5 +1,5 @@
 # What the end of an attempt says about its workers (health.py),
-# and how people are told of it.
+# and how that is reported to users.
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -32,7 +32,7 @@ class Verdicts:
     ) -> None:
         self._health, self._poison, self._ready, self._holders = health, poison, ready, holders
         self._name, self._is_paused, self._decided = name, is_paused, decided
-        self._told_aside: dict[tuple[NodeId, str], Exclusion] = {}
+        self._reported: dict[tuple[NodeId, str], Exclusion] = {}
 
     def judge(self, model: str, job: str, task: int, done_by: NodeId | None, error: str, now_ms: int) -> None:
         """An attempt at the task ended, as applied. If `done_by` is None, it failed with
@@ -40,7 +40,7 @@ class Verdicts:
         failed_on = self._ready.failed_on(job, task)
         changed = False
         if done_by is not None and self._poison.of(job, task):
-            # Its bad queries failed there too, so the task is to blame, not the workers before.
+            # Its poison rows failed there too, so the task is to blame, not the workers before.
             changed = self._health.judge(model, (job, task), failed_on | {done_by}, None, error, now_ms)
             failed_on = frozenset()
         changed |= self._health.judge(model, (job, task), failed_on, done_by, error, now_ms)
@@ -55,11 +55,11 @@ class Verdicts:
             )
         if not changed:
             return
-        before, self._told_aside = self._told_aside, {(one.node, one.model): one for one in self.set_aside()}
-        for node, about in sorted(self._told_aside.keys() - before.keys()):
-            one = self._told_aside[node, about]
+        before, self._reported = self._reported, {(one.node, one.model): one for one in self.excluded()}
+        for node, about in sorted(self._reported.keys() - before.keys()):
+            one = self._reported[node, about]
             self._decided(f"{self._name(node)} {one.why(now_ms)}", node, about or model, error=one.error)
-        for node, about in sorted(before.keys() - self._told_aside.keys()):
+        for node, about in sorted(before.keys() - self._reported.keys()):
             if not self._is_paused(node):
                 self._decided(f"{self._name(node)} gets tasks of {about or 'all models'} again", node, about or model)
 
@@ -71,9 +71,9 @@ class Verdicts:
             return "its last attempt is for another worker, if one has the model"
         return f"another worker may take it, or the same one if no other does within {PATIENCE_MS // 1000} s"
 
-    def set_aside(self, model: str | None = None) -> list[Exclusion]:
+    def excluded(self, model: str | None = None) -> list[Exclusion]:
         """The workers that get no tasks of the model (None: of any one model), except one at a time
         to try."""
         if model is None:
-            return self._health.set_aside(self._holders)
-        return self._health.set_aside({model: self._holders.get(model, set())})
+            return self._health.excluded(self._holders)
+        return self._health.excluded({model: self._holders.get(model, set())})

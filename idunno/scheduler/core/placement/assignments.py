@@ -1,15 +1,15 @@
 # Which versions of which models each node should hold. A
-# change of one model costs a look at its workers, not at all models.
+# change of one model costs a pass over its workers, not over all models.
 #
-# Rule 1: A worker is told all its models in one answer, so it never takes a part for the whole.
+# Rule 1: A worker is told all its models in one response, so it never takes a part for the whole.
 #         Models that do not fit are named without their files, and the worker asks for these. The
 #         files of one version never change, so it does not matter when the worker asks, or which
 #         node.
-# Rule 2: One worker loads a new version first. The others wait for its contract, and then load the
+# Rule 2: One worker loads a new version first. The others wait for its signature, and then load the
 #         version only when they need it. So a deploy costs the cluster one load, and where there is
 #         no room for two versions, the old one goes on serving on the others. When the first worker
 #         has failed, those with room try all together, and those without one after another.
-# Rule 3: That also holds for a version that comes back, although its contract is known. Otherwise
+# Rule 3: That also holds for a version that comes back, although its signature is known. Otherwise
 #         all requests would wait for its load, and it would serve even if it cannot be loaded any
 #         more.
 from __future__ import annotations
@@ -27,13 +27,13 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.scheduler.core.common.messages import Assignment
 
 TOLD_BYTES_MAX: Final = 512 * 1024
-"""The limit for a node's assignments: half of an answer, because the leases are in it too."""
+"""The limit for a node's assignments: half of a response, because the leases are in it too."""
 
 
 class _Row(msgspec.Struct, frozen=True):
     assignment: Assignment
     bare: Assignment  # without files
-    size: int  # bytes of `assignment` in an answer
+    size: int  # bytes of `assignment` in a response
     bare_size: int
     # Model, version, and since when a report of the worker is awaited; negative while others load
     # first.
@@ -68,7 +68,7 @@ class Assigned:
             self.changed(model, records)
 
     def changed(self, model: str, versions: Iterable[ModelRecord]) -> None:
-        """Take in the present versions of the model. The one that serves comes first."""
+        """Record the present versions of the model. The one that serves comes first."""
         now = {
             (node, (model, record.version)): row
             for place, record in enumerate(versions)

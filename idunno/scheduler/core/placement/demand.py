@@ -1,7 +1,6 @@
-# What the gateways have lately told of requests, as placement and
-# `rates` need it.
+# The request counts that gateways have reported recently, as placement and `rates` need them.
 #
-# Rule 1: A gateway tells once a second, and nothing when nothing was asked.
+# Rule 1: A gateway reports once a second, and only if it has received requests.
 # Rule 2: The present is the mean of its last two reports, so that one slow second changes nothing.
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ from idunno.scheduler.core.common.messages import Demand
 from idunno.scheduler.core.common.rates import WINDOW_MS
 
 RECENT_MS: Final = 2_500
-"""Two reports, and half a second for their way."""
+"""Two reports, and half a second for their transit."""
 PAST_MS: Final = 30_000
 """A lull that is shorter costs a model nothing."""
 
@@ -23,13 +22,13 @@ Key: TypeAlias = tuple[str, int]  # model, version
 
 
 class Use(NamedTuple):
-    """Of one version on one node."""
+    """The load of one version on one node."""
 
     busy: float = 0.0  # processes that compute requests now, on average
     peak: float = 0.0  # the most that this was within PAST_MS
     wait_ms: float = 0.0  # of a row in the queue
     passed: float = 0.0  # rows a second that go to other nodes
-    is_steady: bool = False  # it was asked in both of the last two seconds
+    is_steady: bool = False  # it had requests in both of the last two seconds
     processes_max: int = 1  # that would fill the cores
 
 

@@ -30,7 +30,7 @@ class FailedSetups:
         self._failed: dict[str, dict[tuple[int, NodeId], _Failed]] = {}  # by model, then by version
 
     def changed(self, model: str, versions: Iterable[ModelRecord], now_ms: int) -> None:
-        """Take in the present versions of the model."""
+        """Record the present versions of the model."""
         old, now = self._failed.pop(model, {}), dict[tuple[int, NodeId], _Failed]()
         for key, state in (((one.version, w.node), w.state) for one in versions for w in one.workers):
             known = old.get(key)

@@ -14,7 +14,7 @@
 # Rule 5: A paused worker keeps the models that it has, so that it serves at once when it is
 #         resumed. It gets no others, and nobody takes its place.
 # Rule 6: A model that has more workers than it is to have loses some when the others are ready.
-# Rule 7: Commands are proposed one round at a time, and decided anew after each round. Every
+# Rule 7: Commands are proposed one round at a time, and decided again after each round. Every
 #         command is right on its own.
 from __future__ import annotations
 

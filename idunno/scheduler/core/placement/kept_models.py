@@ -35,7 +35,7 @@ class KeptModels:
             self._on[node].pop(key, None)
 
     def hand_over(self, old: Key, new: Key) -> None:
-        """Another version serves now, and will be asked as much."""
+        """Another version serves now, and will get as many requests."""
         for kept in self._on.values():
             if old in kept:
                 kept[new] = max(kept.pop(old), kept.get(new, 0))

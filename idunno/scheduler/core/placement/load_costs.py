@@ -18,7 +18,7 @@ MEMORY_TENTHS: Final = 15
 
 
 def stay_ms(load_ms: int) -> int:
-    """How long a model may stay that took so long to load, although others wait for its memory."""
+    """How long a model with this load time may stay, although others wait for its memory."""
     return max(min(STAY_LOADS * load_ms, STAY_MAX_MS), STAY_LOADS_MIN * load_ms)
 
 
@@ -28,5 +28,5 @@ def guessed_memory(file_bytes: int) -> int:
 
 
 def in_words(size: int) -> str:
-    """`size` in MB or GB, for people."""
+    """`size` in MB or GB, for display."""
     return f"{size / 1e9:.1f} GB" if size >= 1e9 else f"{max(1, round(size / 1e6))} MB"

@@ -1,7 +1,8 @@
 # Decides which worker keeps which model loaded, with how many
 # processes, and which model moves to another worker. `place` is a function of state and time alone.
 #
-# Rule 1: A version is kept on as many workers as its minimum says, and on one while it is asked.
+# Rule 1: A version is kept on as many workers as its minimum says, and on one while it has
+#         requests.
 # Rule 2: Where its processes are busy and requests wait, it gets more of them, up to twice as many.
 #         If the cores or the memory there are used up, it gets another worker.
 # Rule 3: It gives back what it would not have needed at any time in the last half minute. Between
@@ -12,8 +13,8 @@
 #         models give way to all. Nobody goes below its minimum.
 # Rule 5: A model that may have only some of the workers moves from one that it shares to an idle
 #         one.
-# Rule 6: A version grows only when the figures show its last change, and nothing is taken from it
-#         within a window after one, or ten loading times. A new scheduler only restores minimums
+# Rule 6: A version grows only when the statistics show its last change, and nothing is taken from
+#         it within a window after one, or ten loading times. A new scheduler only restores minimums
 #         during its first window.
 from __future__ import annotations
 
@@ -29,10 +30,10 @@ from idunno.scheduler.core.placement.demand import RECENT_MS, Key, Use
 from idunno.scheduler.core.placement.load_costs import STAY_LOADS, in_words
 
 HOT: Final = 0.7
-"""Of its time a process computes. From here on queues grow fast."""
+"""The fraction of time that a process is busy. Above this, queues grow fast."""
 AIM: Final = 0.5
 COOL: Final = 0.35
-"""While a version has a worker below this, one more would not be asked either."""
+"""While a version has a worker below this, one more would get no requests either."""
 WAIT_MS: Final = 2.0
 """A shorter wait in the queue only makes batches larger, and those cost less for each row."""
 WORK_S: Final = 1.0
@@ -51,7 +52,7 @@ class Worker(msgspec.Struct, frozen=True):
 
 
 class Version(msgspec.Struct, frozen=True, kw_only=True):
-    """One that is asked, has work, has a minimum, or is kept."""
+    """A version that has requests, tasks or a minimum, or is kept."""
 
     key: Key
     holders: Set[NodeId]  # the workers that may load it now
@@ -67,7 +68,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     others: Set[NodeId] = frozenset()  # the workers to which it may move
 
     @property
-    def is_asked(self) -> bool:
+    def has_requests(self) -> bool:
         return any(use.is_steady for use in self.use.values())
 
     @property
@@ -75,18 +76,18 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
         return self.work_s >= WORK_S
 
     def settles(self, now_ms: int) -> bool:
-        """Whether the figures do not show its last change yet."""
+        """Whether the statistics do not show its last change yet."""
         return self.changed_ms is not None and now_ms < self.changed_ms + self.load_ms + RECENT_MS
 
     def stays(self, now_ms: int) -> bool:
-        """Whether its last change was too lately to take anything from it."""
+        """Whether its last change was too recent to take anything from it."""
         return self.changed_ms is not None and now_ms < self.changed_ms + max(WINDOW_MS, STAY_LOADS * self.load_ms)
 
 
 class State(msgspec.Struct, frozen=True):
     workers: Mapping[NodeId, Worker]
     versions: Sequence[Version]
-    began_ms: int  # since when there are figures
+    began_ms: int  # since when there are statistics
 
 
 class Keep(msgspec.Struct, frozen=True):
@@ -175,8 +176,8 @@ class _Plan:
 
     def add_worker(self, version: Version) -> None:
         kept, hot = self._kept[version.key], self._hot(version)
-        if not kept and version.is_asked:
-            why = "it is asked all the time"
+        if not kept and version.has_requests:
+            why = "it receives requests continuously"
         elif hot and all(version.use.get(node, _UNUSED).busy >= COOL * count for node, count in kept.items()):
             why = f"on {self._workers[hot[0]].name} {_load(version.use[hot[0]], kept.get(hot[0], 1))}"
         else:
@@ -188,8 +189,8 @@ class _Plan:
                 return
         if hot:
             limit = ", or a deploy that allows it more workers" if version.others else ""
-            mend = MORE_MEMORY if candidates else "another worker"
-            self.others.append(Lack(version.key, f"{why}; {mend} would help{limit}"))
+            remedy = MORE_MEMORY if candidates else "another worker"
+            self.others.append(Lack(version.key, f"{why}; {remedy} would help{limit}"))
 
     def make_room_for_jobs(self, version: Version) -> None:
         for node in sorted(version.holders) if version.has_work else ():
@@ -273,7 +274,7 @@ class _Plan:
     # -- cores -------------------------------------------------------------------------------------
 
     def _share(self, version: Version, node: NodeId) -> int:
-        """Its part of the worker's slots, by weight among the versions that are asked there."""
+        """Its part of the worker's slots, by weight among the versions that have requests there."""
         others = sum(one.weight for one in self._beside(version, node) if node in one.use)
         return max(1, math.floor(self._workers[node].slots * version.weight / (version.weight + others)))
 
@@ -311,13 +312,13 @@ class _Plan:
             return keeps > 0 and (not have or (have + 1) / version.weight <= keeps / other.weight)
 
         room, giving = self._room[node], list[tuple[Version, int]]()
-        for one in sorted(self._beside(version, node), key=lambda one: (one.is_asked, one.key)):
+        for one in sorted(self._beside(version, node), key=lambda one: (one.has_requests, one.key)):
             kept = self._kept[one.key]
             spare = kept.get(node, 0) - (len(kept) <= one.least)
             count = min(spare, math.ceil((version.need - room) / max(1, one.need)))
             if count <= 0 or one.key in self._grown or one.stays(self._now_ms):
                 continue
-            if not one.is_asked or comes_before(one, self._lasting(one) - count):
+            if not one.has_requests or comes_before(one, self._lasting(one) - count):
                 giving.append((one, count))
                 room += one.need * count
         if room < version.need:
@@ -328,7 +329,7 @@ class _Plan:
                 return False
         for one, count in giving:
             kept = self._kept[one.key]
-            state = f"has {sum(kept.values())} processes" if one.is_asked else "is idle"
+            state = f"has {sum(kept.values())} processes" if one.has_requests else "is idle"
             why = f"it {state}, and {version.key[0]} with {have} needs the memory"
             self._keep(one, node, kept[node] - count, why, gives_way=True)
         return True

@@ -5,7 +5,7 @@ from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Held
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, Polled, PollResult
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from tests.unit.scheduler.ready import Readies
 
@@ -66,11 +66,11 @@ class World:
 
 
 def leases(outputs: list[Output], node: str) -> list[Lease]:
-    return [lease for o in outputs if isinstance(o, Answer) and o.node == node for lease, _ in o.leases]
+    return [lease for o in outputs if isinstance(o, PollResult) and o.node == node for lease, _ in o.leases]
 
 
 def drops(outputs: list[Output], node: str) -> list[Held]:
-    return [held for o in outputs if isinstance(o, Answer) and o.node == node for held in o.drop]
+    return [held for o in outputs if isinstance(o, PollResult) and o.node == node for held in o.drop]
 
 
 def ends(outputs: list[Output]) -> list[EndAttempt]:

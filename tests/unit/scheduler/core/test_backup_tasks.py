@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import Held, LoadedModel
-from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, Polled, PollResult
 from tests.unit.scheduler.core.support import World, drops, ends, leases
 
 QUERY_US = 50_000  # a task has ten queries
@@ -115,7 +115,7 @@ def test_a_new_scheduler_lets_both_go_on() -> None:
     assert {node for node, worker in new.dispatch.workers.items() if worker.leases} == {"n1", "n2"}
     new.dispatch.reporting("j", 0, NodeId("n2"))
     [answer] = new.completed("j", 0)
-    assert isinstance(answer, Answer)
+    assert isinstance(answer, PollResult)
     assert (answer.node, len(answer.drop)) == ("n1", 1)
 
 

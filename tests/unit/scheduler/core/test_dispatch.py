@@ -8,7 +8,7 @@ from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import Held
 from idunno.scheduler.core.dispatch.dispatch import GRACE_MS, LEASES_MAX, SILENT_MS
-from idunno.scheduler.core.dispatch.leases import Answer, EndAttempt, Lease, Output, Polled
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, Polled, PollResult
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from tests.unit.scheduler.core.support import World, drops, ends, leases
 
@@ -29,7 +29,7 @@ def test_a_worker_gets_only_models_it_has_ready_with_the_version_it_has() -> Non
     world.ready.serving = 7
     assert world.poll("n1", models="other") == []
     [answer] = world.dispatch.poll(Polled(NodeId("n2"), "n2", 1, 1, 1, (("other", 7),), ()), 0)
-    assert isinstance(answer, Answer)
+    assert isinstance(answer, PollResult)
     assert [version for _, version in answer.leases] == [7]
 
 
@@ -44,7 +44,7 @@ def test_jobs_of_two_versions_share_the_models_turns_and_each_worker_gets_what_i
         return [
             (lease.head.job, version)
             for answer in world.dispatch.poll(polled, 0)
-            if isinstance(answer, Answer)
+            if isinstance(answer, PollResult)
             for lease, version in answer.leases
         ]
 
@@ -62,7 +62,7 @@ def test_the_last_attempt_waits_only_for_a_worker_that_has_the_jobs_version() ->
     world.dispatch.poll(Polled(NodeId("n2"), "n2", 1, 1, 1, (("m", 2),), ()), 0)
     world.dispatch.open(JobHead("old", "m", "ann", 0, 10, 1), old=False)
     [answer] = world.dispatch.poll(Polled(NodeId("n1"), "n1", 1, 1, 1, (("m", 1), ("m", 2)), ()), 0)
-    assert isinstance(answer, Answer)
+    assert isinstance(answer, PollResult)
     assert [version for _, version in answer.leases] == [1]
 
 
@@ -72,7 +72,7 @@ def test_a_waiting_poll_is_answered_as_soon_as_there_is_work() -> None:
     assert world.poll("n2") == []
     woken = world.job("j", 1, wake=True)
     assert [lease.task for lease in leases(woken, "n1")] == [0]
-    assert world.job("k", 1, wake=True) == [Answer(NodeId("n2"), ((world.dispatch.leases["k", 0], 1),))]
+    assert world.job("k", 1, wake=True) == [PollResult(NodeId("n2"), ((world.dispatch.leases["k", 0], 1),))]
     assert world.job("l", 1, wake=True) == []  # nobody waits any more
 
 
@@ -104,7 +104,7 @@ def test_no_worker_is_idle_while_it_could_run_a_task() -> None:
 
         def take(outputs: list[Output], held: dict[str, list[Lease]] = held, waiting: set[str] = waiting) -> None:
             for output in outputs:
-                assert isinstance(output, Answer)
+                assert isinstance(output, PollResult)
                 held[output.node] += [lease for lease, _ in output.leases]
                 waiting.discard(output.node)
 
@@ -236,7 +236,7 @@ def test_a_worker_wrongly_called_lost_polls_on_and_drops_what_is_void() -> None:
     world.job("j", 1)
     [lease] = world.got("n1")
     world.poll("n1", lease)
-    assert Answer(NodeId("n1")) in world.dispatch.lost(NodeId("n1"), "suspected")
+    assert PollResult(NodeId("n1")) in world.dispatch.lost(NodeId("n1"), "suspected")
     assert drops(world.poll("n1", lease), "n1") == [lease.held]
 
 
@@ -287,7 +287,7 @@ def test_a_report_that_came_to_nothing_may_be_repeated_by_a_worker_that_lives() 
     world.dispatch.reporting("j", 0, NodeId("n1"))
     assert world.dispatch.reported("j", 0, NodeId("n1")) == []
     assert world.poll("n1", lease) == []
-    assert world.completed("j", 0, 0) == [Answer(NodeId("n1"), (), (lease.held,))]
+    assert world.completed("j", 0, 0) == [PollResult(NodeId("n1"), (), (lease.held,))]
 
 
 def test_a_worker_that_was_lost_only_in_appearance_may_repeat_its_report_too() -> None:

@@ -11,7 +11,7 @@ from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Held
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import FairClock
-from idunno.scheduler.core.dispatch.leases import Answer, Lease, Polled
+from idunno.scheduler.core.dispatch.leases import Lease, Polled, PollResult
 from idunno.scheduler.core.dispatch.queues import JobHead
 from tests.support.seeds import seeds
 from tests.unit.scheduler.ready import Readies
@@ -54,7 +54,7 @@ class Bench:
             answers = dispatch.poll(Polled(node, node, 1, 1, 1, ready, ()), now_us // 1000)
             assert len(answers) == 1, "a worker stays idle while there is work"
             answer = answers[0]
-            assert isinstance(answer, Answer)
+            assert isinstance(answer, PollResult)
             lease = running[worker] = answer.leases[0][0]
             cost = self.cost_us[lease.head.model] * lease.queries * (1 + self.noise * (2 * rng.random() - 1))
             heapq.heappush(events, (now_us + int(cost) + 1, worker, ""))
@@ -170,7 +170,7 @@ def test_a_flood_by_one_client_delays_another_by_one_task() -> None:
     jobs, held = [], list[Held]()
     for turn in range(6):
         [answer] = dispatch.poll(Polled(NodeId("n1"), "n1", 1, 1, 1, (("m", 1),), tuple(held)), turn)
-        assert isinstance(answer, Answer)
+        assert isinstance(answer, PollResult)
         lease = answer.leases[0][0]
         jobs.append(lease.head.job)
         ready.over(lease.head.job, lease.task)

@@ -15,7 +15,7 @@ from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.health import PAUSE_FIRST_MS, PAUSE_MAX_MS, STRIKES, Health
-from idunno.scheduler.core.dispatch.leases import Answer, Lease, Output, Polled
+from idunno.scheduler.core.dispatch.leases import Lease, Output, Polled, PollResult
 from idunno.scheduler.core.dispatch.queues import PATIENCE_MS, JobHead
 from tests.unit.scheduler.ready import Readies
 
@@ -31,8 +31,8 @@ def does(health: Health, node: NodeId, task: int, *failed_on: NodeId, model: str
     health.judge(model, ("j", task), frozenset(failed_on), node, "", now_ms)
 
 
-def aside(health: Health) -> list[tuple[str, str]]:
-    return [(one.node, one.model) for one in health.set_aside(ALL)]
+def excluded(health: Health) -> list[tuple[str, str]]:
+    return [(one.node, one.model) for one in health.excluded(ALL)]
 
 
 def takes(health: Health, node: NodeId, now_ms: int, *busy_with: str, model: str = "m") -> bool:
@@ -42,13 +42,13 @@ def takes(health: Health, node: NodeId, now_ms: int, *busy_with: str, model: str
 # -- by example ------------------------------------------------------------------------------------
 
 
-def test_a_worker_on_which_tasks_fail_in_a_row_is_set_aside_and_says_why() -> None:
+def test_a_worker_on_which_tasks_fail_in_a_row_is_excluded_and_says_why() -> None:
     health = Health()
     for task in range(STRIKES):
-        assert aside(health) == []
+        assert excluded(health) == []
         assert takes(health, A, 0)
         fails(health, task, A)
-    [one] = health.set_aside(ALL)
+    [one] = health.excluded(ALL)
     assert (one.node, one.model) == (A, "m")
     assert one.why(0) == (
         "gets no tasks of m: 3 in a row failed on it, and on no other worker; it is tried again in 5 s; "
@@ -64,7 +64,7 @@ def test_it_is_tried_with_one_task_after_pauses_that_double_and_one_success_brin
     for task in range(30):
         fails(health, task, A, now_ms=now_ms)
         if task + 1 >= STRIKES:
-            [one] = health.set_aside(ALL)
+            [one] = health.excluded(ALL)
             assert not takes(health, A, one.again_ms - 1)
             assert takes(health, A, one.again_ms)
             assert not takes(health, A, one.again_ms, "m")
@@ -73,7 +73,7 @@ def test_it_is_tried_with_one_task_after_pauses_that_double_and_one_success_brin
     assert pauses[:3] == [PAUSE_FIRST_MS, 2 * PAUSE_FIRST_MS, 4 * PAUSE_FIRST_MS]
     assert pauses[-1] == PAUSE_MAX_MS
     does(health, A, 99, now_ms=now_ms)
-    assert aside(health) == []
+    assert excluded(health) == []
 
 
 def test_a_task_that_fails_elsewhere_too_is_to_blame_until_another_worker_does_it() -> None:
@@ -81,9 +81,9 @@ def test_a_task_that_fails_elsewhere_too_is_to_blame_until_another_worker_does_i
     for task in range(STRIKES):
         fails(health, task, A)
     fails(health, 0, A, B)
-    assert aside(health) == []
+    assert excluded(health) == []
     does(health, C, 0, A, B)
-    assert aside(health) == [(A, "m")]
+    assert excluded(health) == [(A, "m")]
 
 
 def test_what_others_do_later_is_no_strike_against_a_worker_that_works_again() -> None:
@@ -93,33 +93,33 @@ def test_what_others_do_later_is_no_strike_against_a_worker_that_works_again() -
     does(health, A, 9)
     for task in range(STRIKES):
         does(health, B, task, A)
-    assert aside(health) == []
+    assert excluded(health) == []
 
 
-def test_a_worker_that_fails_with_several_models_and_works_with_none_is_set_aside_for_all() -> None:
+def test_a_worker_that_fails_with_several_models_and_works_with_none_is_excluded_for_all() -> None:
     health = Health()
     for model in ("m", "n"):
         for task in range(STRIKES):
             fails(health, task, A, model=model)
-    assert aside(health) == [(A, "")]
+    assert excluded(health) == [(A, "")]
     assert not takes(health, A, 0, model="o")
     assert takes(health, A, PAUSE_FIRST_MS, model="o")
     assert not takes(health, A, PAUSE_FIRST_MS, "n", model="o")
     does(health, A, 1, model="o")
-    assert aside(health) == [(A, "m"), (A, "n")]
+    assert excluded(health) == [(A, "m"), (A, "n")]
     does(health, A, 1, model="m")
     does(health, A, 1, model="n")
-    assert aside(health) == []
+    assert excluded(health) == []
 
 
-def test_where_all_workers_fail_none_is_set_aside() -> None:
+def test_where_all_workers_fail_none_is_excluded() -> None:
     health = Health()
     for number, node in enumerate((A, B, C)):
         for task in range(STRIKES):
             fails(health, 10 * number + task, node)
-    assert aside(health) == []
+    assert excluded(health) == []
     assert takes(health, A, 0)
-    assert health.set_aside({"m": {A}}) == []
+    assert health.excluded({"m": {A}}) == []
 
 
 def test_a_new_process_a_new_version_and_a_node_that_left_begin_without_strikes() -> None:
@@ -131,14 +131,14 @@ def test_a_new_process_a_new_version_and_a_node_that_left_begin_without_strikes(
             fails(health, task, A)
         health.model_changed("m", 1)
         health.polled(A, 1)
-        assert aside(health) == [(A, "m")]
+        assert excluded(health) == [(A, "m")]
         if forget == "process":
             health.polled(A, 2)
         elif forget == "version":
             health.model_changed("m", 2)
         else:
             health.left(A)
-        assert aside(health) == []
+        assert excluded(health) == []
 
 
 def test_a_task_that_failed_is_for_the_best_worker_that_there_is() -> None:
@@ -205,7 +205,7 @@ class Toil:
 
     def take(self, outputs: list[Output]) -> None:
         for output in outputs:
-            assert isinstance(output, Answer)
+            assert isinstance(output, PollResult)
             assert not output.drop
             for lease, _ in output.leases:
                 self.serial += 1
@@ -260,7 +260,7 @@ def test_a_job_that_fails_everywhere_leaves_every_worker_in_service(speeds: list
     toil.run("bad", tasks)
     assert len(toil.failed) == tasks
     toil.poison.clear()
-    assert toil.dispatch.verdicts.set_aside() == []
+    assert toil.dispatch.verdicts.excluded() == []
     toil.run("good", 10 * len(speeds))
     assert len({name for (job, _), name in toil.done.items() if job == "good"}) > 1
 

@@ -35,7 +35,7 @@ def test_a_node_is_present_again_when_it_has_been_steady() -> None:
     presence = Presence(ME)
     assert say(presence, roster("failed"), view("active"), 0) == []
     assert say(presence, roster("failed"), view("active"), STEADY_MS - 1) == []
-    assert say(presence, roster("failed"), view("active"), STEADY_MS) == [("n2", "present", 3, "answers again")]
+    assert say(presence, roster("failed"), view("active"), STEADY_MS) == [("n2", "present", 3, "responds again")]
 
 
 def test_a_node_that_comes_and_goes_does_not_fill_the_log() -> None:
@@ -62,7 +62,7 @@ def test_a_node_nobody_has_seen_is_failed_after_a_while() -> None:
     assert say(presence, roster(), [], UNSEEN_MS - 1) == []
     [(node, state, boot, reason)] = say(presence, roster(), [], UNSEEN_MS)
     assert (node, state, boot) == ("n2", "failed", 3)
-    assert "not been heard of" in reason
+    assert "not been seen" in reason
     assert say(presence, roster("stopped"), [], 2 * UNSEEN_MS) == []  # stopped stays stopped
 
 
@@ -82,7 +82,7 @@ def test_a_node_of_which_only_an_older_process_is_heard_is_failed_after_a_while(
     assert say(presence, roster("failed", boot=4), view("active", boot=4), 3 * UNSEEN_MS) == []
     steady = 3 * UNSEEN_MS + STEADY_MS
     assert say(presence, roster("failed", boot=4), view("active", boot=4), steady) == [
-        ("n2", "present", 4, "answers again")
+        ("n2", "present", 4, "responds again")
     ]
 
 
@@ -91,4 +91,4 @@ def test_the_leader_is_present_whatever_is_said_of_it() -> None:
     rumour = [MemberView(ME, "n1", "h:1", "failed", 1, 1, 0, "late")]
     presence = Presence(ME)
     assert say(presence, gone, rumour, 0) == []
-    assert say(presence, gone, rumour, STEADY_MS) == [("n1", "present", 1, "answers again")]
+    assert say(presence, gone, rumour, STEADY_MS) == [("n1", "present", 1, "responds again")]
