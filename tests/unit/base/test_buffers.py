@@ -21,11 +21,11 @@ from idunno.wire.frames import FrameDecoder, Kind, frame_head
 def pool(monkeypatch: pytest.MonkeyPatch) -> BufferPool:
     """Those of this test alone."""
     pool = BufferPool()
-    monkeypatch.setattr(frames, "room", pool.lend)
+    monkeypatch.setattr(frames, "borrow", pool.lend)
     return pool
 
 
-def test_a_room_is_lent_again_once_its_last_view_is_gone(pool: BufferPool) -> None:
+def test_a_buffer_is_lent_again_once_its_last_view_is_gone(pool: BufferPool) -> None:
     first = pool.lend(BUFFER_BYTES)
     first[:3] = b"abc"
     part = first.toreadonly()[:2]
@@ -39,7 +39,7 @@ def test_a_room_is_lent_again_once_its_last_view_is_gone(pool: BufferPool) -> No
     assert len(pool) == 2
 
 
-def test_a_connection_that_ends_in_the_middle_of_a_frame_gives_its_room_back(pool: BufferPool) -> None:
+def test_a_connection_that_ends_in_the_middle_of_a_frame_gives_its_buffer_back(pool: BufferPool) -> None:
     decoder = FrameDecoder()
     begun = frame_head(Kind.ITEM, 1, 0, BODY_BYTES_MAX - 100) + bytes(100)
     decoder.buffer()[: len(begun)] = begun
@@ -53,7 +53,7 @@ def test_a_connection_that_ends_in_the_middle_of_a_frame_gives_its_room_back(poo
     assert len(pool) == 2
 
 
-def test_what_is_kept_is_bounded_and_what_is_small_does_not_take_a_room(pool: BufferPool) -> None:
+def test_what_is_kept_is_bounded_and_what_is_small_does_not_take_a_buffer(pool: BufferPool) -> None:
     lent = [pool.lend(BUFFER_BYTES) for _ in range(BUFFERS_MAX + 3)]
     assert len(pool) == BUFFERS_MAX
     assert len({id(view.obj) for view in lent}) == len(lent)
@@ -86,7 +86,7 @@ def test_a_frame_keeps_its_bytes_while_others_come_and_go() -> None:
     assert kept == b"k" * BODY_BYTES_MAX
 
 
-def test_threads_that_ask_at_once_get_different_rooms(pool: BufferPool) -> None:
+def test_threads_that_ask_at_once_get_different_buffers(pool: BufferPool) -> None:
     def ask(number: int) -> bool:
         view = pool.lend(BUFFER_BYTES)
         mine = number.to_bytes(8, "big")
@@ -94,11 +94,11 @@ def test_threads_that_ask_at_once_get_different_rooms(pool: BufferPool) -> None:
             view[at : at + 8] = mine
         return all(view[at : at + 8] == mine for at in range(0, BUFFER_BYTES, 64 * 1024))
 
-    with ThreadPoolExecutor(8) as pool:
-        assert all(pool.map(ask, range(2_000)))
+    with ThreadPoolExecutor(8) as threads:
+        assert all(threads.map(ask, range(2_000)))
 
 
-def test_each_room_is_memory_of_its_own_that_begins_at_a_page(pool: BufferPool) -> None:
+def test_each_buffer_is_memory_of_its_own_that_begins_at_a_page(pool: BufferPool) -> None:
     lent = [pool.lend(BUFFER_BYTES) for _ in range(BUFFERS_MAX)]
     begins = sorted(ctypes.addressof(view.obj) for view in lent if isinstance(view.obj, ctypes.Array))
     assert len(begins) == BUFFERS_MAX
@@ -131,7 +131,7 @@ def test_memory_that_was_not_needed_for_a_while_goes_back_and_never_under_a_view
 
 
 @pytest.mark.slow
-def test_a_forked_process_has_rooms_of_its_own() -> None:
+def test_a_forked_process_has_buffers_of_its_own() -> None:
     code = """
 import os, threading, time
 from idunno.base import buffers
@@ -146,7 +146,7 @@ for _ in range(20):
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
 
 
-def test_the_largest_body_lies_in_a_room_together_with_its_header(pool: BufferPool) -> None:
+def test_the_largest_body_lies_in_a_buffer_together_with_its_header(pool: BufferPool) -> None:
     frame, decoder = frame_head(Kind.ITEM, 1, 300, BODY_BYTES_MAX) + bytes(300 + BODY_BYTES_MAX), FrameDecoder()
     while frame:
         part = frame[: len(decoder.buffer())]

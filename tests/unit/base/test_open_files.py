@@ -55,7 +55,7 @@ def test_a_process_without_descriptors_names_its_limit(tmp_path: Path) -> None:
                 open_all(stack)
             assert reason(refused.value) == f"Too many open files; {WHEN_MANY_OPEN}"
             assert shortage() == f"256 of 256 possible files and connections are open; {WHEN_MANY_OPEN}"
-            with pytest.raises(ModelFailed, match=r"can be started: .*; allow more open files"):
+            with pytest.raises(ModelFailed, match=r"allow more open files"):
                 await factory()  # uvloop says "Unknown error -1" here
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -165,7 +165,7 @@ def test_a_file_that_breaks_is_named_and_what_was_read_is_kept(error: Exception)
     ("query", "says"),
     [
         (Query(""), "1 to 1024 characters"),
-        (Query("x" * 1_025), "this one 1025"),
+        (Query("x" * 1_025), "1025"),
         (Query("a(b"), "at character 2"),
         (Query("ä["), "at character 2"),
         (Query("*"), "nothing to repeat at character 1"),

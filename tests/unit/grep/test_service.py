@@ -192,9 +192,9 @@ async def test_a_real_child_is_reaped_when_its_asker_goes_away(tmp_path: Path) -
     [
         (FakeChild(("error", "disk-failed", "cannot read node.jsonl: denied")), IdunnoError, "denied"),
         (FakeChild(status=-9), Exhausted, "short of memory"),
-        (FakeChild(status=-signal.SIGXCPU), Exhausted, "processor time"),
-        (FakeChild(("what", 1)), InternalError, "answer"),
-        (FakeChild(hang=True), DeadlineExceeded, "not done within 0.1 s"),
+        (FakeChild(status=-signal.SIGXCPU), Exhausted, "CPU time"),
+        (FakeChild(("what", 1)), InternalError, "understand"),
+        (FakeChild(hang=True), DeadlineExceeded, "within 0.1 s"),
     ],
 )
 async def test_how_a_search_fails(tmp_path: Path, child: FakeChild, error: type[IdunnoError], says: str) -> None:

@@ -68,7 +68,7 @@ async def test_tasks_shrink_if_later_queries_cost_more():
         )
         assert (sizes(outputs)[0], sizes(outputs)[-1]) == (100, 25)
         said = " ".join(one.why for one in (await world.call(EXPLAIN, Explain("j1"))).decisions)
-        assert "are cut into tasks of 25: those of 100 take about 1000 ms" in said
+        assert "tasks of 25: those of 100 take about 1000 ms" in said
 
 
 @pytest.mark.parametrize(

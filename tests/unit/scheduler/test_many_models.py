@@ -144,7 +144,7 @@ async def test_who_lists_the_models_has_only_those_looked_at_that_fail(monkeypat
             looked.append(model)
             return excluded(health, model, holders)
 
-        monkeypatch.setattr(Health, "_aside", counted)
+        monkeypatch.setattr(Health, "_excluded", counted)
         listed = await world.call(MODELS, ListModels())
         assert [row.model for row in listed.models if row.reason] == ["m07"]
         assert set(looked) == {"m07"}

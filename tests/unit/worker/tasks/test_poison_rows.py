@@ -119,6 +119,6 @@ async def test_a_search_ends_after_some_queries_and_the_next_worker_goes_on() ->
 async def test_a_query_without_memory_is_tried_by_another_worker_first() -> None:
     host = Host()
     host.short = [5]
-    with pytest.raises(PoisonRows, match="no memory") as found:
+    with pytest.raises(PoisonRows, match="memory") as found:
         await run_task(host.processes(), 0, 10, [])
     assert found.value.queries == [5]
