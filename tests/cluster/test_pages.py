@@ -1,11 +1,10 @@
-# The examples of docs/python.md and docs/http.md, one after another, as somebody would type them.
+# Runs the examples of the guides to the Python client and to HTTP, in order.
 from __future__ import annotations
 
 import re
 import shutil
 import subprocess
 import sys
-import textwrap
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Cluster
+from tests.models.reader import blocks, matches, shell
 
 pytestmark = pytest.mark.cluster
 
@@ -26,18 +26,12 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
 
 
-def examples(page: Path) -> str:
-    """The indented blocks of a page as one program."""
-    blocks = re.findall(r"(?:^(?: {4}.*)?\n)+", page.read_text(encoding="utf-8"), re.MULTILINE)
-    return "\n".join(textwrap.dedent(block) for block in blocks)
-
-
 def test_the_examples_of_the_python_page_run(cluster: Cluster, tmp_path: Path) -> None:
-    for name in ("digits.onnx", "digits.zip"):
+    for name in ("digits.onnx", "digits.zip", "seven.png"):
         shutil.copy(DIGITS / name, tmp_path)
     environment = cluster.environment() | {"IDUNNO_CLUSTER": str(cluster.directory)}
     done = subprocess.run(
-        [sys.executable, "-c", examples(PROJECT / "docs" / "guides" / "python-client.md")],
+        [sys.executable, "-c", "\n".join(blocks("guides/python-client.md"))],
         cwd=tmp_path,
         env=environment,
         capture_output=True,
@@ -51,24 +45,18 @@ def test_the_examples_of_the_python_page_run(cluster: Cluster, tmp_path: Path) -
     assert (tmp_path / "notes.txt").read_text() == "measured on Monday"
 
 
-def test_the_examples_of_the_http_page_answer_what_stands_below_them(cluster: Cluster, tmp_path: Path) -> None:
-    shutil.copy(DIGITS / "digits.onnx", tmp_path)
+def test_the_http_examples_print_what_the_pages_show(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
     with zipfile.ZipFile(DIGITS / "digits.zip") as archive:
-        (tmp_path / "picture.png").write_bytes(archive.read("images/0000.png"))
+        Path("image.png").write_bytes(archive.read("images/0000.png"))
     cluster.command("deploy", "digits", str(DIGITS / "digits.onnx"))
     (member,) = cluster.json("members")
-    found = re.findall(r"^(curl .*)\n# (.*)$", examples(PROJECT / "docs" / "guides" / "http.md"), re.MULTILINE)
+    examples = "".join(blocks("guides/http.md") + blocks("guides/open-inference-protocol.md"))
+    found = re.findall(r"^(curl .*)\n# (.*)$", examples, re.MULTILINE)
     assert len(found) == 4
-    for command, expected in found:
-        asked = command.replace("localhost:8000", member["http"])
-        done = subprocess.run(
-            ["bash", "-c", asked.replace("curl", "curl --silent --show-error", 1)],
-            cwd=tmp_path,
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-        pattern = ".*".join(map(re.escape, expected.split("...")))
-        answer = re.sub(r'("versions?":\[?"?)\d+', r"\g<1>1", done.stdout)  # the other page has deployed it, too
-        assert re.fullmatch(pattern, answer), (done.stdout, done.stderr)
+    for command, shown in found:
+        output = shell(command, member["http"])
+        output = re.sub(r'("versions?":\[?"?)\d+', r"\g<1>1", output)  # the other test deploys it too
+        assert matches(shown, output), output

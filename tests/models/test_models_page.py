@@ -1,5 +1,4 @@
-# The pages about models as somebody would follow them, and the answers beside those of the
-# libraries.
+# Runs the framework guides, and compares the predictions with those of the frameworks.
 #
 # Run by `scripts/test --models`. The cluster installs what the pages say, from the package index.
 from __future__ import annotations
@@ -28,7 +27,7 @@ def address(cluster):
 
 def test_scikit_learn(cluster, compare):
     passengers().to_csv("passengers.csv", index=False)
-    said = follow("models.md", "scikit-learn")
+    said = follow("guides/scikit-learn.md", "Deploy a pipeline")
     model, table, found = said["model"], said["table"], answers()
     assert [answer["label"] for answer in found] == model.predict(table).tolist()
     compare("skops", [answer["probabilities"] for answer in found], model.predict_proba(table))
@@ -37,16 +36,16 @@ def test_scikit_learn(cluster, compare):
 
 def test_xgboost(compare):
     iris().iloc[:, ::-1].to_csv("iris.csv", index=False)
-    said = follow("models.md", "XGBoost")
+    said = follow("guides/xgboost-and-lightgbm.md", "XGBoost")
     expected = said["model"].predict_proba(said["columns"])
     assert [answer["label"] for answer in answers()] == expected.argmax(1).tolist()
     compare("XGBoost's file", [answer["probabilities"][0]["score"] for answer in answers()], expected.max(1))
-    follow("models.md", "What a model takes and gives")
+    follow("concepts/models.md", "model.toml")
 
 
 def test_lightgbm(compare):
     passengers().to_csv("passengers.csv", index=False)
-    said = follow("models.md", "LightGBM")
+    said = follow("guides/xgboost-and-lightgbm.md", "LightGBM")
     compare("LightGBM's file", answers(), said["model"].predict(said["columns"]))
 
 
@@ -54,7 +53,7 @@ def test_pytorch(compare):
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     timm, torch = pytest.importorskip("timm"), pytest.importorskip("torch")
     images = photos("holiday")
-    model = follow("models.md", "PyTorch")["model"]
+    model = follow("guides/pytorch.md", "Deploy an exported program")["model"]
     prepare = timm.data.create_transform(**timm.data.resolve_model_data_config(model), is_training=False)
     with torch.inference_mode():
         compare("exported ResNet-18", answers(), model(torch.stack(list(map(prepare, images)))).numpy())
@@ -63,20 +62,20 @@ def test_pytorch(compare):
 def test_tensorflow(compare):
     iris().to_csv("iris.csv", index=False)
     write(Path(), {"iris.requirements.txt": "", "saved/requirements.txt": ""})  # 1.3 GB would be unpacked twice
-    said = follow("models.md", "TensorFlow, Keras")
+    said = follow("guides/tensorflow.md", "Deploy a model")
     expected = said["model"].predict(said["columns"])
     compare("Keras", answers(), expected)
     compare("SavedModel", answers("saved.jsonl"), expected)
 
 
 def test_mlflow(compare):
-    said = follow("models.md", "MLflow")
+    said = follow("guides/mlflow.md", "Deploy a model")
     compare("MLflow", answers(), said["model"].predict(said["columns"]))
 
 
 def test_hugging_face(cluster, compare):
     from_hub("distilbert/distilbert-base-uncased-finetuned-sst-2-english", "*.safetensors")
-    model = follow("python-models.md", "A model of Hugging Face")["model"]
+    model = follow("guides/python-models.md", "Serve a Hugging Face pipeline")["model"]
     texts = ["Great film, I loved it", "Much too long, and dull", "It was fine.", "Grüße aus Köln: 10/10"]
     found, expected = cluster.json("predict", "mood", *texts)["outputs"], model(texts)
     assert [one["label"] for one in found] == [one["label"] for one in expected]
@@ -84,7 +83,7 @@ def test_hugging_face(cluster, compare):
 
 
 def test_mlserver(address, compare):
-    said = follow("other-servers.md", "MLServer")
+    said = follow("guides/migrate/other-servers.md", "MLServer")
     model, rows = said["model"], said["rows"]
     request = {"inputs": [{"name": "x", "datatype": "FP64", "shape": list(rows.shape), "data": rows.tolist()}]}
     found = tensors(post(address, "/v2/models/iris/infer", request))
@@ -126,7 +125,7 @@ def test_torchserve(compare):
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     torch, steps = pytest.importorskip("torch"), pytest.importorskip("torchvision.transforms")
     images = photos("holiday")
-    model = follow("other-servers.md", "TorchServe")["model"]
+    model = follow("guides/migrate/other-servers.md", "TorchServe")["model"]
     normalize = steps.Normalize([0.485, 0.456, 0.406], [0.229, 0.224, 0.225])
     prepare = steps.Compose([steps.Resize(256), steps.CenterCrop(224), steps.ToTensor(), normalize])
     with torch.inference_mode():
@@ -166,7 +165,7 @@ def test_a_handler_of_torchserve(cluster, address):
 def test_bentoml(address, monkeypatch, tmp_path_factory):
     monkeypatch.setenv("BENTOML_HOME", str(tmp_path_factory.mktemp("bentoml")))
     monkeypatch.setenv("BENTOML_DO_NOT_TRACK", "true")
-    follow("other-servers.md", "BentoML")
+    follow("guides/migrate/other-servers.md", "BentoML")
     assert post(address, "/models/greeter", [{"name": "Ann", "times": 2}, "Bo"])["outputs"] == [
         "Hello, Ann! Hello, Ann! ",
         "Hello, Bo! ",
@@ -200,8 +199,11 @@ def test_the_folder_of_a_bento_with_a_stored_model(cluster, address, tmp_path_fa
     assert post(address, "/models/reader", ["Hi"])["outputs"] == ["Hi!"]
 
 
-@pytest.mark.parametrize("page", ["models.md", "other-servers.md"])
+GUIDES = ["scikit-learn", "xgboost-and-lightgbm", "pytorch", "tensorflow", "mlflow", "migrate/other-servers"]
+
+
+@pytest.mark.parametrize("page", ["concepts/models.md", *(f"guides/{name}.md" for name in GUIDES)])
 def test_each_section_of_the_pages_is_followed(page):
     source = Path(__file__).read_text("utf-8")
-    with_examples = [section for section in sections(page) if blocks(page, section)]
+    with_examples = [section for section in sections(page) if blocks(page, section, "bash")]
     assert [section for section in with_examples if f'follow("{page}", "{section}")' not in source] == []

@@ -1,5 +1,4 @@
-# docs/onnx.md as somebody would follow it, and its models' answers beside those of their own
-# libraries.
+# Runs the ONNX guide, and compares the predictions with those of the original frameworks.
 #
 # Run by `scripts/test --models`: torch is too large for every environment.
 from __future__ import annotations
@@ -18,7 +17,7 @@ pandas = pytest.importorskip("pandas")
 datasets = pytest.importorskip("sklearn.datasets")
 pytest.importorskip("onnxscript")
 
-PAGE = "onnx.md"
+PAGE = "guides/onnx.md"
 pytestmark = pytest.mark.usefixtures("folder")
 
 
@@ -34,10 +33,10 @@ def test_scikit_learn(compare) -> None:
 def test_xgboost(compare) -> None:
     pytest.importorskip("xgboost")
     iris().to_csv("iris.csv", index=False)
-    said = follow(PAGE, "XGBoost, LightGBM")
+    said = follow(PAGE, "XGBoost and LightGBM")
     expected = said["model"].predict_proba(said["columns"].to_numpy())
     best = [answer["probabilities"][0] for answer in answers()]
-    assert [one["label"] for one in best] == said["kinds"].categories[expected.argmax(1)].tolist()
+    assert [one["label"] for one in best] == said["species"].categories[expected.argmax(1)].tolist()
     compare("XGBoost", [one["score"] for one in best], expected.max(1))
 
 
@@ -51,7 +50,7 @@ def test_lightgbm(cluster: Cluster, compare) -> None:
     onnx = tools.convert_lightgbm(model, initial_types=[("x", types.FloatTensorType([None, 13]))], zipmap=False)
     Path("wine.onnx").write_bytes(onnx.SerializeToString())
     cluster.command("deploy", "wine", "wine.onnx")
-    cluster.command("infer", "wine", "wine.csv", "--output", "answers.jsonl")
+    cluster.command("infer", "wine", "wine.csv", "--output", "predictions.jsonl")
     found = answers()
     assert [answer["label"] for answer in found] == model.predict(wine.data).tolist()
     compare("LightGBM", [answer["probabilities"] for answer in found], model.predict_proba(wine.data))
@@ -75,7 +74,7 @@ def test_hugging_face_images(compare) -> None:
     from_hub(name, "*.safetensors")
     transformers = pytest.importorskip("transformers")
     images = photos("holiday")
-    model = follow(PAGE, "Hugging Face: pictures")["model"]
+    model = follow(PAGE, "Hugging Face: images")["model"]
     prepare = transformers.AutoImageProcessor.from_pretrained(name, backend="pil")
     with torch.inference_mode():
         values, places = model(**prepare(images, return_tensors="pt")).logits.topk(3)
