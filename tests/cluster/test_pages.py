@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Cluster
-from tests.models.reader import blocks, matches, shell
+from tests.models.reader import blocks, follow, matches, shell
 
 pytestmark = pytest.mark.cluster
 
@@ -60,3 +60,17 @@ def test_the_http_examples_print_what_the_pages_show(
         output = shell(command, member["http"])
         output = re.sub(r'("versions?":\[?"?)\d+', r"\g<1>1", output)  # the other test deploys it too
         assert matches(shown, output), output
+
+
+def test_the_streaming_guide_prints_what_it_shows(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("IDUNNO_CLUSTER", "IDUNNO_HOME"):
+        monkeypatch.setenv(name, cluster.environment()[name])
+    follow("guides/streaming.md", "Write a generator")
+    command, curl, events, program = blocks("guides/streaming.md", "Read the stream")
+    assert matches("..." + command.splitlines()[-1].removeprefix("# "), shell(command).splitlines()[-1])
+    assert shell(curl, cluster.json("members")[0]["http"]) == events + "\n"
+    exec(program)
+    assert capsys.readouterr().out == "TO BE "

@@ -58,10 +58,10 @@ class Process:
     """Asks a model as the gateway does, with several requests in one question."""
 
     def __init__(self, model):
-        self.model, self._online = model, RequestHandler(None, lambda: model, SimpleNamespace(begin=lambda now_s: None))
+        self.model, self.handler = model, RequestHandler(None, lambda: model, SimpleNamespace(begin=lambda now_s: None))
 
     def ask(self, question, data):
-        answered, parts = self._online._answered(question, memoryview(data), time.monotonic())
+        answered, parts = self.handler._answered(question, memoryview(data), time.monotonic())
         return _outputs(answered, b"".join(parts), len(answered.rows), 1)
 
     def outputs(self, *requests, tensors=False):

@@ -104,6 +104,8 @@ def _predictor_of(module: ModuleType, model: Any, setup: Setup) -> Predictor:
         first, second = _needed(predict)
         name = first.name if second.name == "model" else second.name
         return predictor(lambda batch: predict(**{first.name: model, second.name: model, name: batch}), predict, name)
+    if not callable(predict) and hasattr(module, "stream"):
+        raise ModelFailed(f"stream of {setup.entry.name} must take (query) or (model, query), and use `yield`")
     if not callable(predict):
         raise ModelFailed(
             f"{setup.entry.name} has no function predict(batch), and its load returns nothing that has one"

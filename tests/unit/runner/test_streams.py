@@ -1,0 +1,111 @@
+# A model's `stream` generator, advanced step by step as the gateway does it.
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+
+from idunno.ipc.inference import StreamRequest
+from idunno.runner import streams
+from idunno.runner.predictor import batches
+from tests.support.python_models import Process, serve  # noqa: F401 - a fixture
+
+ENDLESS = """
+closed = []
+def stream(query):
+    try:
+        number = 0
+        while True:
+            yield (number := number + 1)
+    finally:
+        closed.append(query)
+"""
+
+
+class Steps:
+    def __init__(self, served):
+        self.handler = Process(served.child.model()).handler
+
+    def __call__(self, step, sequence=0, query="q", stream=1, now_s=0.0):
+        """The chunk in a list, [] at the end, or the error's code and text."""
+        body = json.dumps([query]).encode()
+        request = StreamRequest(
+            1, "json", [len(body)], False, 1e12, stream=stream, step=step, sequence=sequence, keep_s=60
+        )
+        response, data = self.handler._step(request, memoryview(body), now_s)
+        if response.refused:
+            return f"{response.refused[0].code}: {response.refused[0].text}"
+        return [json.loads(line) for line in b"".join(data).splitlines()]
+
+    def all(self, query):
+        chunks = self("open", query=query)
+        while more := self("next", len(chunks)):
+            chunks += more
+        return chunks
+
+
+@pytest.mark.parametrize(
+    ("source", "query", "chunks", "whole"),
+    [
+        ("def stream(query: str):\n yield from query", "añ", ["a", "ñ"], "añ"),
+        ("def stream(query):\n yield from query.items()", {"a": 1}, [["a", 1]], [["a", 1]]),
+        ("def stream(query):\n yield None\n yield ''\n yield 0", 1, [None, "", 0], [None, "", 0]),
+        ("def stream(query: np.ndarray):\n yield query * 2\n yield query.sum()", [1, 2], [[2, 4], 3], [[2, 4], 3]),
+        ("def load(): return str.upper\ndef stream(model, query: str):\n yield model(query)", "a", ["A"], "A"),
+        ("def load(): return 2\ndef stream(text: str, model):\n yield text * model", "a", ["aa"], "aa"),
+        ("import asyncio\nasync def stream(query):\n await asyncio.sleep(0)\n yield query", 5, [5], [5]),
+        ("def predict(batch: list[str]): return batch\ndef stream(query):\n yield len(query)", "abc", [3], "abc"),
+        (
+            "def predict(batch: pd.DataFrame): return [1] * len(batch)\ndef stream(query):\n yield query['a']",
+            {"a": 7},
+            [7],
+            1,
+        ),
+    ],
+)
+def test_a_generator_gets_one_input_and_jobs_get_the_whole_output(serve, source, query, chunks, whole):  # noqa: F811
+    served = serve(source)
+    assert served.signature.streams
+    assert Steps(served).all(query) == chunks
+    assert served([query]) == [whole]
+
+
+@pytest.mark.parametrize("helper", ["stream = print", "def stream(a, b, c):\n yield", "def stream(a): return [a]"])
+def test_a_helper_with_that_name_does_not_make_a_model_stream(serve, helper):  # noqa: F811
+    served = serve(f"{helper}\ndef predict(batch: list): return batch")
+    assert not served.signature.streams
+    assert Steps(served)("open").startswith("invalid-argument")
+    assert Steps(served)("try", query=4) == [4]
+
+
+def test_a_stream_function_that_does_not_yield_is_refused_at_deploy(serve):  # noqa: F811
+    with pytest.raises(ValueError, match="yield"):
+        serve("def stream(query): return [query]")
+
+
+def test_a_repeated_step_gets_the_same_chunk_and_a_skipped_one_an_error(serve):  # noqa: F811
+    step = Steps(serve(ENDLESS))
+    assert [step("open"), step("open"), step("next", 1), step("next", 1), step("next", 2)] == [[1], [1], [2], [2], [3]]
+    assert step("next", 4).startswith("model-failed")
+    assert step("next", 1, stream=2).startswith("model-failed")
+
+
+def test_a_generator_is_closed_on_request_or_when_its_gateway_is_silent(serve, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(streams, "STREAMS_MAX", 3)
+    step = Steps(serve(ENDLESS))
+    for number, now_s in enumerate((0, 0, 50)):
+        step("open", query=number, stream=number, now_s=now_s)
+    assert step("open", stream=9).startswith("exhausted")
+    assert step("close", stream=1) == []
+    step.handler._streams.expire(100)
+    assert sys.modules["model"].closed == [1, 0]
+    assert step("next", 1, stream=2) == [2]
+
+
+@pytest.mark.parametrize(("chunk", "cause"), [("object()", "JSON"), ("'x' * 200", "MiB"), ("1 / 0", "line 4")])
+def test_a_bad_chunk_fails_its_stream_only(serve, monkeypatch, chunk, cause):  # noqa: F811
+    monkeypatch.setattr(batches, "CHUNK_BYTES_MAX", 100)
+    step = Steps(serve(f"def stream(query):\n yield 'fine' if query else {chunk}"))
+    assert cause in step("open", query=0)
+    assert step.all(1) == ["fine"]
