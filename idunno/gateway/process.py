@@ -14,7 +14,7 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -65,11 +65,11 @@ class ToNode(logging.Handler):
 class Process:
     """Implements node_link.Gateway."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, link: NodeLink) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, link: NodeLink, clock: Callable[[], float]) -> None:
         self.ended = asyncio.Event()
-        self.dispatcher = Dispatcher(loop, link)
+        self.dispatcher = Dispatcher(loop, link, clock)
         self.reader = ReaderProcess()
-        self.models = InferenceService(self.dispatcher, time.monotonic)
+        self.models = InferenceService(self.dispatcher, clock, link.rng)
         self._rpcs = RpcRequests(self.models, link.answer)
         self._link, self._keys = link, Keys()
         self._servers: list[HttpServer] = []
@@ -158,7 +158,7 @@ async def _run(control: int) -> None:
     link = NodeLink(Packets(socket.socket(fileno=control)), loop.time)
     logging.getLogger().addHandler(ToNode(link))
     logging.getLogger().setLevel(logging.INFO)
-    process = link.gateway = Process(loop, link)
+    process = link.gateway = Process(loop, link, time.monotonic)
     loop.add_reader(link.fileno(), link.readable)
     while not process.ended.is_set():
         with suppress(TimeoutError):

@@ -15,7 +15,7 @@ import array
 import os
 import socket
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
 
@@ -41,6 +41,7 @@ _CUT_OFF: Final = int(socket.MSG_TRUNC) | int(socket.MSG_CTRUNC)
 _CLOEXEC: Final = int(getattr(socket, "MSG_CMSG_CLOEXEC", 0))  # only Linux has it
 
 Bytes: TypeAlias = bytes | bytearray | memoryview
+Pair: TypeAlias = Callable[[], tuple[socket.socket, socket.socket]]
 
 
 class Ended(Exception):
@@ -71,6 +72,10 @@ class Packets:
 
     def fileno(self) -> int:
         return self._socket.fileno()
+
+    def adopt(self, descriptor: int) -> Packets:
+        """The end of another connection, whose descriptor came in a packet of this one."""
+        return Packets(socket.socket(fileno=descriptor))
 
     def close(self) -> None:
         self._socket.close()

@@ -1,5 +1,4 @@
-# Starts the gateway's process, and the one that reads for it. A simulated
-# node has none.
+# Starts the gateway's process, and the one that reads for it.
 from __future__ import annotations
 
 import asyncio

@@ -264,6 +264,7 @@ class Parts:
                 read=self.coordinator.read,
                 channels=platform.channels,
                 spawn=platform.spawn_gateway,
+                pair=platform.packet_pair,
                 wake=self.agent.wake,
                 heard=self.agent.report_demand,
                 rng=rng,

@@ -26,6 +26,7 @@ from idunno.features.tracing.service.export import collector_url
 from idunno.grep.log_tail import LogTail
 from idunno.grep.process import Spawn, spawn_child
 from idunno.grep.ripgrep import CountLines, count_lines
+from idunno.ipc.packets import Pair, pair
 from idunno.ipc.spawn import Spawn as SpawnGateway
 from idunno.ipc.spawn import spawn_gateway
 from idunno.node.directory.config import NodeConfig
@@ -81,6 +82,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """None: the log of this node is not copied to others."""
     spawn_gateway: SpawnGateway | None = None
     """None: this node has no gateway, and serves no predictions."""
+    packet_pair: Pair = pair
+    """Makes the connection to a gateway."""
     channels: ProcessChannels = msgspec.field(default_factory=ProcessChannels)
     """Of the processes that `spawn_runner` starts."""
     server_tls: SSLContext | None

@@ -12,9 +12,8 @@ from __future__ import annotations
 import logging
 import math
 import random
-import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from operator import attrgetter
 from typing import Final, Protocol
 
@@ -93,6 +92,10 @@ class RelayedRequest(InferenceRequest):
 class ChannelOwner(Protocol):
     """What a way tells of."""
 
+    clock: Callable[[], float]
+    """Finer than the loop's, which counts only milliseconds."""
+    rng: random.Random
+
     def is_idle(self, way: Channel) -> None: ...
     def has_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None: ...
 
@@ -120,7 +123,7 @@ class Channel:
         self.is_stuck = False
         self._is_relieved = False  # its predictions have their second try
         self._owner = owner
-        self._id = random.getrandbits(48)  # no answer to an earlier gateway has one of ours
+        self._id = owner.rng.getrandbits(48)  # no answer to an earlier gateway has one of ours
         self._line: Line | None = None
         self._trip = Trip(0.0)
 
@@ -128,7 +131,7 @@ class Channel:
         """Ask about the batch. The way must be idle."""
         self.asked, self._line = batch, line
         self._id += 1
-        trip = self._trip = Trip(time.monotonic())  # the loop's clock counts only milliseconds
+        trip = self._trip = Trip(self._owner.clock())
         for prediction in batch:
             prediction.trip = trip
         question, data = _question(self._id, batch, now)
@@ -178,7 +181,7 @@ class Channel:
     def _answered(self, answered: BatchResponse, head: bytes, data: bytes | memoryview) -> None:
         """The answer to the question on the way. `head`: as it came."""
         asked, self.asked, content = self.asked, [], bytes(data)
-        self._trip.back, self._trip.compute_s = time.monotonic(), max(answered.took_s, 0.0)
+        self._trip.back, self._trip.compute_s = self._owner.clock(), max(answered.took_s, 0.0)
         self.pace.came(self._trip, self.rows)
         self.pace.least_s = self.pace.row_s * self.rows / max(self.rows, sum(answered.rows))
         if not (self._is_relieved and self._is_overtaken(asked)):

@@ -91,7 +91,7 @@ class InboundPeers:
         self.tell(Holds([]))
 
     def keep(self, nodes: Collection[str]) -> None:
-        for node in self._guests.keys() - nodes:
+        for node in sorted(self._guests.keys() - nodes):
             self._guests.pop(node).close()
 
     def close(self) -> None:

@@ -79,12 +79,12 @@ class Gateway(Protocol):
 
 
 class NodeLink:
-    """`now`: the loop's clock."""
+    """`now`: the loop's clock. `rng`: the random generator of the whole gateway."""
 
-    def __init__(self, packets: Packets, now: Callable[[], float]) -> None:
-        self._packets, self._now = packets, now
+    def __init__(self, packets: Packets, now: Callable[[], float], rng: random.Random | None = None) -> None:
+        self._packets, self._now, self.rng = packets, now, rng or random.Random()
         # The node may still answer what an earlier gateway asked: nobody here may have its number.
-        self._numbers = itertools.count(random.getrandbits(48))
+        self._numbers = itertools.count(self.rng.getrandbits(48))
         self._passed: dict[int, RelayChannel] = {}
         self._answers: Outbox[FromGateway] = Outbox(self._tell)
         self.gateway: Gateway | None = None
@@ -165,7 +165,7 @@ class NodeLink:
                 case Routes() as routes:
                     gateway.change_routes(routes)
                 case ChannelOpened() as channel:
-                    packets = Packets(socket.socket(fileno=descriptors.pop(0)))
+                    packets = self._packets.adopt(descriptors.pop(0))
                     gateway.open(channel.number, (channel.model, channel.version), packets)
                 case ChannelCloses() as channel:
                     gateway.withdraw(channel.number)

@@ -11,7 +11,6 @@ import asyncio
 import itertools
 import logging
 import random
-import time
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
@@ -69,7 +68,7 @@ class PeerChannel(RemoteChannel):
     def came(self, answer: Predicted, data: bytes | memoryview) -> None:
         try_another = answer.code in NOT_HERE and not any(one.pin for one in self.asked)
         if answer.died or try_another:
-            self._replica.avoided_until = time.monotonic() + AVOIDED_S
+            self._replica.avoided_until = self._owner.clock() + AVOIDED_S
         super().came(Predicted(answer.id, again=True) if try_another else answer, data)
 
 
@@ -139,7 +138,7 @@ class OutboundPeer:
             if stuck < replica.said_stuck:
                 freed.add((model, version))
             replica.processes, replica.said_stuck = processes, stuck
-        self._changed(before.keys() ^ self.replicas.keys() | freed)
+        self._changed(sorted(before.keys() ^ self.replicas.keys() | freed))
 
     def _ping(self) -> None:
         self._timer = None
@@ -158,8 +157,8 @@ class OutboundPeers:
     """`meet` asks this node for an invitation of another one. `changed` hears of each version whose
     replicas came or went."""
 
-    def __init__(self, meet: Callable[[str], None], changed: Callable[[Key], None]) -> None:
-        self._meet, self._changed = meet, changed
+    def __init__(self, meet: Callable[[str], None], changed: Callable[[Key], None], rng: random.Random) -> None:
+        self._meet, self._changed, self._rng = meet, changed, rng
         self._neighbours: dict[str, OutboundPeer] = {}
         self._replicas: dict[Key, list[Replica]] = {}
         self._tried: dict[str, float] = {}  # when a node was asked for an invitation
@@ -180,7 +179,7 @@ class OutboundPeers:
         self._tried = {node: then for node, then in self._tried.items() if now - then < MEET_AGAIN_S}
         linked = {node for node, neighbour in self._neighbours.items() if not neighbour.is_over}
         new = [node for node in nodes if node not in linked and node not in self._tried]
-        for node in random.sample(new, min(len(new), MEET_MAX)):
+        for node in self._rng.sample(new, min(len(new), MEET_MAX)):
             self._tried[node] = now
             self._meet(node)
 
@@ -191,7 +190,7 @@ class OutboundPeers:
         self._tasks.begin(self._connect(neighbour, invitation), "link to another gateway")
 
     def keep(self, nodes: Collection[str]) -> None:
-        for node in self._neighbours.keys() - nodes:
+        for node in sorted(self._neighbours.keys() - nodes):
             self._neighbours.pop(node).close()
 
     def close(self) -> None:

@@ -15,7 +15,7 @@ import asyncio
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
@@ -46,10 +46,12 @@ DEMAND_S: Final = 1.0
 class Dispatcher:
     """Implements Predictions (core/prediction.py)."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, link: NodeLink) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, link: NodeLink, clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self.node = ""
         self.knows_all = False
-        self._loop, self._link = loop, link
+        self._loop, self._link, self.clock, self.rng = loop, link, clock, link.rng
         self.routes: dict[str, ModelRoute] = {}
         self._served: dict[tuple[str, int], ReplicaPool] = {}
         self._leaving: dict[int, LocalChannel] = {}  # doors that close when their question is answered
@@ -59,7 +61,7 @@ class Dispatcher:
         self._timer: asyncio.TimerHandle | None = None  # set while anything waits for an answer
         self._meter, self._demand_due = Meter(), 0.0
         self.guests = InboundPeers(self.submit)
-        self.neighbours = OutboundPeers(link.meet, self._replicas_changed)
+        self.neighbours = OutboundPeers(link.meet, self._replicas_changed, link.rng)
 
     # -- what the routes use -----------------------------------------------------------------------
 
@@ -257,7 +259,7 @@ class Dispatcher:
     def _flush(self, served: ReplicaPool, *, has_waited: bool = False) -> None:
         if passed := served.flush(self._loop.time(), has_waited=has_waited):
             self._meter.passed(served.key, passed)
-        self._meter.waiting(served.key, served.queue.rows, time.monotonic())
+        self._meter.waiting(served.key, served.queue.rows, self.clock())
 
     def _replicas_changed(self, key: tuple[str, int]) -> None:
         if key in self._served and self._served[key].queue:
@@ -320,14 +322,14 @@ class Dispatcher:
                 self._batches[key[0]] = self._batches.get(key[0], 0) + served.batches
         if now < self._demand_due:
             waits = True
-        elif demands := self._meter.take(time.monotonic()):
+        elif demands := self._meter.take(self.clock()):
             self._link.tell_demands(demands)
             self._demand_due = now + DEMAND_S - LOOK_S / 2
         self._timer = self._loop.call_later(LOOK_S, self._look) if waits else None
 
     def _relieve(self, served: ReplicaPool) -> None:
         """Give a second try to what is stuck. The nodes do that for what goes through them."""
-        slowest, now = self._slowest[served.key], time.monotonic()
+        slowest, now = self._slowest[served.key], self.clock()
         signature = served.queue.signature
         # A call that model.toml allows is not stuck, and a second one would block another process.
         allowed_s = 0.0 if signature is None else signature.timeout_s

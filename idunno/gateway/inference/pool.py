@@ -7,8 +7,6 @@
 # Rule 3: a request that has waited for so long that it cannot be answered in time does not run.
 from __future__ import annotations
 
-import random
-import time
 from collections.abc import Iterator
 from typing import Final
 
@@ -28,7 +26,6 @@ WAITED_S: Final = 0.01
 """A batch of less time than this is asked whatever the deadlines are: the clock is no finer."""
 LONE: Final = 8
 """After so many requests that came alone the next one is expected to, and passes the queue by."""
-_RNG: Final = random.Random()
 
 
 class ReplicaPool:
@@ -43,7 +40,7 @@ class ReplicaPool:
         self.batches = 0
         self.lone = 0  # batches in a row of one request that did not wait
         self._passages = [RelayChannel(key, owner, link) for _ in range(PASSAGES)]  # those that are idle
-        self._away: set[Channel] = set()  # ways to other nodes that have a question
+        self._away: dict[Channel, None] = {}  # ways to other nodes that have a question
         self._is_flushing = False
         self._meet_due = 0.0
 
@@ -56,7 +53,7 @@ class ReplicaPool:
 
     def is_back(self, way: Channel) -> None:
         """A way to another node has no question any more."""
-        self._away.discard(way)
+        self._away.pop(way, None)
         if isinstance(way, RelayChannel) and not way.node:
             self._passages.append(way)
 
@@ -68,7 +65,7 @@ class ReplicaPool:
             channel = RelayChannel(self.key, self._owner, self._link, node)
         else:
             channel = PeerChannel(self.key, self._owner, replica)
-        self._away.add(channel)
+        self._away[channel] = None
         channel.ask([step], None, now)
 
     def send_step(self, channel: LocalChannel, now: float) -> None:
@@ -122,27 +119,27 @@ class ReplicaPool:
             return True
         if isinstance(way, RelayChannel):
             self._passages.remove(way)
-        self._away.add(way)
+        self._away[way] = None
         return False
 
     def _idle_channel(self) -> LocalChannel:
         """Of several the one that is not busy with a job."""
         if len(self.idle) == 1:
             return self.idle[0]
-        now = time.monotonic()
+        now = self._owner.clock()
         return min(self.idle, key=lambda channel: channel.pace.answer_s(now))
 
     def _far_way(self) -> Channel | None:
         """None: it is better to wait."""
         if not self.channels:
-            return self._way_out(time.monotonic())
+            return self._way_out(self._owner.clock())
         if not self.holders:
             return None
-        now = time.monotonic()
+        now = self._owner.clock()
         here_s = routing.last_answer_s([channel.pace for channel in self.channels.values()], self.queue.rows, now)
         if here_s < routing.GAIN_S:
             return None
-        replica = routing.better_of_two(self._replicas(now), now, _RNG)
+        replica = routing.better_of_two(self._replicas(now), now, self._owner.rng)
         if replica is None or here_s < replica.answer_s(now) + routing.GAIN_S:
             return None
         return PeerChannel(self.key, self._owner, replica)
@@ -152,7 +149,7 @@ class ReplicaPool:
         replicas = self._replicas(now)
         if not replicas:
             return self._passages[-1] if self._passages else None
-        replica = routing.better_of_two(replicas, now, _RNG)
+        replica = routing.better_of_two(replicas, now, self._owner.rng)
         return None if replica is None else PeerChannel(self.key, self._owner, replica)
 
     def _replicas(self, now: float) -> list[Replica]:

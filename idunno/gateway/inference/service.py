@@ -82,12 +82,12 @@ def _later(seconds: float, call: Callable[[], None]) -> Timer:
 class InferenceService:
     """`clock`: the loop's time."""
 
-    def __init__(self, backend: Backend, clock: Callable[[], float]) -> None:
-        self.backend, self.clock = backend, clock
+    def __init__(self, backend: Backend, clock: Callable[[], float], rng: random.Random | None = None) -> None:
+        self.backend, self.clock, rng = backend, clock, rng or random.Random()
         self.cache = Cache(backend, clock)
-        self.history = History(clock, time.time, random.getrandbits(32))
+        self.history = History(clock, time.time, rng.getrandbits(32))
         self.applications = Applications(backend, self.cache, clock, _later)
-        self.streams = Streams(backend, clock, _later, random.getrandbits(62))
+        self.streams = Streams(backend, clock, _later, rng.getrandbits(62))
         self.clashes: frozenset[tuple[str, str]] = frozenset()
         """Aliases that hide a name of another owner, each with that name (base/aliases.py)."""
         self._models: dict[str, ModelEndpoint] = {}

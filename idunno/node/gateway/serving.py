@@ -16,6 +16,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged, RosterChanged
 from idunno.gateway.control.messages import GRPC, Address, Listen
 from idunno.gateway.http.tls import http_context
+from idunno.ipc.packets import Pair
 from idunno.ipc.spawn import Spawn
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
 from idunno.node.gateway.addresses import HttpAddresses
@@ -53,6 +54,7 @@ class Serving:
         read: Callable[[float], Awaitable[ClusterStateMachine]],
         channels: ProcessChannels,
         spawn: Spawn,
+        pair: Pair,
         wake: Callable[[str, int, float], Awaitable[None]],
         rng: random.Random,
         certificate: tuple[str, str],
@@ -74,6 +76,7 @@ class Serving:
             meet=lambda node: invitations.of(node),
             heard=heard,
             store=store,
+            pair=pair,
         )
         self.looks = self._gateway.looks
         invitations = GatewayInvitations(lambda: machine.roster, self.looks.invitation, peers, server)

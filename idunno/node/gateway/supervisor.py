@@ -53,7 +53,7 @@ from idunno.gateway.control.messages import (
 )
 from idunno.gateway.control.outbox import Outbox
 from idunno.gateway.inference.core.request import ModelRoute
-from idunno.ipc.packets import Bytes, Ended, Packet, Packets, close_all, pair
+from idunno.ipc.packets import Bytes, Ended, Packet, Packets, Pair, close_all, pair
 from idunno.ipc.spawn import Spawn
 from idunno.node.gateway.predictions import GatewayRpcs
 from idunno.node.gateway.routes import GatewayRoutes
@@ -102,8 +102,9 @@ class GatewaySupervisor:
         meet: Callable[[str], Awaitable[Invitation]] | None = None,
         heard: Callable[[list[Demand]], None] | None = None,
         store: Store | None = None,
+        pair: Pair = pair,
     ) -> None:
-        self._name, self._machine, self._channels, self._spawn = name, machine, channels, spawn
+        self._name, self._machine, self._channels, self._spawn, self._pair = name, machine, channels, spawn, pair
         self._sockets: Sequence[socket.socket] = ()
         self._listen = Listen(name, [])
         self._asked, self._people, self._meet, self._heard = asked, people, meet, heard
@@ -277,7 +278,7 @@ class GatewaySupervisor:
 
     async def _run(self) -> str:
         """Run one gateway until it ends. Returns how it ended."""
-        here, there = pair()
+        here, there = self._pair()
         packets = Packets(here)
         loop = asyncio.get_running_loop()
         try:
