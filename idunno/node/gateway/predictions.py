@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
-from idunno.base.errors import DeadlineExceeded, Unavailable, from_code
+from idunno.base.errors import DeadlineExceeded, NotReady, Unavailable, from_code
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
@@ -80,7 +80,10 @@ class RpcPredictions:
         server.register(PREDICT, self._predict)
 
     async def _predict(self, call: Call[PredictFile]) -> Prediction:
-        self._gateway.check_caught_up()
+        try:
+            self._gateway.check_caught_up()
+        except NotReady as error:  # as Unavailable, so that the client tries another node
+            raise Unavailable(str(error)) from None
         request, actor, clock = call.request, call.actor, asyncio.get_running_loop().time
         began_s = clock()
         content = await receive_all(call.receive)
