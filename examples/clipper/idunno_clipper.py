@@ -54,7 +54,7 @@ def predict(model, batch: {batch}):
 
 
 class IdunnoContainerManager(ContainerManager):
-    """`query` and `admin` are addresses at which a node answers as Clipper.
+    """`query` and `admin` are addresses at which a node serves Clipper's API.
 
     An image is the path of a model as `idunno deploy` takes it. `PATH#NAME` names its entry point.
     """
@@ -70,7 +70,7 @@ class IdunnoContainerManager(ContainerManager):
             requests.get(f"http://{self._admin}/admin/ping", timeout=30).raise_for_status()
         except requests.RequestException as error:
             step = f'add "clipper@{self._admin}" to `http` in a node.toml'
-            raise ClipperException(f"no node answers as Clipper at {self._admin}: {step} ({error})") from None
+            raise ClipperException(f"no node serves Clipper's API at {self._admin}: {step} ({error})") from None
 
     def deploy_model(self, name, version, input_type, image, num_replicas=1):
         path, _, api = (image, "", "") if os.path.exists(image) else image.rpartition("#")
@@ -103,7 +103,7 @@ class IdunnoContainerManager(ContainerManager):
         """As `stop_models`."""
 
     def stop_all(self, graceful=True):
-        """Remove all of Clipper's applications and models. The cluster goes on."""
+        """Remove all of Clipper's applications and models. The cluster keeps running."""
         for name in self._ask("get_all_applications", verbose=False).json():
             self._ask("delete_app", name=name)
         for one in self._ask("get_all_models", verbose=True).json():

@@ -33,12 +33,12 @@ def say(text: str) -> None:
 
 
 def command(*words: str) -> None:
-    """Run a command as a person would, its output shown."""
+    """Run a command as a user would, and show its output."""
     print(f"$ idunno {shlex.join(words)}", flush=True)
     subprocess.run([sys.executable, "-m", "idunno", *words], check=True)
 
 
-def answer_of(*words: str) -> Any:
+def json_of(*words: str) -> Any:
     done = subprocess.run(
         [sys.executable, "-m", "idunno", *words, "--json"], check=True, stdout=subprocess.PIPE, text=True
     )
@@ -56,16 +56,15 @@ def labels() -> dict[str, int]:
         return {row["query"]: int(row["label"]) for row in csv.DictReader(file)}
 
 
-def check_answers(path: Path) -> None:
-    """Every image answered exactly once, in input order, and rightly classified as often as the
-    model promises."""
+def check_results(path: Path) -> None:
+    """Check that every image has exactly one result, in input order, with the expected accuracy."""
     truth = labels()
-    answers = [json.loads(line) for line in path.read_text(encoding="utf-8").splitlines()]
+    results = [json.loads(line) for line in path.read_text(encoding="utf-8").splitlines()]
     check(
-        [answer["query"] for answer in answers] == list(truth),
-        f"{len(answers)} answers, each image once, in input order",
+        [result["query"] for result in results] == list(truth),
+        f"{len(results)} results, each image once, in input order",
     )
-    right = sum(answer["output"]["label"] == truth[answer["query"]] for answer in answers)
+    right = sum(result["output"]["label"] == truth[result["query"]] for result in results)
     check(right / IMAGES > 0.95, f"accuracy {right / IMAGES:.2%} ({right} of {IMAGES})")
 
 
@@ -85,7 +84,8 @@ def free_ports(count: int) -> int:
 
 def kill_the_scheduler_half_way(directory: Path, work: Path) -> None:
     output = work / "second.jsonl"
-    # From Python, which asks a hundred times while a command starts: the job takes a second or two.
+    # From Python, which polls a hundred times while a command starts: the job takes a second or
+    # two.
     with idunno.connect(directory) as cluster:
         scheduler = next(member for member in cluster.members() if member.role == "scheduler").name
         pid = int((directory / scheduler / "node.pid").read_text())
@@ -99,8 +99,8 @@ def kill_the_scheduler_half_way(directory: Path, work: Path) -> None:
     print(f"   kill -9 {pid}: the scheduler, {scheduler}, at {share:.0%} of the job")
     check(share <= 0.90, "the job was between 10 % and 90 % done when its scheduler died")
     command("results", job, "--output", str(output))
-    check_answers(output)
-    new = next(member["name"] for member in answer_of("members") if member["role"] == "scheduler")
+    check_results(output)
+    new = next(member["name"] for member in json_of("members") if member["role"] == "scheduler")
     check(new != scheduler, f"{new} is the scheduler now")
 
 
@@ -125,7 +125,7 @@ def run(directory: Path, work: Path) -> None:
     command("deploy", "digits", str(HERE / "digits.onnx"))
     say(f"Classify {IMAGES} real images")
     command("infer", "digits", str(HERE / "digits.zip"), "--output", str(work / "first.jsonl"))
-    check_answers(work / "first.jsonl")
+    check_results(work / "first.jsonl")
     say("Who did what, and how fast")
     command("rates")
     command("times", "digits")

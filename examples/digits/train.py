@@ -1,9 +1,8 @@
-# examples/digits/train.py: makes digits.onnx, digits.zip and labels.csv from scikit-learn's
-# handwritten digits.
+# Makes digits.onnx, digits.zip and labels.csv from scikit-learn's handwritten digits.
 #
 # Rule 1: the committed files are this script's output: same versions of scikit-learn and Pillow,
 #         same bytes.
-# Rule 2: the pictures in digits.zip are the data set itself: 1,797 images of 8x8, values 0..16
+# Rule 2: the images in digits.zip are the data set itself: 1,797 images of 8x8, values 0..16
 #         stretched to 0..255.
 #
 # Run: pip install "idunno[examples]" && python examples/digits/train.py
@@ -31,7 +30,7 @@ HELD_OUT: Final = 0.25
 OPSET: Final = 17
 """Read by every onnxruntime since 1.12."""
 DATE: Final = (2020, 1, 1, 0, 0, 0)
-"""Of every member of the zip: its bytes must not depend on the day."""
+"""The date of every member of the zip, whose bytes must not depend on the day."""
 
 
 def train(pixels: np.ndarray[Any, Any], labels: np.ndarray[Any, Any]) -> tuple[MLPClassifier, float]:
@@ -77,8 +76,8 @@ def graph(net: MLPClassifier) -> onnx.ModelProto:
     return model
 
 
-def pictures(images: np.ndarray[Any, Any]) -> list[tuple[str, np.ndarray[Any, Any]]]:
-    """Name and 8x8 bytes of each picture, in the data set's order."""
+def named_images(images: np.ndarray[Any, Any]) -> list[tuple[str, np.ndarray[Any, Any]]]:
+    """Name and 8x8 bytes of each image, in the data set's order."""
     stretched = np.rint(images * 255 / 16).astype(np.uint8)
     return [(f"images/{number:04}.png", image) for number, image in enumerate(stretched)]
 
@@ -96,8 +95,8 @@ def write_zip(path: Path, members: list[tuple[str, np.ndarray[Any, Any]]]) -> No
 
 def main() -> None:
     digits = load_digits()
-    members = pictures(digits.images)
-    # What a model is given later: the pictures' bytes, divided by 255.
+    members = named_images(digits.images)
+    # What a model is given later: the images' bytes, divided by 255.
     pixels = np.stack([image for _, image in members]).reshape(-1, 64).astype(np.float32) / 255
     net, held_out = train(pixels, digits.target)
 

@@ -21,6 +21,7 @@ def save(name, model, data, description=""):
     (FOLDER / f"{name}.onnx").write_bytes(onnx.SerializeToString())
 
 
-# Two first splits are equally good. This seed takes the one that MLBuffet's manual has answers of.
+# Two first splits are equally good. This seed picks the one that matches the outputs in MLBuffet's
+# manual.
 save("iris", DecisionTreeClassifier(random_state=0), load_iris(), IRIS)
 save("diabetes", Ridge(alpha=0.1), load_diabetes())

@@ -1,9 +1,8 @@
-# The start of the command `idunno`. Slow modules are loaded only after this
-# code is in control.
+# The entry point of the `idunno` command. Slow modules are imported only after it is in control.
 #
 # Rule 1: Ctrl-C ends the command with one line from its first moment on, even while it still loads.
-# Rule 2: a character that the output's encoding cannot show is shown by its number. The command
-#         does not fail because of it.
+# Rule 2: a character that the output encoding cannot represent is escaped, and does not fail the
+#         command.
 # Rule 3: descriptors 0, 1 and 2 are always in use, even if the caller closed them. Otherwise a file
 #         or connection of ours could get one of these numbers, and would be read as input, or
 #         overwritten by our messages.
@@ -19,7 +18,7 @@ from typing import NoReturn
 def main() -> NoReturn:
     try:
         hold_standard_streams()
-        show_what_can_be_shown()
+        escape_unencodable()
         from idunno.base.garbage import lasting
 
         with lasting():
@@ -29,7 +28,7 @@ def main() -> NoReturn:
         status = run(sys.argv[1:], cli)
     except KeyboardInterrupt:
         status = 130  # the same as in running.py, which may not be loaded yet
-    let_go_of_output()
+    drop_unwritten_output()
     gc.freeze()  # or the interpreter would search all modules for garbage before it ends
     sys.exit(status)
 
@@ -42,7 +41,7 @@ def hold_standard_streams() -> None:
     for descriptor, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is not None:
             continue
-        mode = os.O_WRONLY if descriptor == 0 else os.O_RDONLY  # the wrong way round: reading or writing it fails
+        mode = os.O_WRONLY if descriptor == 0 else os.O_RDONLY  # reversed, so that using it fails
         opened = os.open(os.devnull, mode)
         if opened != descriptor:
             os.dup2(opened, descriptor, inheritable=False)
@@ -50,14 +49,14 @@ def hold_standard_streams() -> None:
         setattr(sys, name, open(descriptor, "r" if descriptor == 0 else "w", closefd=False))  # noqa: SIM115 (until the end)
 
 
-def show_what_can_be_shown() -> None:
-    """Make every text printable, also names of local files that are not UTF-8."""
+def escape_unencodable() -> None:
+    """Escape what cannot be encoded, such as local file names that are not UTF-8."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
 
 
-def let_go_of_output() -> None:
+def drop_unwritten_output() -> None:
     """Drop output that could not be written.
 
     That was reported already. Without this the interpreter would fail again at its end, with

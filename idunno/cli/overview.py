@@ -15,8 +15,8 @@ CELL_WIDTH: Final = 38
 INDENT: Final = 2
 """In characters. Two commands then take 78, which is the width that click uses of a terminal."""
 COMMON: Final = (
-    "Every command takes --json, --cluster WHERE, --timeout SECONDS and --help, which says more about "
-    "it. `idunno --version` shows the version."
+    "Every command takes --json, --cluster WHERE, --timeout SECONDS and --help, which describes it "
+    "in full. `idunno --version` shows the version."
 )
 GUESSES: Final = {
     "serve load create add register": ("deploy",),

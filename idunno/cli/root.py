@@ -37,7 +37,7 @@ from idunno.features.training import cli as trainings
 @click.version_option(__version__, prog_name="idunno")
 @click.pass_context
 def cli(ctx: click.Context) -> None:
-    """A cluster that serves machine-learning models. Alone, `idunno` is a shell."""
+    """A cluster that serves machine-learning models. Run `idunno` alone for a shell."""
     if ctx.invoked_subcommand is not None:
         return
     if sys.stdin.isatty() and sys.stdout.isatty():
@@ -47,11 +47,11 @@ def cli(ctx: click.Context) -> None:
 
 
 @command("shell", section=Section.TOOLS, brief="interactive shell", example="idunno shell < script")
-@click.option("--keep-going", is_flag=True, help="In a script: go on after a line that fails.")
+@click.option("--keep-going", is_flag=True, help="In a script, continue after a line fails.")
 @click.pass_context
 def shell(ctx: click.Context, keep_going: bool) -> None:
-    """Type these commands without `idunno` in front, with completion and history, or run them line
-    by line from a file."""
+    """Start an interactive shell with completion and history, or run a script from standard input.
+    Commands are typed without `idunno`."""
     from idunno.cli.shell import interact, run_script
 
     if sys.stdin.isatty():

@@ -4,7 +4,7 @@
 # Rule 2: Ctrl-C ends the command that runs, or clears the line that is typed. It never ends the
 #         shell.
 # Rule 3: a line with a secret (--token) is not written to the history.
-# Rule 4: completion is only a help. It asks the cluster with a short time limit, and offers nothing
+# Rule 4: completion is best effort. It calls the cluster with a short timeout, and offers nothing
 #         if that fails.
 from __future__ import annotations
 
@@ -199,7 +199,7 @@ def quoted(word: str) -> str:
 
 
 def offers(root: click.Group, before: Sequence[str], current: str, names: Names) -> list[Offer]:
-    """The words that could stand at the cursor, in order."""
+    """The sorted completions at the cursor."""
     words = list(before)
     if words[:1] == ["help"]:
         words = words[1:]
@@ -288,14 +288,14 @@ class ClusterNames:
         until, known = self._known.get(kind, (0.0, []))
         if time.monotonic() >= until:
             try:
-                known = asyncio.run(self._ask(kind, prefix))
+                known = asyncio.run(self._call(kind, prefix))
             except (IdunnoError, OSError):
                 return []  # rule 4; the command itself will report the error
             if kind not in ("file", "prefix"):
                 self._known[kind] = (time.monotonic() + REMEMBER_S, known)
         return sorted({name for name in known if name.startswith(prefix)})
 
-    async def _ask(self, kind: str, prefix: str) -> list[str]:
+    async def _call(self, kind: str, prefix: str) -> list[str]:
         async with await running.connect(self._where, COMPLETE_S) as cluster:
             if kind in ("file", "prefix"):
                 return await _files(cluster, prefix)
@@ -312,5 +312,5 @@ class ClusterNames:
 async def _files(cluster: Cluster, prefix: str) -> list[str]:
     from idunno.sdfs.core.api import LIST, List
 
-    answer = await cluster.session.call(LIST, List(prefix, limit=OFFERED_MAX), timeout_s=COMPLETE_S)
-    return [row.name for row in answer.files]
+    response = await cluster.session.call(LIST, List(prefix, limit=OFFERED_MAX), timeout_s=COMPLETE_S)
+    return [row.name for row in response.files]

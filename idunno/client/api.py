@@ -25,17 +25,17 @@ from idunno.features.tracing.client import Tracing
 from idunno.features.training.client import Trainings
 
 CONNECT_S: Final = 10.0
-"""The limit for reaching the first node. It is enough for three doors that do not answer, and one
-that does."""
+"""The timeout for reaching the first node: enough for three silent endpoints and one that
+responds."""
 
-LOOK_S: Final = 0.5
-"""The limit for asking about the members, which the `repr` of a Cluster shows."""
+MEMBERS_S: Final = 0.5
+"""The timeout for listing the members, which the `repr` of a Cluster shows."""
 
 __all__ = ["Cluster", "Job", "connect_async", "open_cluster"]
 
 
 class Cluster(Jobs, Trainings, Declarations, Predictions, Operations, Backups, Dashboard, Doctor, Tracing, Dumps):
-    """A connection to a cluster; it goes on when nodes are lost. `idunno.connect_async` makes one.
+    """A connection to a cluster that survives node failures, from `idunno.connect_async`.
 
     Use it with `async with`, or call `close` at the end.
     """
@@ -43,7 +43,7 @@ class Cluster(Jobs, Trainings, Declarations, Predictions, Operations, Backups, D
     _closed = False
 
     def __repr__(self) -> str:
-        """The cluster as last heard of. This does not ask it."""
+        """The last known state of the cluster. This sends no request."""
         if self._closed:
             return "<Cluster closed>"
         members = sum(self._nodes.values()) - self._nodes.get("left", 0)
@@ -54,7 +54,7 @@ class Cluster(Jobs, Trainings, Declarations, Predictions, Operations, Backups, D
         return f"{text}, scheduler {self._scheduler}>" if self._scheduler else f"{text}>"
 
     async def close(self) -> None:
-        """End the connection. `async with` does it by itself.
+        """Close the connection. `async with` does this automatically.
 
         >>> await cluster.close()
         """
@@ -73,11 +73,11 @@ class Cluster(Jobs, Trainings, Declarations, Predictions, Operations, Backups, D
 async def connect_async(where: str | Path | None = None, *, timeout_s: float | None = None) -> Cluster:
     """Connect to a cluster, for programs with asyncio.
 
-    `where` is the directory of an `idunno up`, or HOST:PORT after `idunno login`. By default it
-    is $IDUNNO_CLUSTER, else the local cluster, else the only login. `timeout_s` bounds every
-    call; without it each kind of call has its own limit.
+    `where` is the directory of an `idunno up`, or HOST:PORT after `idunno login`. The default
+    is $IDUNNO_CLUSTER, then the local cluster, then the only login. `timeout_s` applies to
+    every call; without it, each kind of call has its own timeout.
 
-    Raises Unavailable (there is no cluster, or no node answers), Unauthenticated.
+    Raises Unavailable (there is no cluster, or no node responds), Unauthenticated.
 
     >>> async with await idunno.connect_async("192.168.1.10:7400") as cluster:
     ...     print(await cluster.members())
@@ -87,14 +87,14 @@ async def connect_async(where: str | Path | None = None, *, timeout_s: float | N
     place = locate(where, os.environ)
     cluster = await open_cluster(place, dialer(place), timeout_s=timeout_s)
     with contextlib.suppress(IdunnoError):  # the first request will report any problem
-        await cluster._look(Deadline(LOOK_S, LOOK_S))
+        await cluster._list_members(Deadline(MEMBERS_S, MEMBERS_S))
     return cluster
 
 
 async def open_cluster(
     place: Place, dial: Dial, *, timeout_s: float | None = None, rng: random.Random | None = None
 ) -> Cluster:
-    """Make a Cluster that opens its doors with `dial`."""
+    """Create a Cluster that connects to its endpoints with `dial`."""
     from idunno.sdfs.client.file_client import FileClient
 
     rng = rng or random.Random()
@@ -104,5 +104,5 @@ async def open_cluster(
     except BaseException:
         await session.close()
         raise
-    files = FileClient(session.caller, offload=asyncio.to_thread, rng=rng, waits=session.say_why)
+    files = FileClient(session.caller, offload=asyncio.to_thread, rng=rng, waits=session.log_waiting)
     return Cluster(session, files, timeout_s)

@@ -1,7 +1,7 @@
 # An event loop in a thread of its own, for programs without asyncio.
 #
 # Rule 1: no caller waits for a loop that can no longer run (closed, after a fork, at the end of the
-#         program). `run` says so at once.
+#         program). `run` raises at once.
 # Rule 2: the loop works as long as any thread of the program does, even after the main thread has
 #         ended.
 from __future__ import annotations
@@ -39,15 +39,15 @@ class Pool(pools.ThreadPoolExecutor):  # asyncio accepts no other kind
             # twice.
             if not pools._shutdown:
                 raise
-        # Run the work right here, in the loop's thread. The loop stands still meanwhile, but so
-        # late in a program a new thread cannot be started everywhere.
+        # Run the work right here, in the loop's thread. This blocks the loop, but so late in a
+        # program a new thread cannot be started everywhere.
         done: Future[T] = Future()
         done.set_result(work(*args, **kwargs))  # an error goes straight to the caller
         return done
 
 
 class Closed(RuntimeError):
-    """Nothing can run in this loop now; the text says why."""
+    """Nothing can run in this loop now; the message says why."""
 
 
 class LoopThread:

@@ -2,8 +2,8 @@
 #
 # Rule 1: an event loop runs in one private thread (loop.py). Every method gives its work to that
 #         loop and waits for it.
-# Rule 2: this file decides and describes nothing. Names, arguments, results, errors and docstrings
-#         are those of api.py. A new method there needs one line here.
+# Rule 2: this file has no logic of its own. Names, arguments, results, errors and docstrings are
+#         those of api.py. A new method there needs one line here.
 from __future__ import annotations
 
 import inspect
@@ -63,7 +63,7 @@ def _finishes(
     method: Callable[Concatenate[Original, P], Coroutine[Any, Any, FinishedJob]],
     results: Callable[[Any, str], Iterator[dict[str, Any]]],
 ) -> Callable[Concatenate[_Mirror[Original], P], FinishedJob]:
-    """The same for a method that waits for a job. `results`: how this object gives the job's."""
+    """The same for a method that waits for a job. `results` iterates over that job's results."""
 
     def call(self: _Mirror[Original], /, *args: P.args, **kwargs: P.kwargs) -> FinishedJob:
         finished = self._thread.run(method(self._original, *args, **kwargs))
@@ -100,7 +100,7 @@ def _described(call: Callable[P, T], method: Callable[..., object]) -> Callable[
 
 
 class Job(_Mirror[api.Job]):
-    """A submitted job. `cluster.infer` gives it."""
+    """A submitted batch job, returned by `cluster.infer`."""
 
     def __init__(self, thread: LoopThread, original: api.Job) -> None:
         super().__init__(thread, original)
@@ -115,15 +115,15 @@ class Job(_Mirror[api.Job]):
 
 
 class Cluster(_Mirror[api.Cluster]):
-    """A connection to a cluster; it goes on when nodes are lost. `idunno.connect` makes one.
+    """A connection to a cluster that survives node failures, from `idunno.connect`.
 
     Use it with `with`, or call `close` at the end. Threads may share it.
     """
 
     def close(self) -> None:
-        """End the connection.
+        """Close the connection.
 
-        A second call does nothing, nor does one in a fork's child or at the end of the program.
+        A second call does nothing, nor does a call in a forked child or at interpreter exit.
 
         >>> cluster.close()
         """
@@ -232,11 +232,11 @@ class Cluster(_Mirror[api.Cluster]):
 def connect(where: str | Path | None = None, *, timeout_s: float | None = None) -> Cluster:
     """Connect to a cluster.
 
-    `where` is the directory of an `idunno up`, or HOST:PORT after `idunno login`. By default it
-    is $IDUNNO_CLUSTER, else the local cluster, else the only login. `timeout_s` bounds every
-    call; without it each kind of call has its own limit.
+    `where` is the directory of an `idunno up`, or HOST:PORT after `idunno login`. The default
+    is $IDUNNO_CLUSTER, then the local cluster, then the only login. `timeout_s` applies to
+    every call; without it, each kind of call has its own timeout.
 
-    Raises Unavailable (there is no cluster, or no node answers), Unauthenticated.
+    Raises Unavailable (there is no cluster, or no node responds), Unauthenticated.
 
     >>> with idunno.connect("192.168.1.10:7400") as cluster:
     ...     print(cluster.members())

@@ -2,8 +2,8 @@
 #
 # The caches (`simplecache::`, `filecache::`) write a local temporary file, and put it when it is
 # closed. They put whatever is there over the good file, even the half that a failed program has
-# written or that the disk had room for. They do not say that it is a half, so the code here finds
-# that out from the call stack.
+# written or that the disk had room for. They do not signal that it is incomplete, so the code here
+# finds that out from the call stack.
 from __future__ import annotations
 
 import errno

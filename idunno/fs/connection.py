@@ -60,7 +60,7 @@ class Connection:
 
 _open: dict[Key, Connection] = {}
 _lock = threading.Lock()
-# The parent's connections, kept but never used: their finalisers could say goodbye in its name.
+# The parent's connections, kept but never used: their finalisers could close them for the parent.
 _inherited: list[dict[Key, Connection]] = []
 
 

@@ -1,6 +1,6 @@
 # Turns the cluster's errors into those that programs expect of a filesystem.
 #
-# Rule 1: every error is an OSError with the cluster's own text. The original is its `__cause__`.
+# Rule 1: every error is an OSError with the cluster's own message. The original is its `__cause__`.
 from __future__ import annotations
 
 import errno

@@ -38,7 +38,7 @@ def left_by() -> Failure | None:
 
 
 def why_lost(failure: Failure) -> str:
-    """The text that tells the user why a file was not stored."""
+    """The message that tells the user why a file was not stored."""
     return f"not stored, because {failure[1]!r:.100} left the `with` that closed it; to keep it all the same, close it before"
 
 

@@ -124,7 +124,7 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
         self._connection: Connection | None = None  # the writer's
         self._failed: OSError | None = None
         self._process, self._opened_while = os.getpid(), left_by()
-        self._told = self._dropped = False
+        self._warned = self._dropped = False
         _written[id(self)] = self
         super().__init__(fs, path, mode, block_size or BLOCK_BYTES_MAX, autocommit)
         self.loc = before.size if before is not None else 0
@@ -163,8 +163,8 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
             return
         self.discard()
         super().close()
-        if self._failed is None:  # otherwise that error has told the user
-            self.tell_lost(why_lost(failure))
+        if self._failed is None:  # otherwise that error has already reported it
+            self.warn_lost(why_lost(failure))
 
     def __exit__(self, *about: object) -> None:
         self.close()
@@ -179,12 +179,12 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
         self.closed = self._dropped = True
         if self._writer is not None and self._connection is not None:
             self._connection.post(self._writer.give_up)
-        self.tell_lost(f"never closed, so it was not stored: {CLOSE_IT}")
+        self.warn_lost(f"never closed, so it was not stored: {CLOSE_IT}")
 
-    def tell_lost(self, what: str) -> None:
+    def warn_lost(self, what: str) -> None:
         """Warn once of lost content. A fork's child loses nothing: the file is its parent's."""
-        if not self._told and self._process == os.getpid():
-            self._told = True
+        if not self._warned and self._process == os.getpid():
+            self._warned = True
             # Python hides a ResourceWarning. The warning names the line that dropped the file.
             warnings.warn(f"{self.path}: {what}", RuntimeWarning, stacklevel=4)
 
@@ -200,7 +200,7 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
             connection = self._connection = self._connection or self.fs.connection()
             if not connection.alive:
                 raise OSError(errno.EIO, "this file was opened on a closed connection: open it again", self.path)
-            answer = connection.run(self.path, self._send(connection, piece, final=final), create="x" in self.mode)
+            response = connection.run(self.path, self._send(connection, piece, final=final), create="x" in self.mode)
         except BaseException as error:
             # This includes interrupts: nobody knows then whether the piece was taken, and a second
             # try could store it twice.
@@ -213,9 +213,9 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
             if self._writer is not None and self._connection is not None:
                 self._connection.post(self._writer.give_up)
             raise
-        if answer is not None:
+        if response is not None:
             self._writer = None
-            self.version = answer.version
+            self.version = response.version
 
     def _check(self) -> None:
         """Raises the first error again.
@@ -245,13 +245,13 @@ _written: Final[WeakValueDictionary[int, WriteFile]] = WeakValueDictionary()
 
 
 @atexit.register
-def _tell_of_open_files() -> None:
+def _warn_of_open_files() -> None:
     """Warn of files that are still open. Python does not call every `__del__` when it ends."""
     for reference in _written.valuerefs():
         file = reference()
         # A later function of `atexit` may still close the file.
         if file is not None and not file.closed:
-            file.tell_lost(f"still open at the end of the program, so it was not stored: {CLOSE_IT}")
+            file.warn_lost(f"still open at the end of the program, so it was not stored: {CLOSE_IT}")
 
 
 class TextFile(io.TextIOWrapper):

@@ -3,12 +3,12 @@
 #
 # Rule 1: an instance holds only its arguments. fsspec caches and pickles it by them, and it is safe
 #         in threads and after a fork.
-# Rule 2: nothing is cached: every answer is what the cluster says now. Only an open file stays at
+# Rule 2: nothing is cached: every result is the cluster's current state. Only an open file stays at
 #         its version.
 # Rule 3: an unknown option is a TypeError. If a mistyped option were ignored, the caller would get
 #         another version, or another cluster, than it meant.
 # Rule 4: a file is reported as missing only when the cluster has said so, never because the cluster
-#         did not answer.
+#         did not respond.
 from __future__ import annotations
 
 import errno
@@ -27,13 +27,13 @@ from fsspec.core import get_compression
 from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import check_file_name
-from idunno.client.connection.base import QUESTION_S, TRANSFER_S
+from idunno.client.connection.base import REQUEST_S, TRANSFER_S
 from idunno.client.files.transfer import Progress, several
 from idunno.fs.cache_files import discard_half
 from idunno.fs.connection import Connection, connection
 from idunno.fs.errors import ConflictError, os_error
 from idunno.fs.files import CompressedFile, ReadFile, TextFile, WriteFile
-from idunno.fs.listing import Info, below, directory_entry, file_entry, hidden, look
+from idunno.fs.listing import Info, below, directory_entry, file_entry, hidden, lookup
 from idunno.fs.patterns import LiteralNames
 from idunno.fs.streams import Reader
 from idunno.fs.transaction import EndingTransaction
@@ -49,7 +49,8 @@ class IdunnoFileSystem(LiteralNames):
     `where`: the cluster, as the commands take it (docs/commands.md); by default $IDUNNO_CLUSTER,
     then the local one.
 
-    `timeout_s`: for every call; by default 30 s for a question and an hour for a file's content.
+    `timeout_s`: for every call; by default 30 s for a metadata request and an hour for a file's
+    content.
 
     fsspec gives the other arguments to all filesystems. Here they change nothing, because nothing
     is cached.
@@ -73,7 +74,7 @@ class IdunnoFileSystem(LiteralNames):
         super().__init__()
         self.where = os.fspath(where) if where is not None else None
         self.timeout_s = timeout_s
-        self.question_s = timeout_s if timeout_s is not None else QUESTION_S
+        self.request_s = timeout_s if timeout_s is not None else REQUEST_S
         self.transfer_s = timeout_s if timeout_s is not None else TRANSFER_S
 
     def connection(self) -> Connection:
@@ -91,17 +92,17 @@ class IdunnoFileSystem(LiteralNames):
         # fsspec strips a list name by name
         return stripped.lstrip("/") if isinstance(stripped, str) else stripped
 
-    # -- looking -----------------------------------------------------------------------------------
+    # -- listing -----------------------------------------------------------------------------------
 
     def info(self, path: str, version: int | None = None, *, refresh: bool = True) -> Info:
         """The entry of a directory or of a file's version, by default the current one.
 
-        Raises FileNotFoundError. The cluster is asked each time, whatever `refresh` says.
+        Raises FileNotFoundError. Nothing is cached, so `refresh` is ignored.
         """
         path = self._strip_protocol(path)
         if version is not None:
             return file_entry(path, self._stat(path, version))
-        found = self._ask(path, partial(look, path=path))
+        found = self._call(path, partial(lookup, path=path))
         if found is None:
             raise FileNotFoundError(errno.ENOENT, "no file and no directory of that name in the cluster", path)
         return found
@@ -155,7 +156,7 @@ class IdunnoFileSystem(LiteralNames):
     def versions(self, path: str) -> list[Info]:
         """A file's versions, newest first, at most the last 1,000. Raises FileNotFoundError."""
         path = self._visible(path)
-        rows = self._ask(path, lambda files: files.versions(path))
+        rows = self._call(path, lambda files: files.versions(path))
         return [file_entry(path, row) for row in rows]
 
     def created(self, path: str) -> datetime:
@@ -188,8 +189,8 @@ class IdunnoFileSystem(LiteralNames):
         binary = mode if "b" in mode else mode.replace("t", "") + "b"
         file = super().open(path, binary, block_size=block_size, cache_options=cache_options, **options)
         if (kind := get_compression(path, compression)) is not None:
-            packed = compr[kind](file, mode=binary[0])
-            file = CompressedFile(packed, file) if isinstance(file, WriteFile) else packed
+            compressed = compr[kind](file, mode=binary[0])
+            file = CompressedFile(compressed, file) if isinstance(file, WriteFile) else compressed
         return file if "b" in mode else TextFile(file, **text)
 
     def _open(
@@ -239,7 +240,7 @@ class IdunnoFileSystem(LiteralNames):
         first, last, _step = slice(start, end).indices(info.size)
         if first >= last:
             return b""
-        found = self._ask(path, lambda files: files.read(info, first, last - first, timeout_s=self.transfer_s))
+        found = self._call(path, lambda files: files.read(info, first, last - first, timeout_s=self.transfer_s))
         return bytes(found)
 
     def get_file(
@@ -250,7 +251,7 @@ class IdunnoFileSystem(LiteralNames):
         outfile: IO[bytes] | None = None,
         version: int | None = None,
     ) -> None:
-        """Fetch into a local file, which appears whole or not at all, or into an open file."""
+        """Fetch into a local file, which is written atomically, or into an open file."""
         rpath, found = self._visible(rpath), self.connection()
         open_file = outfile if outfile is not None or isinstance(lpath, (str, os.PathLike)) else lpath
         if open_file is not None:
@@ -281,7 +282,7 @@ class IdunnoFileSystem(LiteralNames):
                 file.write(value)
             return
         view = memoryview(value).cast("B")
-        self._ask(
+        self._call(
             path,
             lambda files: files.put(
                 source_of(view), path, size=len(view), if_version=0 if create else None, timeout_s=self.transfer_s
@@ -342,7 +343,7 @@ class IdunnoFileSystem(LiteralNames):
             finally:
                 reader.drop()
 
-        self._ask(path, copy)
+        self._call(path, copy)
 
     def mv(
         self,
@@ -356,7 +357,7 @@ class IdunnoFileSystem(LiteralNames):
 
         Names are as in `copy`. After an error while copying, nothing is deleted. A file that got a
         new version meanwhile stays where it is, and ConflictError says so. A file that was not
-        listed, because it came later or lies below `maxdepth`, stays too.
+        listed, because it came later or is deeper than `maxdepth`, stays too.
         """
         planned: list[tuple[str, str]] = []
         self.copy(path1, path2, recursive=recursive, maxdepth=maxdepth, on_error="raise", planned=planned)
@@ -385,7 +386,7 @@ class IdunnoFileSystem(LiteralNames):
         async def delete_all(files: FileClient) -> None:
             await several((0, partial(delete, files, name, version)) for name, version in copied.items())
 
-        self._ask(", ".join(list(copied)[:3]), delete_all)
+        self._call(", ".join(list(copied)[:3]), delete_all)
         if changed:
             raise ConflictError(
                 errno.ESTALE,
@@ -425,14 +426,14 @@ class IdunnoFileSystem(LiteralNames):
         """Delete all versions of a file."""
         path = self._visible(path)
         try:
-            self._ask(path, lambda files: files.delete(path))
+            self._call(path, lambda files: files.delete(path))
         except FileNotFoundError:
             if self.isdir(path):
                 raise IsADirectoryError(errno.EISDIR, "this is a directory: give recursive=True", path) from None
             raise
 
     def rm(self, path: str | list[str], recursive: bool = False, maxdepth: int | None = None) -> None:
-        """Delete all versions of files, and with `recursive` of all files that lie below."""
+        """Delete all versions of files, and with `recursive` of all files below them."""
         chosen = self.expand_path(path)
         if not recursive:
             for one in chosen:
@@ -453,22 +454,22 @@ class IdunnoFileSystem(LiteralNames):
         async def delete_all(files: FileClient) -> None:
             await several((0, partial(delete, files, name)) for name in names)
 
-        self._ask(", ".join(chosen[:3]), delete_all)
+        self._call(", ".join(chosen[:3]), delete_all)
 
     # ----------------------------------------------------------------------------------------------
 
-    def _ask(self, path: str, work: Callable[[FileClient], Coroutine[Any, Any, T]], *, create: bool = False) -> T:
+    def _call(self, path: str, work: Callable[[FileClient], Coroutine[Any, Any, T]], *, create: bool = False) -> T:
         found = self.connection()
-        return found.run(path, work(found.cluster.file_client.within(self.question_s)), create=create)
+        return found.run(path, work(found.cluster.file_client.within(self.request_s)), create=create)
 
     def _below(self, path: str, depth: int | None) -> dict[str, Info]:
-        return self._ask(path, partial(below, path=path, depth=depth))
+        return self._call(path, partial(below, path=path, depth=depth))
 
     def _stat(self, path: str, version: int | None = None) -> FileInfo:
         """Raises FileNotFoundError, IsADirectoryError."""
         path = self._visible(path)
         try:
-            return self._ask(path, lambda files: files.stat(path, version=version))
+            return self._call(path, lambda files: files.stat(path, version=version))
         except FileNotFoundError:
             if self.isdir(path):
                 raise IsADirectoryError(errno.EISDIR, "this is a directory", path) from None
@@ -488,7 +489,7 @@ class IdunnoFileSystem(LiteralNames):
         return visible
 
     def _new_name(self, path: str) -> str:
-        """Raises OSError (EINVAL) for a text that cannot be a file's name."""
+        """Raises OSError (EINVAL) for an invalid file name."""
         path = self._strip_protocol(path)
         try:
             return check_file_name(path)
@@ -497,9 +498,9 @@ class IdunnoFileSystem(LiteralNames):
 
 
 def _progress(callback: Callback) -> Progress:
-    def heard(done: int, total: int) -> None:
+    def on_progress(done: int, total: int) -> None:
         if callback.size is None:
             callback.set_size(total)
         callback.absolute_update(done)
 
-    return heard
+    return on_progress

@@ -43,7 +43,7 @@ def directory_entry(name: str) -> Info:
     return {"name": name, "size": 0, "type": "directory"}
 
 
-async def look(files: FileClient, path: str) -> Info | None:
+async def lookup(files: FileClient, path: str) -> Info | None:
     """The entry at `path`, or None. A file hides a directory of the same name."""
     if path == "":
         return directory_entry("")
@@ -73,7 +73,7 @@ async def below(files: FileClient, path: str, depth: int | None) -> dict[str, In
                 if directory not in entries:
                     entries[directory] = directory_entry(directory)
             if depth is None or len(parts) <= depth:
-                # A file of the same name as a directory is shown as the file, as `look` does.
+                # A file of the same name as a directory is shown as the file, as `lookup` does.
                 entries[row.name] = file_entry(row.name, row)
         if not page.more or not page.files:
             return dict(sorted(entries.items()))

@@ -31,7 +31,7 @@ class Reader:
         self.info = info
         self._files, self._timeout_s = files, timeout_s
         self._starts = [0, *accumulate(block.size for block in info.blocks)]
-        self._under_way: dict[int, asyncio.Task[Buffer]] = {}
+        self._in_flight: dict[int, asyncio.Task[Buffer]] = {}
         self._before = -2  # the block given last
 
     async def block(self, number: int, last: int) -> Buffer:
@@ -39,15 +39,15 @@ class Reader:
         if number == self._before + 1:
             last = number + AHEAD
         end = min(last, number + AHEAD, len(self.info.blocks) - 1) + 1
-        for other, task in list(self._under_way.items()):
+        for other, task in list(self._in_flight.items()):
             if not number <= other < end or _has_failed(task):  # a second try may succeed
-                self._under_way.pop(other).cancel()
+                self._in_flight.pop(other).cancel()
         for wanted in range(number, end):
-            if wanted not in self._under_way:
-                self._under_way[wanted] = task = asyncio.create_task(self._fetch(wanted), name=f"read ahead {wanted}")
+            if wanted not in self._in_flight:
+                self._in_flight[wanted] = task = asyncio.create_task(self._fetch(wanted), name=f"read ahead {wanted}")
                 task.add_done_callback(_has_failed)  # asyncio complains of errors that nobody reads
         self._before = number
-        return await self._under_way.pop(number)
+        return await self._in_flight.pop(number)
 
     def source(self) -> Source:
         """The whole content, in order."""
@@ -65,8 +65,8 @@ class Reader:
 
     def drop(self) -> None:
         """Stop reading ahead."""
-        while self._under_way:
-            self._under_way.popitem()[1].cancel()
+        while self._in_flight:
+            self._in_flight.popitem()[1].cancel()
 
     async def _fetch(self, number: int) -> Buffer:
         start, size = self._starts[number], self.info.blocks[number].size

@@ -1,5 +1,4 @@
-# The commands about applications and trials, and the file that holds
-# all models and applications.
+# Commands for applications and rollouts, and for the cluster file that declares them.
 from __future__ import annotations
 
 import json
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from idunno.cli.commands.models import say_deployed
+from idunno.cli.commands.models import show_deployed
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, settings
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
@@ -25,12 +24,12 @@ SIGNS = {"add": "+", "change": "~", "remove": "-"}
 
 @group("app", section=Section.MODELS, brief="pipelines and splits", example="idunno app ls")
 def app() -> None:
-    """Applications: names under which models answer one after another, side by side, or in time."""
+    """Manage applications: named pipelines, traffic splits and latency SLOs over models."""
 
 
 @command("ls", example="idunno app ls")
 def app_ls() -> None:
-    """List the applications, and the models that have a version on trial."""
+    """List the applications, and the models that have a canary or shadow version."""
     rows = work(lambda cluster: cluster.applications())
     cells = [(one.name, _stages(one), _settings(one), one.owner, one.reason) for one in rows]
     columns = ["name", "stages", "settings", "owner", "reason"]
@@ -40,8 +39,8 @@ def app_ls() -> None:
 @command("show", example="idunno app show reader")
 @click.argument("name", type=MODEL)
 def app_show(name: str) -> None:
-    """Show the application NAME, or the trial of that model: how often each variant has answered,
-    and how often a canary or shadow answered otherwise."""
+    """Show the application NAME, or the rollout of the model NAME: the requests that each variant
+    served, and how often the outputs of a canary or shadow differed."""
     import msgspec
 
     async def body(cluster: Cluster) -> list[tuple[Application, ApplicationStats]]:
@@ -49,11 +48,11 @@ def app_show(name: str) -> None:
         return [(one, await cluster.application_stats(one)) for one in found]
 
     found = work(body)
-    documents = [msgspec.to_builtins(one) | {"figures": figures} for one, figures in found]
+    documents = [msgspec.to_builtins(one) | {"figures": stats} for one, stats in found]
 
     def show() -> None:
-        for one, figures in found:
-            _show(one, figures)
+        for one, stats in found:
+            _show(one, stats)
 
     result(documents[0] | ({"model_trial": documents[1]} if len(found) > 1 else {}), show)
 
@@ -61,18 +60,30 @@ def app_show(name: str) -> None:
 @command("set", example="idunno app set reader scale digits@1=90,digits@2=10 --latency-ms 20 --default 0")
 @click.argument("name", type=MODEL)
 @click.argument("stages", nargs=-1, required=True, type=TEXT, metavar="STAGE...")
-@click.option("--latency-ms", type=click.FloatRange(min=0.001), metavar="MS", help="Answer within this time.")
 @click.option(
-    "--default", type=TEXT, metavar="VALUE", help="The answer if the models are late or away: JSON or a text."
+    "--latency-ms",
+    type=click.FloatRange(min=0.001),
+    metavar="MS",
+    help="The latency SLO: respond within this many milliseconds.",
+)
+@click.option(
+    "--default", type=TEXT, metavar="VALUE", help="The output if the models are late or unavailable: JSON or a string."
 )
 @click.option(
     "--input-type",
     type=click.Choice(["bytes", "integers", "floats", "doubles", "strings"]),
-    help="Refuse other requests.",
+    help="Reject requests of any other input type.",
 )
-@click.option("--cache", type=Duration(), metavar="T", help="Give equal requests the same answer for so long.")
-@click.option("--durable", is_flag=True, help="Requests survive the loss of nodes.")
-@click.option("--label", "labels", multiple=True, type=TEXT, metavar="KEY=TEXT", help="A note of your own.")
+@click.option("--cache", type=Duration(), metavar="T", help="Cache the response to identical requests for this long.")
+@click.option("--durable", is_flag=True, help="Store each request, so that it survives node failures.")
+@click.option(
+    "--label",
+    "labels",
+    multiple=True,
+    type=TEXT,
+    metavar="KEY=TEXT",
+    help="Attach a label of your own; may be repeated.",
+)
 def app_set(
     name: str,
     stages: tuple[str, ...],
@@ -83,15 +94,15 @@ def app_set(
     durable: bool,
     labels: tuple[str, ...],
 ) -> None:
-    """Make or replace the application NAME. The answer of each STAGE is the input of the next.
+    """Create or replace the application NAME. The output of each STAGE is the input of the next.
 
     \b
-    digits                   the version that serves
-    digits@1=90,digits@2=10  by weights
-    digits,new=shadow        new is asked, too, and compared
-    forest+boost             both, and their answers as one object
-    cat:cats,else:others     chosen by the answer of the stage before
-    animals/label            only this part of the answer
+    digits                   the serving version
+    digits@1=90,digits@2=10  a weighted traffic split
+    digits,new=shadow        new also gets each request, for comparison
+    forest+boost             both models, their outputs as one object
+    cat:cats,else:others     routed by the previous stage's output
+    animals/label            only this field of the output
     """
 
     async def body(cluster: Cluster) -> tuple[bool, Application]:
@@ -106,7 +117,7 @@ def app_set(
             labels=dict(label.partition("=")[::2] for label in labels),
         )
         if any(info.model == name for info in await cluster.models()):
-            note(f"predictions of {name} now go to the application; jobs and /v2 still ask the model {name}")
+            note(f"predictions of {name} now go to the application; jobs and /v2 still use the model {name}")
         return changed, await cluster.application(name)
 
     changed, made = work(body)
@@ -118,11 +129,11 @@ def app_set(
 @command("rm", example="idunno app rm reader")
 @click.argument("name", type=MODEL)
 def app_rm(name: str) -> None:
-    """Remove the application NAME. Its models stay."""
+    """Remove the application NAME. Its models stay deployed."""
 
     async def body(cluster: Cluster) -> None:
         if (await cluster.application(name)).trial:
-            raise usage(f"{name} is a model with a version on trial: `idunno rollback {name}` gives that up")
+            raise usage(f"{name} is a model with a rollout in progress: `idunno rollback {name}` aborts it")
         await cluster.remove_application(name)
 
     work(body)
@@ -131,25 +142,27 @@ def app_rm(name: str) -> None:
 
 @command("promote", section=Section.MODELS, brief="finish a rollout", example="idunno promote digits")
 @click.argument("name", type=MODEL)
-@click.option("--canary", type=click.IntRange(1, 99), metavar="PERCENT", help="Give it only so many of the requests.")
+@click.option(
+    "--canary", type=click.IntRange(1, 99), metavar="PERCENT", help="Only change its share of the requests to PERCENT."
+)
 def promote(name: str, canary: int | None) -> None:
-    """Let the version of the model NAME that is on trial serve. `idunno rollback NAME` gives it
-    up."""
+    """Make the canary or shadow version of the model NAME the serving version. `idunno rollback
+    NAME` aborts the rollout instead."""
     began = time.monotonic()
     info = work(lambda cluster: cluster.promote(name, canary or 100))
     if canary:
-        note(f"version {info.version} is on trial with {canary} % of the requests")
-    say_deployed(info, began)
+        note(f"version {info.version} is a canary with {canary} % of the requests")
+    show_deployed(info, began)
 
 
 @command("apply", section=Section.MODELS, brief="apply a TOML file", example="idunno apply cluster.toml")
 @click.argument("file", type=LOCAL)
 @click.option("--prune", is_flag=True, help="Also remove your models and applications that FILE does not name.")
 @click.option("--yes", is_flag=True, help="Prune without asking.")
-@click.option("--dry-run", is_flag=True, help="Only print the difference.")
+@click.option("--dry-run", is_flag=True, help="Only print the changes.")
 def apply(file: str, prune: bool, yes: bool, dry_run: bool) -> None:
-    """Print how the cluster differs from the TOML file FILE, and make it so. `idunno export` writes
-    such a file."""
+    """Change the models and applications to match the TOML file FILE, and print the changes.
+    `idunno export` writes such a file."""
 
     def agreed(changes: list[Change]) -> bool:
         say = note if settings().json else click.echo
@@ -158,8 +171,8 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool) -> None:
         removed = sum(one.action == "remove" for one in changes)
         if removed and not yes and not dry_run:
             if not can_ask():
-                raise usage(f"--prune would remove {removed}, and nobody can be asked: add --yes")
-            agree(f"Remove {removed} for good?")
+                raise usage(f"--prune would remove {removed}, and there is no terminal to confirm: add --yes")
+            agree(f"Permanently remove {removed}?")
         return True
 
     changes = work(lambda cluster: cluster.apply(file, prune=prune, dry_run=dry_run, agreed=agreed))
@@ -193,7 +206,7 @@ def _value(text: str | None) -> Any:
     except ValueError:
         return text
     if value is None:
-        raise usage("--default null cannot be told from no default: choose another value")
+        raise usage("--default null is the same as no default: choose another value")
     return value
 
 
@@ -208,32 +221,34 @@ def _settings(application: Application) -> str:
     from idunno.client.serving.cluster_file import application_fields
 
     if application.trial:
-        return "trial"
+        return "rollout"
     fields = application_fields(application)
     return ", ".join(f"{key} = {toml_value(value)}" for key, value in fields.items() if key not in ("stages", "labels"))
 
 
-def _show(application: Application, figures: ApplicationStats) -> None:
+def _show(application: Application, stats: ApplicationStats) -> None:
     from idunno.scheduler.api.applications import VariantStats
 
     labels = ", ".join(f"{key} = {text}" for key, text in application.labels.items())
     lines = [f"{application.name}: {_stages(application)}", _settings(application), labels, application.reason]
-    lines.append(f"{figures.answered} answered, {figures.defaults} of them by the default; {figures.failed} failed")
+    lines.append(f"{stats.answered} served, {stats.defaults} of them by the default; {stats.failed} failed")
     click.echo("\n".join(render.printable(line) for line in lines if line))
-    counted = {(one.stage, one.model, one.version): one for one in figures.variants}
+    counted = {(one.stage, one.model, one.version): one for one in stats.variants}
     rows = []
     for number, stage in enumerate(application.stages, 1):
         for variant in stage.variants:
             key = number, variant.model, variant.version
             rows.append(_row(variant, counted.get(key) or VariantStats(*key), stage.mode))
-    columns = ["stage", "variant", "gets", "answered", "failed", "passed by", "mean ms"]
-    columns += ["compared", "different", "deviating"] if any(one.compared for one in figures.variants) else []
+    columns = ["stage", "variant", "gets", "served", "failed", "skipped", "mean ms"]
+    columns += ["compared", "different", "deviating"] if any(one.compared for one in stats.variants) else []
     if rows:
         render.table(columns, [row[: len(columns)] for row in rows])
-    if figures.unreachable:
-        note(f"the figures of {', '.join(figures.unreachable)} are missing")
+    if stats.unreachable:
+        note(f"the statistics of {', '.join(stats.unreachable)} are missing")
     if application.trial:
-        note(f"`idunno promote {application.name}` lets it serve, `idunno rollback {application.name}` gives it up")
+        note(
+            f"`idunno promote {application.name}` completes the rollout, `idunno rollback {application.name}` aborts it"
+        )
 
 
 def _row(variant: Variant, one: VariantStats, mode: str) -> tuple[object, ...]:

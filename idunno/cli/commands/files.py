@@ -24,8 +24,8 @@ STREAM = "-"
 SOME = 5
 """The number of files that are named where there may be thousands."""
 ASK_FILES = 1_000
-"""On a terminal, a folder with more files than this is deleted only after a question, because it
-may be a typing mistake."""
+"""On a terminal, a folder with more files than this is deleted only after confirmation, because its
+name may be a typo."""
 IN_TRASH = "in the trash for a day, or until the disks need the space"
 QUORUM_MAX = 4
 """The same as COPIES_WANTED, whose module is too heavy to load for each `--help`. A test compares
@@ -42,13 +42,16 @@ def _shown(local: str) -> str:
 @click.argument("name", type=FILE)
 @click.argument("more", nargs=-1, metavar="")  # hidden from the usage: a shell turns `put *` into this
 @click.option(
-    "--write-quorum", type=Count(min=1, max=QUORUM_MAX), metavar="N", help="Synced copies to wait for. [default: 4]"
+    "--write-quorum",
+    type=Count(min=1, max=QUORUM_MAX),
+    metavar="N",
+    help="The number of synced copies to wait for. [default: 4]",
 )
 @click.option(
     "--if-version", type=Count(min=0), metavar="V", help="Store only if NAME is at version V; 0: if it does not exist."
 )
-@click.option("--list", "listed", is_flag=True, help="For a folder: list each file.")
-@click.option("--skip-unreadable", "skip", is_flag=True, help="For a folder: skip what cannot be read.")
+@click.option("--list", "listed", is_flag=True, help="For a folder, list each stored file.")
+@click.option("--skip-unreadable", "skip", is_flag=True, help="For a folder, skip unreadable files.")
 def put(
     local: str,
     name: str,
@@ -90,12 +93,12 @@ def put(
                     stdin, name, write_quorum=write_quorum, if_version=if_version, progress=progress
                 )
 
-    answer = work(body)
-    _warn_degraded(answer)
+    response = work(body)
+    _warn_degraded(response)
     result(
-        _put_json(answer) | {"seconds": seconds_since(began)},
+        _put_json(response) | {"seconds": seconds_since(began)},
         lambda: click.echo(
-            f"{answer.name} version {answer.version}: {render.size(answer.size)} on {', '.join(answer.replicas)}"
+            f"{response.name} version {response.version}: {render.size(response.size)} on {', '.join(response.replicas)}"
         ),
     )
 
@@ -107,26 +110,27 @@ def _standard_input() -> IO[bytes]:
         return open(0, "rb", buffering=0, closefd=False)
 
 
-def _put_json(answer: PutResponse) -> dict[str, Any]:
+def _put_json(response: PutResponse) -> dict[str, Any]:
     import msgspec
 
-    fields: dict[str, Any] = msgspec.to_builtins(answer)
+    fields: dict[str, Any] = msgspec.to_builtins(response)
     return fields
 
 
-def _warn_degraded(answer: PutResponse) -> None:
-    if answer.degraded:
+def _warn_degraded(response: PutResponse) -> None:
+    if response.degraded:
         note(
-            f"degraded: {answer.name} version {answer.version}: {answer.why or render.counted(answer.copies, 'copy', 'copies')}"
+            f"degraded: {response.name} version {response.version}: "
+            f"{response.why or render.counted(response.copies, 'copy', 'copies')}"
         )
 
 
 def _put_folder(local: str, name: str, write_quorum: int | None, *, listed: bool, skip: bool) -> None:
     from idunno.base.errors import InvalidArgument
-    from idunno.client.files.local_folder import look_below
+    from idunno.client.files.local_folder import scan_folder
 
     began = time.monotonic()
-    found = look_below(local, name)
+    found = scan_folder(local, name)
     if found.unreadable and not skip:
         raise InvalidArgument(f"{found.why_unreadable()}: nothing was stored; --skip-unreadable stores the rest")
     _say_some("links to folders are not followed", found.linked)
@@ -139,28 +143,28 @@ def _put_folder(local: str, name: str, write_quorum: int | None, *, listed: bool
                 local, name, write_quorum=write_quorum, skip_unreadable=True, progress=progress
             )
 
-    answer = work(body)
-    for degraded in [file for file in answer.files if file.degraded][:SOME]:
+    response = work(body)
+    for degraded in [file for file in response.files if file.degraded][:SOME]:
         _warn_degraded(degraded)
-    _say_some("not stored", [f"{path} ({why})" for path, why in answer.left_out.items()])
-    document: dict[str, Any] = {"files": len(answer.files), "size": answer.size, "seconds": seconds_since(began)}
-    if answer.left_out:
-        document["left_out"] = answer.left_out
+    _say_some("not stored", [f"{path} ({why})" for path, why in response.left_out.items()])
+    document: dict[str, Any] = {"files": len(response.files), "size": response.size, "seconds": seconds_since(began)}
+    if response.left_out:
+        document["left_out"] = response.left_out
     if listed:
-        document["list"] = [_put_json(file) for file in answer.files]
+        document["list"] = [_put_json(file) for file in response.files]
 
     def show() -> None:
         if listed:
-            for file in answer.files:
+            for file in response.files:
                 click.echo(f"{file.name} version {file.version}: {render.size(file.size)}")
-        stored = render.counted(len(answer.files), "file")
-        click.echo(f"{stored}, {render.size(answer.size)}, below {name.rstrip('/')}/")
+        stored = render.counted(len(response.files), "file")
+        click.echo(f"{stored}, {render.size(response.size)}, below {name.rstrip('/')}/")
 
     result(document, show)
-    if answer.left_out and not skip:
-        missing = render.counted(len(answer.left_out), "file")
+    if response.left_out and not skip:
+        missing = render.counted(len(response.left_out), "file")
         raise InvalidArgument(
-            f"{missing} of {local} could not be stored, the others are stored; put it again when nobody writes there"
+            f"{missing} of {local} could not be stored, the others are stored; put it again when nothing writes there"
         )
 
 
@@ -174,9 +178,12 @@ def _say_some(what: str, paths: list[str]) -> None:
 @command("get", section=Section.FILES, brief="fetch a file or folder", example="idunno get photos/1.jpg photo.jpg")
 @click.argument("name", type=FILE)
 @click.argument("local", type=LOCAL)
-@click.option("--version", type=Count(min=1), metavar="V", help="This version instead of the latest.")
+@click.option("--version", type=Count(min=1), metavar="V", help="Fetch this version instead of the latest.")
 @click.option(
-    "--as-of", type=Moment(), metavar="TIME", help="The version at that time: ISO time (UTC), or 2h for 2 hours ago."
+    "--as-of",
+    type=Moment(),
+    metavar="TIME",
+    help="Fetch the version that was current at TIME: ISO time (UTC), or 2h for 2 hours ago.",
 )
 def get(name: str, local: str, version: int | None, as_of: int | None) -> None:
     """Fetch NAME into the file LOCAL and verify it; - is standard output. NAME/ fetches everything
@@ -294,7 +301,7 @@ def versions(name: str) -> None:
 
 @command("ls", section=Section.FILES, brief="list files", example="idunno ls photos/")
 @click.argument("prefix", type=PREFIX, default="")
-@click.option("--system", is_flag=True, help="Include the system's own files below .idunno/.")
+@click.option("--system", is_flag=True, help="Include the system files below .idunno/.")
 @click.option(
     "-l", "--long", "long", is_flag=True, help="Show the bytes of all versions: logical, and stored (one copy)."
 )
@@ -325,20 +332,20 @@ def where(name: str) -> None:
     """Show the nodes that hold each block of NAME, and how many copies are wanted and found."""
     import msgspec
 
-    answer = work(lambda cluster: cluster.where(name))
+    response = work(lambda cluster: cluster.where(name))
     document = {
-        "name": answer.name,
-        "version": answer.version,
-        "copies": {"wanted": answer.copies_wanted, "found": answer.copies_found},
-        "blocks": msgspec.to_builtins(answer.blocks),
+        "name": response.name,
+        "version": response.version,
+        "copies": {"wanted": response.copies_wanted, "found": response.copies_found},
+        "blocks": msgspec.to_builtins(response.blocks),
     }
 
     def show() -> None:
-        wanted, found = answer.copies_wanted, answer.copies_found
+        wanted, found = response.copies_wanted, response.copies_found
         copies = f"{found} of {wanted} copies" if found <= wanted else f"{found} copies, {wanted} are wanted"
-        click.echo(f"{render.printable(answer.name)} version {answer.version}: {copies}")
+        click.echo(f"{render.printable(response.name)} version {response.version}: {copies}")
         render.table(
-            ["block", "size", "nodes"], [(block.block[:16], block.size, block.nodes) for block in answer.blocks]
+            ["block", "size", "nodes"], [(block.block[:16], block.size, block.nodes) for block in response.blocks]
         )
 
     result(document, show)
@@ -347,12 +354,12 @@ def where(name: str) -> None:
 @command("store", section=Section.FILES, brief="files that a node has", example="idunno store n2")
 @click.argument("node", type=NODE, required=False)
 def store(node: str | None) -> None:
-    """List the files that have a block on NODE (by default the node that answers)."""
-    answer = work(lambda cluster: cluster.store(node or ""))
+    """List the files that have a block on NODE (default: the connected node)."""
+    response = work(lambda cluster: cluster.store(node or ""))
     result(
-        answer.files,
+        response.files,
         lambda: render.table(
-            ["name", "version", "size"], [(file.name, file.version, file.size) for file in answer.files]
+            ["name", "version", "size"], [(file.name, file.version, file.size) for file in response.files]
         ),
     )
 
@@ -379,9 +386,9 @@ def delete(name: str, yes: bool) -> None:
                 raise NotFound(f"{name} is a folder; to delete everything below it: `idunno delete {name}/`") from None
             raise
 
-    answer = work(body)
-    deleted = f"{answer.name}: {render.counted(answer.versions, 'version')} deleted"
-    result(answer, lambda: click.echo(f"{deleted}, {IN_TRASH}"))
+    response = work(body)
+    deleted = f"{response.name}: {render.counted(response.versions, 'version')} deleted"
+    result(response, lambda: click.echo(f"{deleted}, {IN_TRASH}"))
 
 
 def _delete_folder(name: str, *, asks: bool) -> None:
@@ -394,17 +401,17 @@ def _delete_folder(name: str, *, asks: bool) -> None:
         with render.bar(name) as progress:
             return await cluster.delete_folder(name, progress=progress)
 
-    answer = work(body)
+    response = work(body)
     document = {
         "name": name,
-        "files": len(answer.files),
-        "versions": sum(file.versions for file in answer.files),
-        "refused": {file: str(error) for file, error in answer.refused.items()},
-        "added": answer.added,
+        "files": len(response.files),
+        "versions": sum(file.versions for file in response.files),
+        "refused": {file: str(error) for file, error in response.refused.items()},
+        "added": response.added,
     }
-    deleted = f"{render.counted(len(answer.files), 'file')} below {name} deleted"
+    deleted = f"{render.counted(len(response.files), 'file')} below {name} deleted"
     result(document, lambda: click.echo(f"{deleted}, {IN_TRASH}"))
-    if why := answer.why_not_all(name):
+    if why := response.why_not_all(name):
         raise Conflict(why)
 
 

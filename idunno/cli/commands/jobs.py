@@ -33,21 +33,21 @@ STREAM = "-"
     "infer",
     section=Section.MODELS,
     brief="run a batch job",
-    example="idunno infer digits images.zip --output answers.jsonl",
+    example="idunno infer digits images.zip --output results.jsonl",
 )
 @click.argument("model", type=MODEL)
 @click.argument("data", type=LOCAL, nargs=-1, required=True, metavar="INPUT...")
-@click.option("--batch-size", type=BATCH, metavar="B", help="Queries per task. [default: the model's]")
+@click.option("--batch-size", type=BATCH, metavar="B", help="Rows per task. [default: the model's]")
 @click.option(
     "-o",
     "--output",
     type=LOCAL,
     metavar="FILE",
-    help="Write the results to FILE, one JSON line per query; - prints them.",
+    help="Write the results to FILE, one JSON line per row; - prints them.",
 )
 @click.option("--no-wait", is_flag=True, help="Submit the job, and do not wait for it.")
 def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str | None, no_wait: bool) -> None:
-    """Run INPUT through MODEL as a job, and print the answer if it is one query.
+    """Run a batch job that passes INPUT through MODEL. The result of a single row is printed.
 
     INPUT is a folder, an archive, a table, an array, one or more images, or sdfs:NAME for a file
     that is already stored.
@@ -77,15 +77,15 @@ def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str
         new = work(submitted)
         result(_job_result(new, None, seconds_since(began)), lambda: _show_submitted(new))
         return
-    info, answer = work(finished)
+    info, only_line = work(finished)
     if output != STREAM and (info.state == "cancelled" or not _has_results(info)):
         output = None  # nothing was written
     document = _finished_result(info, output, seconds_since(began))
     if settings().json:
         import msgspec
 
-        document["answer"] = msgspec.Raw(answer.rstrip()) if answer else None
-    result(document, lambda: _show_job(info, output, answer))
+        document["answer"] = msgspec.Raw(only_line.rstrip()) if only_line else None
+    result(document, lambda: _show_job(info, output, only_line))
     _check(info, whole=True)
 
 
@@ -114,10 +114,10 @@ def _input(data: tuple[str, ...]) -> str | list[str]:
 
 async def _finished(cluster: Cluster, job: str, output: str | None) -> tuple[FinishedJob, bytes]:
     """Wait for a job, and write its results to `output`. Without `output`, returns the line of its
-    only query."""
+    only row."""
     from asyncio import CancelledError
 
-    answer = BytesIO()
+    only_line = BytesIO()
     try:
         info = await _wait(cluster, job)
         if output == STREAM:
@@ -127,15 +127,15 @@ async def _finished(cluster: Cluster, job: str, output: str | None) -> tuple[Fin
         elif output is not None and info.state != "cancelled" and _has_results(info):
             await _write_results(cluster, job, output)
         elif info.queries == 1:
-            await _copy_results(cluster, job, answer)
+            await _copy_results(cluster, job, only_line)
     except CancelledError:
-        note(f"job {job} goes on: `idunno results {job}` waits for it, `idunno cancel {job}` stops it")
+        note(f"job {job} keeps running: `idunno results {job}` waits for it, `idunno cancel {job}` stops it")
         raise
     except OSError as error:
         if error.filename is not None:  # the error is about FILE, not about a connection
             note(f"job {job} is finished and its results are kept: `idunno results {job} --output FILE`")
         raise
-    return info, answer.getvalue()
+    return info, only_line.getvalue()
 
 
 def _has_results(info: JobInfo) -> bool:
@@ -150,14 +150,14 @@ async def _wait(cluster: Cluster, job: str) -> FinishedJob:
         def progress(info: JobInfo) -> None:
             if bar is not None:
                 bar(info.done, info.queries)
-            _tell(why, info)
+            _report(why, info)
 
         return await cluster.wait(job, progress)
 
 
-def _tell(why: WaitReason, info: JobInfo) -> None:
+def _report(why: WaitReason, info: JobInfo) -> None:
     goes_on = info.tasks.waiting > 0 or info.finished is not None  # some worker has a task, however slow it is
-    why.heard((info.state, info.done, info.tasks.success, info.tasks.failed), "" if goes_on else info.reason)
+    why.update((info.state, info.done, info.tasks.success, info.tasks.failed), "" if goes_on else info.reason)
 
 
 async def _write_results(cluster: Cluster, job: str, output: str) -> None:
@@ -169,13 +169,14 @@ async def _write_results(cluster: Cluster, job: str, output: str) -> None:
 
 async def _copy_results(cluster: Cluster, job: str, file: IO[bytes]) -> None:
     why = WaitReason()
-    async with aclosing(cluster.result_lines(job, lambda info: _tell(why, info))) as lines:
+    async with aclosing(cluster.result_lines(job, lambda info: _report(why, info))) as lines:
         async for line in lines:
             file.write(line)
 
 
 def _job_result(info: JobInfo, output: str | None, seconds: float) -> dict[str, Any]:
-    """The fields for --json. Failed queries have an error, or no answer in a finished job."""
+    """The fields for --json. A row has failed if it has an error, or no output in a finished
+    job."""
     tasks = info.tasks
     succeeded = info.done - info.errors
     finished = info.state in ("success", "failed", "cancelled")
@@ -201,22 +202,22 @@ def _show_submitted(info: JobInfo) -> None:
     note(f"job {info.job} is {info.state}: `idunno results {info.job}` waits for its results")
 
 
-def _show_job(info: FinishedJob, output: str | None, answer: bytes = b"") -> None:
+def _show_job(info: FinishedJob, output: str | None, only_line: bytes = b"") -> None:
     if not _has_results(info):
         return  # `_check` reports the cause
-    text = f"job {info.job}: {info.succeeded} of {info.queries} queries succeeded"
+    text = f"job {info.job}: {info.succeeded} of {info.queries} rows succeeded"
     if output == STREAM:
         note(text)
-    elif answer:
-        click.echo(answer, nl=False)
+    elif only_line:
+        click.echo(only_line, nl=False)
     else:
         click.echo(f"{text}; results {f'in {output}' if output else f'with `idunno results {info.job}`'}")
 
 
 def _check(job: FinishedJob, *, whole: bool) -> None:
-    """Tell the user how many queries failed and why, and the job's note.
+    """Tell the user how many rows failed and why, and the job's note.
 
-    Raises ModelFailed if no query succeeded. With `whole`, also if the job as a whole did not
+    Raises ModelFailed if no row succeeded. With `whole`, also if the job as a whole did not
     succeed.
     """
     from idunno.client.serving.failures import failure_text
@@ -226,10 +227,10 @@ def _check(job: FinishedJob, *, whole: bool) -> None:
     text = f"job {job.job}: {failure_text(job)}"
     if job.state != "success":
         tasks = f"{render.counted(job.tasks.failed, 'task')} failed, " if job.tasks.failed else ""
-        progress = f" ({tasks}{job.done} of {job.queries} queries answered)" if job.queries else ""
+        progress = f" ({tasks}{job.done} of {job.queries} rows processed)" if job.queries else ""
         text = f"job {job.job} {job.state}{progress}: {job.reason or 'no reason was given'}"
     elif not job.queries:
-        note(f"job {job.job}: its input contains no queries: is it empty, or only a table's header?")
+        note(f"job {job.job}: its input contains no rows: is it empty, or only a table's header?")
         return
     elif not job.failed:
         return
@@ -239,9 +240,9 @@ def _check(job: FinishedJob, *, whole: bool) -> None:
 
 
 @command("jobs", section=Section.MODELS, brief="list your jobs", example="idunno jobs --all")
-@click.option("--all", "everybody", is_flag=True, help="Show everybody's jobs.")
+@click.option("--all", "everybody", is_flag=True, help="Show the jobs of all users.")
 def jobs(everybody: bool) -> None:
-    """List your jobs and trainings, how far each one is, and what it waits for."""
+    """List your jobs and trainings, with their progress and what each is waiting for."""
 
     async def body(cluster: Cluster) -> list[JobInfo]:
         found = await cluster.jobs(all=everybody)
@@ -251,7 +252,7 @@ def jobs(everybody: bool) -> None:
     result(
         rows,
         lambda: render.table(
-            ["job", "client", "model", "state", "queries", "done", "errors", "submitted", "kept until", "reason"],
+            ["job", "client", "model", "state", "rows", "done", "errors", "submitted", "kept until", "reason"],
             [
                 (
                     row.job,
@@ -277,12 +278,12 @@ def jobs(everybody: bool) -> None:
 @command("cancel", section=Section.MODELS, brief="stop a job", example="idunno cancel 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")
 @click.argument("job", type=JOB)
 def cancel(job: str) -> None:
-    """Stop JOB, or a training. The results that a job already has are kept."""
+    """Cancel JOB, the id of a job or training. The results that a job already has are kept."""
     if job.startswith("train-"):
         cancel_training(job)
         return
     info = work(lambda cluster: cluster.cancel(job))
-    result(info, lambda: click.echo(f"job {info.job}: {info.state}, {info.done} of {info.queries} queries answered"))
+    result(info, lambda: click.echo(f"job {info.job}: {info.state}, {info.done} of {info.queries} rows processed"))
 
 
 @command(
@@ -303,14 +304,16 @@ def forget(job: str) -> None:
     "results",
     section=Section.MODELS,
     brief="get a job's results",
-    example="idunno results 3f0c2a9e41d84a05b6c1de9f0a7b2c3d --output answers.jsonl",
+    example="idunno results 3f0c2a9e41d84a05b6c1de9f0a7b2c3d --output results.jsonl",
 )
 @click.argument("job", type=JOB)
-@click.option("-o", "--output", type=LOCAL, metavar="FILE", help="Write them to FILE instead of standard output.")
-@click.option("--list", "listed", is_flag=True, help="List the job's output files in SDFS instead.")
+@click.option(
+    "-o", "--output", type=LOCAL, metavar="FILE", help="Write the results to FILE instead of standard output."
+)
+@click.option("--list", "listed", is_flag=True, help="List the job's output files in the file store instead.")
 def results(job: str, output: str | None, listed: bool) -> None:
-    """Print the results of JOB, one JSON line per query, in input order. It waits for those that
-    are still missing."""
+    """Print the results of JOB, one JSON line per row, in input order. Waits for rows that are not
+    finished."""
     refuse_training(job)
     if listed:
         names = [part.name for part in work(lambda cluster: cluster.outputs(job)) if part.name]
@@ -345,7 +348,7 @@ async def _print_results(cluster: Cluster, job: str, *, as_array: bool) -> Finis
         return await cluster.wait(job)
     before = b"["
     why = WaitReason()
-    async with aclosing(cluster.result_lines(job, lambda info: _tell(why, info))) as lines:
+    async with aclosing(cluster.result_lines(job, lambda info: _report(why, info))) as lines:
         async for line in lines:
             stdout.write(before + line.rstrip(b"\n"))
             before = b",\n"

@@ -14,8 +14,7 @@ from idunno.base.errors import Conflict, IdunnoError, Unavailable
 TOKEN_S: Final = 600.0
 """How long the token is valid. It is used at once."""
 END_S: Final = 5.0
-"""How long its end may take. The user waits meanwhile, perhaps for a cluster that does not
-answer."""
+"""The timeout for revoking the token. It is short, because the user waits for it."""
 PORTS_MAX: Final = 20
 """How many ports are tried to find one that is free for both TCP and UDP."""
 
@@ -47,8 +46,7 @@ def find_local_node(where: str | None, timeout_s: float | None) -> LocalNode:
 
 
 def end_token(where: str | None, beside: LocalNode) -> None:
-    """Revoke the neighbour's token, which the new node has used. Otherwise others could use it for
-    TOKEN_S."""
+    """Revoke the token that the new node has used. Otherwise others could use it for TOKEN_S."""
     import asyncio
 
     from idunno.cli.common import running
@@ -90,9 +88,9 @@ def free_address(member: str) -> str:
 
     try:
         family, _, _, _, address = socket.getaddrinfo(*parse_address(member), type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, socket.SOCK_DGRAM) as way:
-            way.connect(address)  # sends nothing: the system only chooses the route, and so our address
-            host = way.getsockname()[0]
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect(address)  # sends nothing: the system only chooses the route, and so our address
+            host = probe.getsockname()[0]
         for _ in range(PORTS_MAX):
             with socket.socket(family, socket.SOCK_STREAM) as tcp, socket.socket(family, socket.SOCK_DGRAM) as udp:
                 tcp.bind((host, 0))

@@ -1,4 +1,4 @@
-# The commands that make, start and stop the nodes of this machine.
+# The commands that create, start and stop the nodes of this machine.
 from __future__ import annotations
 
 import os
@@ -54,17 +54,19 @@ def _how_to_reach(path: Path) -> str:
 
 
 @command("up", section=Section.CLUSTER, brief="start a local cluster", example="idunno up --nodes 5")
-@click.option("--nodes", type=Count(min=1), metavar="N", help="How many node processes. [default: 5]")
+@click.option("--nodes", type=Count(min=1), metavar="N", help="The number of nodes. [default: 5]")
 @click.option("--dir", "directory", type=LOCAL, metavar="DIR", help="The cluster's directory. [default: WHERE]")
 @click.option("--port", type=click.IntRange(1, 65535), metavar="PORT", help="The first node's port. [default: 7400]")
 @click.option(
     "--http",
     type=click.IntRange(1, 65535),
     metavar="PORT",
-    help="Its port for HTTP. [default: a free one from 8000 on]",
+    help="The first node's HTTP port. [default: the first free one from 8000]",
 )
-@click.option("--restart", is_flag=True, help="Start nodes again when they die, until `idunno down`.")
-@click.option("--models", type=LOCAL, metavar="DIR", help="Deploy what lies in DIR, and what is copied there later.")
+@click.option("--restart", is_flag=True, help="Restart nodes that die, until `idunno down`.")
+@click.option(
+    "--models", type=LOCAL, metavar="DIR", help="Deploy the models in DIR, and watch it for new or changed ones."
+)
 def up(
     nodes: int | None, directory: str | None, port: int | None, http: int | None, restart: bool, models: str | None
 ) -> None:
@@ -75,42 +77,44 @@ def up(
 
     path = local_directory(directory)
     folder = None if models is None else model_folder.checked(models, path)
-    answer = up_and_down.up(path, nodes, port, http, restart=restart)
+    response = up_and_down.up(path, nodes, port, http, restart=restart)
     if folder is not None:
-        answer["models"] = model_folder.deploy_folder(path, folder)
-    first = next((member["name"] for member in answer["members"] if member["http"]), "")
-    answer["dashboard"] = first and dashboard.link_of(path / first if (path / first).is_dir() else path)
+        response["models"] = model_folder.deploy_folder(path, folder)
+    first = next((member["name"] for member in response["members"] if member["http"]), "")
+    response["dashboard"] = first and dashboard.link_of(path / first if (path / first).is_dir() else path)
     export = "" if directory is None and settings().cluster is None else _how_to_reach(path)
 
     def show() -> None:
         columns = ["name", "id", "address", "state", "role"]
-        cells = [[member[column] for column in columns] for member in answer["members"]]
+        cells = [[member[column] for column in columns] for member in response["members"]]
         render.table(columns, cells, spare=("id", "role"))
-        if answer["started"]:
-            note(f"{render.counted(answer['started'], 'node')} started in {answer['seconds']:.1f} s; data in {path}")
+        if response["started"]:
+            note(
+                f"{render.counted(response['started'], 'node')} started in {response['seconds']:.1f} s; data in {path}"
+            )
         else:
             note(f"all nodes of {path} are running already")
-        if address := next((member["http"] for member in answer["members"] if member["http"]), ""):
-            note(f"models answer at http://{address.split()[0]}/models/NAME, on every node")
-        if answer["dashboard"]:
-            note(f"dashboard: {answer['dashboard']}")
-        if answer["restart"]:
-            note("nodes that die are started again, until `idunno down`")
+        if address := next((member["http"] for member in response["members"] if member["http"]), ""):
+            note(f"models are served at http://{address.split()[0]}/models/NAME, on every node")
+        if response["dashboard"]:
+            note(f"dashboard: {response['dashboard']}")
+        if response["restart"]:
+            note("nodes that die are restarted, until `idunno down`")
         if export:
             note(f"for other commands to find it: `{export}`")
-        if answer["held_back"]:
-            note(f"the machine version stays {answer['machine_version']}: {answer['held_back']}")
-        for name in answer["gone"]:
+        if response["held_back"]:
+            note(f"the state machine version stays {response['machine_version']}: {response['held_back']}")
+        for name in response["gone"]:
             note(f"{name} is not a member any more and was not started; {path / name} may be deleted")
-        for name in answer["outlived"]:
+        for name in response["outlived"]:
             note(
                 f"{name} was not started: its cluster was recovered without it; to bring it back "
                 "with its blocks: `idunno token new --role node`, then `idunno join "
-                f"{answer['members'][0]['address']} --adopt --token TOKEN --dir "
+                f"{response['members'][0]['address']} --adopt --token TOKEN --dir "
                 f"{shlex.quote(str(path / name))}`"
             )
 
-    result(answer, show)
+    result(response, show)
 
 
 @command("down", section=Section.CLUSTER, brief="stop a local cluster", example="idunno down")
@@ -125,10 +129,10 @@ def down(directory: str | None, purge: bool, yes: bool) -> None:
 
     where = local_directory(directory)
     what = _purged(where, named=directory is not None, yes=yes) if purge else ""
-    answer = up_and_down.down(where, purge)
-    result(answer, lambda: click.echo(_stopped(answer, where, what)))
-    if answer["elsewhere"]:
-        names = ", ".join(answer["elsewhere"])
+    response = up_and_down.down(where, purge)
+    result(response, lambda: click.echo(_stopped(response, where, what)))
+    if response["elsewhere"]:
+        names = ", ".join(response["elsewhere"])
         kept = "; nothing was stopped or deleted" if purge else ""
         raise Conflict(f"some nodes of {where} run {ELSEWHERE}: {names}; stop them there{kept}")
 
@@ -155,11 +159,11 @@ def _purged(where: Path, *, named: bool, yes: bool) -> str:
     return what
 
 
-def _stopped(answer: dict[str, Any], where: Path, what: str) -> str:
-    done = answer["stopped"] + answer["killed"]
+def _stopped(response: dict[str, Any], where: Path, what: str) -> str:
+    done = response["stopped"] + response["killed"]
     text = f"{render.counted(done, 'node')} of {where} stopped" if done else f"no node of {where} was stopped"
-    text += f", {answer['killed']} of them killed" if answer["killed"] else ""
-    if answer["purged"]:
+    text += f", {response['killed']} of them killed" if response["killed"] else ""
+    if response["purged"]:
         text += f"; its data was deleted: {what}"
         text += f"; {where} was kept, because it contains other files" if where.exists() else ""
     return text
@@ -174,23 +178,25 @@ def _stopped(answer: dict[str, Any], where: Path, what: str) -> str:
 @click.option(
     "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
 )
-@click.option("--listen", required=True, type=TEXT, metavar="HOST:PORT", help="Where the node listens, TCP and UDP.")
+@click.option(
+    "--listen", required=True, type=TEXT, metavar="HOST:PORT", help="The address to listen on, for TCP and UDP."
+)
 @click.option("--name", type=TEXT, metavar="NAME", help="The node's name. [default: host name and port]")
 @click.option(
-    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address at which others reach it, if that differs."
+    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address that other nodes use, if it differs from --listen."
 )
 def init(directory: str, listen: str, name: str | None, advertise: str | None) -> None:
-    """Make a new cluster and its first node's directory, and print a token to join it."""
+    """Create a cluster and its first node's directory, and print a token for joining it."""
     from idunno.node.admin import init_and_join
 
-    answer = init_and_join.init(Path(directory).absolute(), listen, name, advertise or "")
+    response = init_and_join.init(Path(directory).absolute(), listen, name, advertise or "")
 
     def show() -> None:
-        click.echo(answer["token"])
+        click.echo(response["token"])
         note(f"start it with `idunno node run --dir {shlex.quote(directory)}`; others join with")
         note(f"  idunno join {advertise or listen} --token TOKEN --dir DIR --listen HOST:PORT")
 
-    result(answer, show)
+    result(response, show)
 
 
 @command(
@@ -207,14 +213,14 @@ def init(directory: str, listen: str, name: str | None, advertise: str | None) -
     "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
 )
 @click.option(
-    "--listen", type=TEXT, metavar="HOST:PORT", help="Where the node listens, TCP and UDP. [default: a free port]"
+    "--listen", type=TEXT, metavar="HOST:PORT", help="The address to listen on, for TCP and UDP. [default: a free port]"
 )
 @click.option("--name", type=TEXT, metavar="NAME", help="The node's name. [default: host name and port]")
 @click.option(
-    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address at which others reach it, if that differs."
+    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address that other nodes use, if it differs from --listen."
 )
 @click.option(
-    "--adopt", is_flag=True, help="DIR belongs to a stopped node of another cluster: keep its blocks and settings."
+    "--adopt", is_flag=True, help="Reuse DIR, a stopped node of another cluster, and keep its blocks and settings."
 )
 def join(
     address: str | None,
@@ -244,14 +250,14 @@ def join(
         if adopt:
             _adopt(address, token, path, listen, name, advertise)
             return
-        answer = init_and_join.join(address, token, path, listen or free_address(address), name, advertise or "")
+        response = init_and_join.join(address, token, path, listen or free_address(address), name, advertise or "")
     finally:
         if beside is not None:
             end_token(where, beside)
     result(
-        answer,
+        response,
         lambda: click.echo(
-            f"{answer['name']} has joined; start it with `idunno node run --dir {shlex.quote(directory)}`"
+            f"{response['name']} has joined; start it with `idunno node run --dir {shlex.quote(directory)}`"
         ),
     )
 
@@ -261,19 +267,19 @@ def _adopt(
 ) -> None:
     from idunno.node.admin.adopt import adopt
 
-    answer = adopt(address, token, directory, listen=listen, name=name, advertise=advertise)
+    response = adopt(address, token, directory, listen=listen, name=name, advertise=advertise)
 
     def show() -> None:
         click.echo(
-            f"{answer['name']} has joined with {render.counted(answer['blocks'], 'block')}; "
+            f"{response['name']} has joined with {render.counted(response['blocks'], 'block')}; "
             f"start it: `idunno node run --dir {shlex.quote(str(directory))}`"
         )
-        if answer["quarantined"]:
-            spoilt = render.counted(answer["quarantined"], "block")
-            note(f"the contents of {spoilt} did not match the name: moved to {directory}/quarantine")
-        note(f"the old data was moved to {directory / answer['aside']}; delete it when you no longer need it")
+        if response["quarantined"]:
+            corrupt = render.counted(response["quarantined"], "block")
+            note(f"the contents of {corrupt} did not match the name: moved to {directory}/quarantine")
+        note(f"the old data was moved to {directory / response['aside']}; delete it when you no longer need it")
 
-    result(answer, show)
+    result(response, show)
 
 
 @group("node", section=Section.CLUSTER, brief="run a node", example="idunno node run --dir /var/lib/idunno")
@@ -288,10 +294,12 @@ def node() -> None:
     type=LOCAL,
     required=True,
     metavar="DIR",
-    help="The node's directory, made by `init` or `join`.",
+    help="The node's directory, created by `init` or `join`.",
 )
-@click.option("--seed", type=TEXT, metavar="HOST:PORT", help="A member to ask first. [default: those it knows]")
-@click.option("--shell", is_flag=True, help="On a terminal: open its shell too; leaving that stops the node.")
+@click.option(
+    "--seed", type=TEXT, metavar="HOST:PORT", help="The member to contact first. [default: the known members]"
+)
+@click.option("--shell", is_flag=True, help="On a terminal, also open a shell; leaving it stops the node.")
 @click.pass_context
 def node_run(ctx: click.Context, directory: str, seed: str | None, shell: bool) -> None:
     """Run a node in the foreground. Ctrl-C stops it: it gives its tasks back, and keeps its data

@@ -12,7 +12,7 @@ from idunno.cli.common.options import TEXT, Section, command, settings
 from idunno.cli.common.running import note, result
 
 LOGIN_S: Final = 30.0
-"""The limit for `idunno login`. An election fits into it."""
+"""The timeout of `idunno login`, long enough for a leader election."""
 
 
 @command(
@@ -23,7 +23,7 @@ LOGIN_S: Final = 30.0
 )
 @click.argument("address", type=TEXT, metavar="HOST:PORT")
 @click.option("--token", required=True, type=TEXT, metavar="TOKEN", help="A token from `idunno token new --role user`.")
-@click.option("--name", type=TEXT, metavar="NAME", help="Your user name there. [default: your login name]")
+@click.option("--name", type=TEXT, metavar="NAME", help="Your user name in that cluster. [default: your login name]")
 def login(address: str, token: str, name: str | None) -> None:
     """Log in to the cluster at HOST:PORT. Your certificate for it is kept in ~/.idunno/."""
     import asyncio

@@ -37,11 +37,16 @@ RECENT_MINUTES = 10
 @click.option(
     "-B", "before", type=click.IntRange(0, CONTEXT_MAX), metavar="N", help="Print N lines before each match too."
 )
-@click.option("-C", "around", type=click.IntRange(0, CONTEXT_MAX), default=0, metavar="N", help="Both.")
 @click.option(
-    "--since", type=Moment(), metavar="T", help="Only lines since then: ISO time (UTC), or how long ago (10m)."
+    "-C",
+    "around",
+    type=click.IntRange(0, CONTEXT_MAX),
+    default=0,
+    metavar="N",
+    help="Print N lines before and after each match.",
 )
-@click.option("--until", type=Moment(past=False), metavar="T", help="Only lines until then.")
+@click.option("--since", type=Moment(), metavar="T", help="Only lines since T: ISO time (UTC), or how long ago (10m).")
+@click.option("--until", type=Moment(past=False), metavar="T", help="Only lines until T, written as for --since.")
 @click.option(
     "--level", type=click.Choice(LEVELS, case_sensitive=False), default=None, help="Only lines of this level and above."
 )
@@ -51,14 +56,14 @@ RECENT_MINUTES = 10
     type=click.IntRange(1, LIMIT_MAX),
     default=10_000,
     show_default=True,
-    help="At most this many lines per node.",
+    help="Print at most this many lines per node.",
 )
-@click.option("--by-time", is_flag=True, help="Merge the lines of all nodes by their times, when all have come.")
+@click.option("--by-time", is_flag=True, help="Merge the lines of all nodes by time, after all have arrived.")
 @click.option(
     "--files",
     type=Text(),
     metavar="GLOB",
-    help="For admins: search these files of each machine instead. A relative path begins at the node's logs.",
+    help="Search these files on each machine instead (admins only). A relative path starts at the node's log directory.",
 )
 def grep(
     pattern: str,
@@ -76,12 +81,12 @@ def grep(
     by_time: bool,
     files: str | None,
 ) -> None:
-    """Search the logs of all nodes for a regular expression. Of a node that is gone, the last
-    lines are found in the copies that others keep."""
+    """Search the logs of all nodes for the regular expression PATTERN. For a node that is down, the
+    last lines are searched in the copies that other nodes keep."""
     found: list[Line] = []
     as_json = settings().json
 
-    def heard(lines: list[Line]) -> None:
+    def on_lines(lines: list[Line]) -> None:
         if as_json:
             found.extend(lines)  # at most `limit` a node
             return
@@ -93,7 +98,7 @@ def grep(
     async def body(cluster: Cluster) -> QueryResponse:
         return await cluster.grep(
             pattern,
-            heard,
+            on_lines,
             ignore_case=ignore_case,
             invert=invert,
             count_only=count_only,
@@ -108,43 +113,44 @@ def grep(
             files=files or "",
         )
 
-    answer = work(body)
+    response = work(body)
     if as_json:
-        json_line(_document(found, answer))
+        json_line(_document(found, response))
     elif count_only:
-        for node, count in sorted(answer.counts.items()):
-            click.echo(f"{node}: {count}{' (gone)' if node in answer.gone else ''}")
-    _summary(answer)
-    if files and not answer.counts:  # otherwise a mistyped path would pass for a file without matches
+        for node, count in sorted(response.counts.items()):
+            click.echo(f"{node}: {count}{' (gone)' if node in response.gone else ''}")
+    _summary(response)
+    if files and not response.counts:  # otherwise a mistyped path would pass for a file without matches
         raise click.ClickException(f"no node has searched {files}")
 
 
-def _document(found: list[Line], answer: QueryResponse) -> dict[str, Any]:
+def _document(found: list[Line], response: QueryResponse) -> dict[str, Any]:
     matches: list[dict[str, Any]] = []
     for line in found:
         match: dict[str, Any] = {"node": line.node, "file": line.file, "line": line.line, "text": line.text}
         matches.append(match | {mark: True for mark in ("context", "gone") if getattr(line, mark)})
     return {
         "matches": matches,
-        "counts": answer.counts,
-        "unreachable": sorted(answer.unreachable),
-        "seconds": answer.seconds,
-        "truncated": answer.truncated,
-        "gone": answer.gone,
+        "counts": response.counts,
+        "unreachable": sorted(response.unreachable),
+        "seconds": response.seconds,
+        "truncated": response.truncated,
+        "gone": response.gone,
     }
 
 
-def _summary(answer: QueryResponse) -> None:
+def _summary(response: QueryResponse) -> None:
     parts = [
-        f"{node} {count} in {answer.node_seconds.get(node, 0.0):.3f} s" for node, count in sorted(answer.counts.items())
+        f"{node} {count} in {response.node_seconds.get(node, 0.0):.3f} s"
+        for node, count in sorted(response.counts.items())
     ]
-    found = render.counted(sum(answer.counts.values()), "match", "matches")
-    note(f"{found} ({', '.join(parts) or 'no node has searched'}) in {answer.seconds:.3f} s")
-    if answer.truncated:
+    found = render.counted(sum(response.counts.values()), "match", "matches")
+    note(f"{found} ({', '.join(parts) or 'no node has searched'}) in {response.seconds:.3f} s")
+    if response.truncated:
         note("not all are shown: give a narrower pattern or a larger --limit")
-    for node, why in sorted(answer.unreachable.items()):
-        note(f"no answer from {node}: {render.printable(why)}")
-    for node, copy in answer.gone.items():
+    for node, why in sorted(response.unreachable.items()):
+        note(f"no response from {node}: {render.printable(why)}")
+    for node, copy in response.gone.items():
         note(f"{node} is gone: only its last lines, until {copy.until}, were searched, in the copy on {copy.holder}")
 
 

@@ -1,5 +1,4 @@
-# The commands about the cluster's members: how they are, who leaves or
-# pauses, which release they run, and what their clocks show.
+# Commands for the cluster's members: status, leaving, pausing, upgrades and clocks.
 from __future__ import annotations
 
 import os
@@ -21,18 +20,16 @@ if TYPE_CHECKING:
 REFUSED_S = 1.0
 """If the user lacks the permission, or names a node that does not exist, the refusal comes within
 this time. No other message is shown before that."""
-TOLD_S = 30.0
-"""The limit for all nodes to tell a new scheduler what they have. It takes a second, unless a disk
-hangs."""
+REPORTED_S = 30.0
+"""The timeout for all nodes to report their blocks to a new scheduler. It takes a second, unless a
+disk hangs."""
 
 
 @command("members", section=Section.CLUSTER, brief="nodes and their states", example="idunno members")
-@click.option("--self", "only_self", is_flag=True, help="Show only the node that answers.")
-@click.option(
-    "--events", is_flag=True, help="Show the last changes of their states, with the reason and who reported it."
-)
+@click.option("--self", "only_self", is_flag=True, help="Show only the connected node.")
+@click.option("--events", is_flag=True, help="Show recent state changes, with their reasons and the reporting nodes.")
 def members(only_self: bool, events: bool) -> None:
-    """List the members as the node that answers sees them."""
+    """List the nodes and their states, as the connected node sees them."""
     if events:
         if only_self:
             raise usage("give either --events or --self, not both")
@@ -59,31 +56,31 @@ def members(only_self: bool, events: bool) -> None:
 @command("status", section=Section.CLUSTER, brief="show cluster health", example="idunno status")
 def status() -> None:
     """Show whether the cluster is healthy, and if not, why."""
-    answer = work(lambda cluster: cluster.status())
-    result(answer, lambda: _status_page(answer))
+    response = work(lambda cluster: cluster.status())
+    result(response, lambda: _status_page(response))
 
 
-def _status_page(answer: StatusResponse) -> None:
+def _status_page(response: StatusResponse) -> None:
     def counts(values: dict[str, Any]) -> str:
         return ", ".join(f"{count} {name}" for name, count in values.items() if count) or "none"
 
-    loading = answer.models_loading
-    models = answer.models | {"undeployed": answer.models.get("undeployed", 0) - loading, "loading": loading}
+    loading = response.models_loading
+    models = response.models | {"undeployed": response.models.get("undeployed", 0) - loading, "loading": loading}
     lines: list[tuple[str, Any]] = [
-        ("healthy", "yes" if answer.healthy else f"no: {answer.why}"),
-        ("cluster", answer.cluster),
-        ("asked", answer.node),
-        ("scheduler", f"{answer.scheduler or 'none'} (term {answer.term})"),
-        ("voters", answer.voters),
-        ("learners", answer.learners or "none"),
-        ("members", counts(answer.members)),
-        ("log", f"{answer.applied} applied, {answer.commit} committed"),
-        ("files", f"{answer.files}, {attention.copies(answer)}"),
+        ("healthy", "yes" if response.healthy else f"no: {response.why}"),
+        ("cluster", response.cluster),
+        ("connected", response.node),
+        ("scheduler", f"{response.scheduler or 'none'} (term {response.term})"),
+        ("voters", response.voters),
+        ("learners", response.learners or "none"),
+        ("members", counts(response.members)),
+        ("log", f"{response.applied} applied, {response.commit} committed"),
+        ("files", f"{response.files}, {attention.copies(response)}"),
         ("models", counts(models)),
-        ("queue", counts(answer.queue)),
-        ("rates", ", ".join(f"{model} {rate:.1f}/s" for model, rate in answer.rates.items()) or "none"),
+        ("queue", counts(response.queue)),
+        ("rates", ", ".join(f"{model} {rate:.1f}/s" for model, rate in response.rates.items()) or "none"),
     ]
-    behind = {name: entries for name, entries in answer.lag.items() if entries}
+    behind = {name: entries for name, entries in response.lag.items() if entries}
     if behind:
         lines.append(
             (
@@ -93,23 +90,23 @@ def _status_page(answer: StatusResponse) -> None:
                 ),
             )
         )
-    lines.extend(("waiting", f"jobs of {model}: {why}") for model, why in answer.jobs_wait.items())
-    if answer.paused:
-        lines.append(("paused", "; ".join(f"{name} {says}" for name, says in answer.paused.items())))
-    if answer.degraded:
-        lines.append(("degraded", answer.degraded))
-    if answer.recovering:
+    lines.extend(("waiting", f"jobs of {model}: {why}") for model, why in response.jobs_wait.items())
+    if response.paused:
+        lines.append(("paused", "; ".join(f"{name} {says}" for name, says in response.paused.items())))
+    if response.degraded:
+        lines.append(("degraded", response.degraded))
+    if response.recovering:
         lines.append(("recovering", "not every present node has reported to this scheduler yet"))
-    lines.extend(("warning", warning) for warning in answer.warnings)
+    lines.extend(("warning", warning) for warning in response.warnings)
     for title, value in lines:
         click.echo(f"{title:<11} {render.cell(value)}")
-    if answer.attention:
-        click.echo("\n".join(["", "needs a decision:", *attention.lines(answer.attention)]))
+    if response.attention:
+        click.echo("\n".join(["", "needs a decision:", *attention.lines(response.attention)]))
 
 
 def _names_one_node() -> bool:
-    """Whether WHERE is the directory of one node. Otherwise "the node of WHERE" would be any node
-    that answers first."""
+    """Whether WHERE is the directory of one node. Otherwise "the node of WHERE" would be whichever
+    node responds first."""
     from idunno.client.connection.locate import expanded
 
     where = settings().cluster or os.environ.get("IDUNNO_CLUSTER", "")
@@ -119,8 +116,8 @@ def _names_one_node() -> bool:
 @command("leave", section=Section.CLUSTER, brief="decommission a node", example="idunno leave n3")
 @click.argument("name", type=NODE, metavar="[NODE]", required=False)
 def leave(name: str | None) -> None:
-    """Make NODE leave the cluster for good. Its copies are moved to other nodes first. [default:
-    the node of WHERE]"""
+    """Decommission NODE (default: the node whose directory is given with --cluster). Its copies are
+    moved to other nodes first."""
     if name is None and not _names_one_node():
         raise usage("which node? Name it as `idunno members` does: `idunno leave NODE`")
 
@@ -134,8 +131,8 @@ def leave(name: str | None) -> None:
             note(f"{going} is leaving: first its copies are moved, then its vote; `idunno repair` shows the progress")
         return await leaving
 
-    answer = work(body)
-    result(answer, lambda: click.echo(f"{answer.name} has left: {answer.text}"))
+    response = work(body)
+    result(response, lambda: click.echo(f"{response.name} has left: {response.text}"))
 
 
 async def _check_files(cluster: Cluster, name: str) -> None:
@@ -145,7 +142,7 @@ async def _check_files(cluster: Cluster, name: str) -> None:
     from idunno.base.errors import Conflict
 
     loop = asyncio.get_running_loop()
-    end_s = loop.time() + TOLD_S
+    end_s = loop.time() + REPORTED_S
     while (found := await cluster.repair()).recovering:  # until then the scheduler reports nothing as lost
         if loop.time() >= end_s:
             raise Conflict(
@@ -174,8 +171,8 @@ def remove(name: str, *, give_up_files: bool) -> None:
             await _check_files(cluster, name)
         return await cluster.remove(name)
 
-    answer = work(body)
-    result(answer, lambda: click.echo(f"{answer.name} was removed: {answer.text}"))
+    response = work(body)
+    result(response, lambda: click.echo(f"{response.name} was removed: {response.text}"))
 
 
 @command("pause", section=Section.CLUSTER, brief="give a node no work", example="idunno pause n3 --until 18:00")
@@ -184,24 +181,24 @@ def remove(name: str, *, give_up_files: bool) -> None:
     "--until",
     type=Until(),
     metavar="T",
-    help="When it works again: 18:00 or '2026-12-24 08:00' in this machine's time zone, or how long from now, as 2h. "
+    help="When it resumes: 18:00 or '2026-12-24 08:00' in this machine's time zone, or how long from now, as 2h. "
     "[default: after `idunno resume`]",
 )
 def pause(name: str, until: datetime | timedelta | None) -> None:
-    """Give NODE no more tasks. Those that it has end there. It keeps its models loaded, and still
-    serves files and answers over HTTP."""
+    """Stop assigning tasks to NODE. Its running tasks finish. It keeps its models loaded, and still
+    serves files and HTTP requests."""
 
     async def body(cluster: Cluster) -> NodePause:
         members, models = await cluster.members(), await cluster.models()
         named = {row.name for row in members if name in (row.name, row.id)}
         resting = {row.name for row in members if row.paused} | named
         if named and (waiting := without_workers(models, resting)):
-            note(f"no other node that works has these models, so their jobs will wait: {', '.join(waiting)}")
+            note(f"no other unpaused node has these models, so their jobs will wait: {', '.join(waiting)}")
         return await cluster.pause(name, until)
 
-    answer = work(body)
-    ends = f"until {_local_time(answer.until)}" if answer.until else f"until `idunno resume {answer.name}`"
-    result(answer, lambda: click.echo(f"{answer.name} gets no work {ends}"))
+    response = work(body)
+    ends = f"until {_local_time(response.until)}" if response.until else f"until `idunno resume {response.name}`"
+    result(response, lambda: click.echo(f"{response.name} gets no work {ends}"))
 
 
 def without_workers(models: Sequence[ModelInfo], resting: Collection[str]) -> list[str]:
@@ -217,59 +214,57 @@ def _local_time(iso: str) -> str:
 @command("resume", section=Section.CLUSTER, brief="resume a paused node", example="idunno resume n3")
 @click.argument("name", type=NODE, metavar="NODE")
 def resume(name: str) -> None:
-    """Give NODE work again after `idunno pause`."""
-    answer = work(lambda cluster: cluster.resume(name))
-    result(answer, lambda: click.echo(f"{answer.name} gets work"))
+    """Assign tasks to NODE again after `idunno pause`."""
+    response = work(lambda cluster: cluster.resume(name))
+    result(response, lambda: click.echo(f"{response.name} gets work"))
 
 
 @command("upgrade", section=Section.CLUSTER, brief="finish an upgrade", example="idunno upgrade --check")
-@click.option(
-    "--check", is_flag=True, help="Only say whether all nodes know the next machine version, and which ones do not."
-)
+@click.option("--check", is_flag=True, help="Only check whether all nodes support the next state machine version.")
 def upgrade(*, check: bool) -> None:
-    """Raise the machine version to the newest that all nodes know, after the last of them runs the
-    new release."""
-    answer = work(lambda cluster: cluster.upgrade(check=check))
+    """Raise the state machine version to the newest that all nodes support. Run this after every
+    node runs the new release."""
+    response = work(lambda cluster: cluster.upgrade(check=check))
 
     def show() -> None:
         columns = ["name", "software", "supports", "why"]
-        render.table(columns, [[getattr(row, column) for column in columns] for row in answer.nodes])
-        click.echo(f"machine version {answer.version}, newest known {answer.next}")
-        note(answer.why)
+        render.table(columns, [[getattr(row, column) for column in columns] for row in response.nodes])
+        click.echo(f"state machine version {response.version}, newest known {response.next}")
+        note(response.why)
 
-    result(answer, show)
-    if not answer.ready:
+    result(response, show)
+    if not response.ready:
         from idunno.base.errors import Conflict
 
-        raise Conflict(answer.why)
+        raise Conflict(response.why)
 
 
 @command("clock", section=Section.CLUSTER, brief="check the clocks", example="idunno clock")
 @click.option(
     "--fix", "--mend", "fix", is_flag=True, help="Set the cluster's time back to what the nodes' clocks show."
 )
-@click.option("--yes", is_flag=True, help="Do not ask first.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def clock(*, fix: bool, yes: bool) -> None:
     """Show the cluster's time, and which nodes' clocks are wrong."""
     if fix and not yes and not can_ask():
-        raise usage("there is no terminal to ask on: look with `idunno clock`, then give --fix --yes")
-    answer = work(lambda cluster: cluster.clock(fix=fix and yes))
-    if fix and not yes and answer.ahead_s > 1:
-        note(f"the cluster's time is {answer.time}, but the nodes' clocks show {answer.clocks}")
+        raise usage("there is no terminal to confirm: check with `idunno clock`, then give --fix --yes")
+    response = work(lambda cluster: cluster.clock(fix=fix and yes))
+    if fix and not yes and response.ahead_s > 1:
+        note(f"the cluster's time is {response.time}, but the nodes' clocks show {response.clocks}")
         note("everything made after that will count as made at that time, and this cannot be undone")
         agree("are these clocks right?")
-        answer = work(lambda cluster: cluster.clock(fix=True))
+        response = work(lambda cluster: cluster.clock(fix=True))
 
     def show() -> None:
-        render.table(["node", "time", "problem"], [[row.name, row.time or "-", row.problem] for row in answer.nodes])
-        click.echo(f"the cluster's time is {answer.time}")
+        render.table(["node", "time", "problem"], [[row.name, row.time or "-", row.problem] for row in response.nodes])
+        click.echo(f"the cluster's time is {response.time}")
         note(
             "it was set back; files, jobs and tokens that were made later now count as made at that time"
-            if answer.set_back
-            else answer.why
+            if response.set_back
+            else response.why
         )
 
-    result(answer, show)
+    result(response, show)
 
 
 COMMANDS = [status, members, pause, resume, leave, remove, upgrade, clock]

@@ -1,5 +1,4 @@
-# The commands that deploy models, and that answer questions about them and
-# their work.
+# Commands that deploy models and report on them.
 from __future__ import annotations
 
 import time
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from idunno.scheduler.api.calls import Explanation, ModelInfo, WorkerRow
 
 SLOW_S: Final = 10.0
-"""A deploy that has taken so long tells at once why a worker has given up."""
+"""After this long, a deploy reports each worker's failure as soon as it happens."""
 
 
 @command(
@@ -28,20 +27,31 @@ SLOW_S: Final = 10.0
 )
 @click.argument("name", type=MODEL)
 @click.argument("path", type=LOCAL)
-@click.option("--workers", type=Count(min=1), metavar="N", help="Workers that serve it. [default: all]")
-@click.option("--batch-size", type=BATCH, metavar="B", help="Queries per task. [default: by measured cost]")
+@click.option(
+    "--workers", type=Count(min=1), metavar="N", help="The number of workers that serve the model. [default: all]"
+)
+@click.option("--batch-size", type=BATCH, metavar="B", help="Rows per task of a batch job. [default: by measured cost]")
 @click.option(
     "--weight",
     type=click.FloatRange(min=0.001, max=1000),
     default=1.0,
     metavar="W",
-    help="Its share of the query rate.",
+    help="Its relative share of the throughput. [default: 1]",
 )
-@click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Keep it loaded on so many workers.")
-@click.option("--max-workers", type=Count(min=1), metavar="N", help="Use at most so many workers.")
+@click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Keep it loaded on at least N workers.")
+@click.option("--max-workers", type=Count(min=1), metavar="N", help="Use at most N workers.")
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
-@click.option("--canary", type=click.IntRange(1, 99), metavar="PERCENT", help="Try it on so many of the requests.")
-@click.option("--shadow", is_flag=True, help="Try it on all requests, but answer with the version that serves.")
+@click.option(
+    "--canary",
+    type=click.IntRange(1, 99),
+    metavar="PERCENT",
+    help="Deploy as a canary that gets PERCENT of the requests.",
+)
+@click.option(
+    "--shadow",
+    is_flag=True,
+    help="Deploy as a shadow: it gets a copy of each request, and its outputs are only compared.",
+)
 def deploy(
     name: str,
     path: str,
@@ -56,33 +66,33 @@ def deploy(
 ) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 
-    PATH is a model's file or folder: ONNX, a .py with load(folder) and predict(batch), or what
-    scikit-learn, XGBoost, LightGBM, PyTorch, TensorFlow, MLflow, BentoML, MLServer or TorchServe
-    have saved. A .toml file of the same name says what the model's own files do not.
-    example:echo, example:iris and example:diabetes come with idunno.
+    PATH is a model file or folder: ONNX, a .py file with load(folder) and predict(batch), or a
+    model saved by scikit-learn, XGBoost, LightGBM, PyTorch, TensorFlow, MLflow, BentoML, MLServer
+    or TorchServe. A .toml file of the same name adds settings. example:echo, example:iris and
+    example:diabetes are built in.
     """
     if max_workers and max(workers or 0, min_workers) > max_workers:
-        raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers asked for")
+        raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers requested")
     if canary and shadow:
-        raise usage("a canary answers, a shadow does not: give --canary or --shadow")
+        raise usage("a version is either a canary or a shadow: give --canary or --shadow")
     began = time.monotonic()
     shown: dict[str, str] = {}
 
-    why, said_lines = WaitReason(), list[str]()
+    why, notices = WaitReason(), list[str]()
 
     def told(line: str) -> None:
-        said_lines.append(line)  # a step of an installation is progress, too
+        notices.append(line)  # a step of an installation is progress, too
         note(line)
 
     def progress(info: ModelInfo) -> None:
-        why.heard((info, len(said_lines)), info.reason)
+        why.update((info, len(notices)), info.reason)
         for worker in info.workers:
             if shown.get(worker.node) != worker.state:
                 shown[worker.node] = worker.state
                 note(f"{worker.node}: {worker.state}")
         # A deploy that fails soon gives each reason once, in its error.
         for failure in info.failures if info.state != "failed" and time.monotonic() - began > SLOW_S else ():
-            if failure not in said_lines:
+            if failure not in notices:
                 told(failure)
 
     async def body(cluster: Cluster) -> ModelInfo:
@@ -91,7 +101,9 @@ def deploy(
         with suppress(NotFound, Incompatible):  # the model is new, or the nodes are of an older release
             given = workers or 0, batch_size or 0, weight, min_workers, max_workers or 0
             if dropped := _dropped_options(await cluster.model_settings(name), given):
-                note(f"the version that serves has {dropped}: a new one has that only if it is given again")
+                note(
+                    f"the serving version has {dropped}: a new one does not inherit options, so repeat them to keep them"
+                )
         with render.bar(f"{name}: sending", in_bytes=True) as sent:
             info = await cluster.deploy(
                 name,
@@ -109,47 +121,47 @@ def deploy(
                 told=told,
             )
         with suppress(IdunnoError):  # the model is deployed all the same
-            if (said := (await cluster.signature(name)).why).startswith(UNTRIED):
-                note(_untried(info, said.removeprefix(f"{UNTRIED}: ")))
+            if (warm_up := (await cluster.signature(name)).why).startswith(UNTRIED):
+                note(_untried(info, warm_up.removeprefix(f"{UNTRIED}: ")))
         return info
 
     info = work(body)
     for worker in info.workers:
         if worker.error:
             note(f"{worker.node} could not set it up: {render.printable(worker.error)}")
-    if len(info.workers) < (asked := max(workers or 0, min_workers)):
+    if len(info.workers) < (requested := max(workers or 0, min_workers)):
         nodes = render.counted(len(info.workers), "node")
-        note(f"{asked} workers were asked for, but only {nodes} can hold {info.model} now")
+        note(f"{requested} workers were requested, but only {nodes} can hold {info.model} now")
     if canary or shadow:
         note(
-            f"version {info.version} is on trial: `idunno app show {name}` compares it, `idunno promote {name}` lets it "
-            f"serve, `idunno rollback {name}` gives it up"
+            f"version {info.version} is a {'canary' if canary else 'shadow'}: `idunno app show {name}` compares it, "
+            f"`idunno promote {name}` completes the rollout, `idunno rollback {name}` aborts it"
         )
-    say_deployed(info, began)
+    show_deployed(info, began)
 
 
 def _untried(info: ModelInfo, why: str) -> str:
-    """The note on a version that has answered no made-up query."""
+    """The note on a version whose warm-up with synthetic inputs failed."""
     if reason := why.partition("the model rejected a batch of ")[2].partition(": ")[2]:
-        what = f"it does not take made-up ones, as is usual for a model of categories or ids ({reason})"
+        what = f"it rejects synthetic inputs, as is usual for a model of categories or ids ({reason})"
     else:
-        what = f"made-up ones gave no answer ({why})"
+        what = f"synthetic inputs gave no output ({why})"
     back = f"; `idunno rollback {info.model}` goes back" if info.version > 1 else ""
     return (
-        f"no query has tried version {info.version} yet: {what}. Try one with `idunno predict {info.model}`, or name "
+        f"version {info.version} is untested: {what}. Test it with `idunno predict {info.model}`, or set "
         f"an `example` in model.toml{back}"
     )
 
 
 def _dropped_options(before: ModelSettings, given: tuple[float, ...]) -> str:
-    """The options of the version before that are now left at their defaults."""
+    """The options of the previous version that are now left at their defaults."""
     defaults = {"--workers": 0, "--batch-size": 0, "--weight": 1, "--min-workers": 0, "--max-workers": 0}
     had = before.workers, before.batch_size, before.weight, before.workers_min, before.workers_max
     options = zip(defaults.items(), had, given, strict=True)
     return " ".join(f"{option} {old}" for (option, default), old, new in options if old != new == default)
 
 
-def say_deployed(info: ModelInfo, began: float) -> None:
+def show_deployed(info: ModelInfo, began: float) -> None:
     from idunno.scheduler.api.calls import outage_in_words
 
     if info.outage_s:
@@ -167,15 +179,15 @@ def say_deployed(info: ModelInfo, began: float) -> None:
 
 @command("rollback", section=Section.MODELS, brief="go back one version", example="idunno rollback digits")
 @click.argument("name", type=MODEL)
-@click.option("--to", type=Count(min=1), metavar="V", help="The version to serve. [default: the one before]")
+@click.option("--to", type=Count(min=1), metavar="V", help="The version to serve. [default: the previous one]")
 def rollback(name: str, to: int | None) -> None:
-    """Let the version of the model NAME that served before serve again.
+    """Serve the previous version of the model NAME again, or abort its rollout.
 
     A second rollback goes further back. `idunno models NAME` lists the versions.
     """
     began = time.monotonic()
     info = work(lambda cluster: cluster.rollback(name, to))
-    say_deployed(info, began)
+    show_deployed(info, began)
 
 
 @command("undeploy", section=Section.MODELS, brief="stop serving a model", example="idunno undeploy digits")
@@ -188,17 +200,17 @@ def undeploy(name: str) -> None:
 
 @command("models", section=Section.MODELS, brief="list or show models", example="idunno models digits")
 @click.argument("name", type=MODEL, required=False)
-@click.option("--toml", "as_toml", is_flag=True, help="Print what NAME takes and gives as a model.toml.")
+@click.option("--toml", "as_toml", is_flag=True, help="Print the signature of NAME as a model.toml.")
 def models(name: str | None, as_toml: bool) -> None:
-    """List the models, their states and their workers; with NAME, tell what that model takes and
-    gives."""
+    """List the models with their states and workers. With NAME, show that model's signature,
+    batching and drift."""
     if name is not None:
         from idunno.cli.commands.signatures import show_signature
 
         show_signature(name, as_toml=as_toml)
         return
     if as_toml:
-        raise usage("--toml is about one model: `idunno models NAME --toml`")
+        raise usage("--toml needs a model: `idunno models NAME --toml`")
     rows, lost = work(_models)
     result(
         [_model_json(row) for row in rows],
@@ -222,7 +234,7 @@ def models(name: str | None, as_toml: bool) -> None:
         ),
     )
     if lost is not None:
-        note("this is what one node last heard, and may be out of date")
+        note("this is one node's last known state, and may be out of date")
         raise lost
 
 
@@ -256,31 +268,31 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
 
 @command("rates", section=Section.MODELS, brief="queries per second", example="idunno rates")
 def rates() -> None:
-    """Show each model's query rate over the last 10 s, its queries done, and how far apart the
-    rates are."""
-    answer = work(lambda cluster: cluster.rates())
+    """Show each model's queries per second over the last 10 s, its rows done, and the spread
+    between the rates."""
+    response = work(lambda cluster: cluster.rates())
 
     def show() -> None:
         render.table(
-            ["model", "rate/s", "queries done", "workers", "waiting"],
-            [(row.model, row.rate, row.queries_done, row.workers, row.waiting) for row in answer.models],
+            ["model", "rate/s", "rows done", "workers", "waiting"],
+            [(row.model, row.rate, row.queries_done, row.workers, row.waiting) for row in response.models],
         )
-        click.echo(f"spread {answer.spread:.1%}")
+        click.echo(f"spread {response.spread:.1%}")
 
-    result(answer, show)
+    result(response, show)
 
 
 @command("times", section=Section.MODELS, brief="seconds per row", example="idunno times digits")
 @click.argument("model", type=MODEL)
 def times(model: str) -> None:
-    """Show how many seconds a query of MODEL takes."""
-    answer = work(lambda cluster: cluster.times(model))
+    """Show the seconds that MODEL takes per row: mean, standard deviation and percentiles."""
+    response = work(lambda cluster: cluster.times(model))
     names = ("mean", "std", "median", "p90", "p95", "p99")
     result(
-        answer,
+        response,
         lambda: render.table(
             ["model", "count", *names],
-            [(answer.model, answer.count, *(f"{getattr(answer, name):.6f}" for name in names))],
+            [(response.model, response.count, *(f"{getattr(response, name):.6f}" for name in names))],
         ),
     )
 
@@ -289,17 +301,17 @@ def times(model: str) -> None:
 @click.argument("model", type=MODEL)
 @click.argument("size", type=BATCH, metavar="B")
 def batch_size(model: str, size: int) -> None:
-    """Give the tasks of MODEL B queries each from now on."""
+    """Set the batch size of MODEL: each new task of its jobs gets B rows."""
     info = work(lambda cluster: cluster.batch_size(model, size))
     result(
         _model_json(info),
-        lambda: click.echo(f"{info.model}: {render.counted(info.batch_size, 'query', 'queries')} per task"),
+        lambda: click.echo(f"{info.model}: {render.counted(info.batch_size, 'row')} per task"),
     )
 
 
 @command("assignments", section=Section.MODELS, brief="what each worker does", example="idunno assignments")
 def assignments() -> None:
-    """Show which models each worker holds, and which task it runs since when."""
+    """Show which models each worker holds, and its current task with the start time."""
     rows = work(lambda cluster: cluster.assignments())
     columns = ["node", "role", "state", "models", "task", "since"]
     columns += ["paused"] if any(row.paused for row in rows) else []
@@ -319,29 +331,29 @@ def _cell(row: WorkerRow, column: str) -> object:
 @command("explain", section=Section.MODELS, brief="why something waits", example="idunno explain digits")
 @click.argument("what", type=ANY, metavar="MODEL|JOB|NODE")
 def explain(what: str) -> None:
-    """Explain a model, job or node: the last decisions about it with their numbers, and what it
-    waits for."""
+    """Explain a model, job or node: the scheduler's recent decisions about it, and what it is
+    waiting for."""
     from idunno.cli.common.quorum import with_quorum
 
     async def body(cluster: Cluster) -> Explanation:
         from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
 
-        answer = await with_quorum(cluster, cluster.explain(what))
+        response = await with_quorum(cluster, cluster.explain(what))
         with suppress(IdunnoError):  # the explanation is complete without this advice
             is_waiting = any(row.model == what and row.waiting for row in (await cluster.rates()).models)
             if is_waiting and could_merge(await cluster.signature(what)):
                 note(f"rows are waiting for {what}, which gets each request in a call of its own; {HOW_TO_MERGE}")
-        return answer
+        return response
 
-    answer = work(body)
+    response = work(body)
 
     def show() -> None:
-        click.echo(f"{render.printable(answer.what)}: {render.printable(answer.waits_for) or 'waits for nothing'}")
-        if answer.decisions:
-            rows = [(row.time, row.times, row.about, row.why) for row in reversed(answer.decisions)]
+        click.echo(f"{render.printable(response.what)}: {render.printable(response.waits_for) or 'waits for nothing'}")
+        if response.decisions:
+            rows = [(row.time, row.times, row.about, row.why) for row in reversed(response.decisions)]
             render.table(["time", "times", "about", "why"], rows, ids=("about", "why"), spare=("about",), reason="why")
 
-    result(answer, show)
+    result(response, show)
 
 
 COMMANDS = [deploy, models, undeploy, rollback, explain, assignments, rates, times, batch_size]

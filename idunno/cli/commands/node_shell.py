@@ -17,11 +17,11 @@ from idunno.base.errors import IdunnoError, Unavailable
 from idunno.cli.common.running import note, run
 
 START_S: Final = 30.0
-"""How long to wait for the node's first answer. To read a long log takes longer, and then the
-prompt comes first."""
+"""How long to wait for the node's first response. If replaying a long log takes longer, the prompt
+appears first."""
 STOP_S: Final = 15.0
-"""How long to wait for the node's end. A node stops within 10 s."""
-LOOK_AGAIN_S: Final = 0.1
+"""How long to wait for the node to exit. A node stops within 10 s."""
+POLL_S: Final = 0.1
 
 
 def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
@@ -37,13 +37,13 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
 
     identity, config = load_identity(directory), load_config(directory)
     free = DirectoryLock(directory)
-    free.take()  # otherwise a process that runs this node already would answer for the new one
+    free.take()  # otherwise a process that runs this node already would respond for the new one
     free.release()
     process = spawn(directory, *(["--seed", seed] if seed is not None else []), attended=True)
     say: Callable[[str], None] = note
     try:
-        answers = _until_it_answers(directory, process)
-        about = f"node {config.name} {'is running' if answers else 'is still starting'} at {config.address}"
+        responds = _until_it_responds(directory, process)
+        about = f"node {config.name} {'is running' if responds else 'is still starting'} at {config.address}"
         note(f"{about}, member of cluster {identity.cluster[:8]}, data in {directory}")
         note("This is its shell: leaving it stops the node.")
         status = run(["--cluster", str(directory), "shell"], root)
@@ -57,8 +57,8 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
         _stop(config.name, process, say)
 
 
-def _until_it_answers(directory: Path, process: subprocess.Popen[bytes]) -> bool:
-    """Whether the node answers within START_S. Raises Unavailable if it has ended."""
+def _until_it_responds(directory: Path, process: subprocess.Popen[bytes]) -> bool:
+    """Whether the node responds within START_S. Raises Unavailable if it has ended."""
     from idunno.node.admin.readiness import view_of
     from idunno.node.run import run_async
 
@@ -67,7 +67,7 @@ def _until_it_answers(directory: Path, process: subprocess.Popen[bytes]) -> bool
         _check(directory, process)
         if not isinstance(run_async(view_of(directory)), IdunnoError):
             return True
-        time.sleep(LOOK_AGAIN_S)
+        time.sleep(POLL_S)
     return False
 
 

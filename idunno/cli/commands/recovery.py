@@ -36,24 +36,23 @@ SHOWN_MAX = 20
     multiple=True,
     required=True,
     metavar="DIR",
-    help="The directory of a surviving node.",
+    help="The directory of a surviving node; may be repeated.",
 )
 @click.argument("more", type=LOCAL, nargs=-1, metavar="[DIR]...")
-@click.option("--yes", is_flag=True, help="Do not ask first.")
-@click.option("--dry-run", is_flag=True, help="Only show what would be done, and lost.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be done and what would be lost.")
 @click.option(
     "--again",
     "--anew",
     "again",
     is_flag=True,
-    help="Forget a recovery that was prepared with other nodes and has not begun here.",
+    help="Discard a recovery that was prepared with other nodes and has not begun here.",
 )
 def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_run: bool, again: bool) -> None:
-    """More than half of the voters are lost for good: make a new cluster of the stopped survivors'
-    directories.
+    """Create a new cluster from the directories (DIR) of the stopped surviving nodes, after more
+    than half of the voters are permanently lost.
 
-    The newest log counts, and blocks stay where they are. Other nodes come back with `idunno join
-    --adopt`.
+    The newest log is used, and blocks stay in place. Other nodes rejoin with `idunno join --adopt`.
     """
     from idunno.client.connection.locate import expanded
     from idunno.node.admin.recover import recover as make
@@ -67,18 +66,18 @@ def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_
             yes or _asked(f"make a new cluster of {render.counted(len(report.survivors), 'node')}?")
         )
 
-    answer = make(paths, agree, again=again)
-    if not answer["recovered"] and not dry_run:
+    response = make(paths, agree, again=again)
+    if not response["recovered"] and not dry_run:
         decline()
-    result(answer, lambda: _done(answer, paths))
+    result(response, lambda: _done(response, paths))
 
 
-def _asked(question: str) -> bool:
+def _asked(prompt: str) -> bool:
     from idunno.base.errors import InvalidArgument
 
     if not can_ask():
-        raise InvalidArgument("there is no terminal to ask on: look with --dry-run, then give --yes")
-    return click.confirm(question, err=True)
+        raise InvalidArgument("there is no terminal to confirm: check with --dry-run, then give --yes")
+    return click.confirm(prompt, err=True)
 
 
 def _show(report: Report) -> None:
@@ -101,7 +100,7 @@ def _show(report: Report) -> None:
     }
     note(f"{words[report.acknowledged]}: {report.why}")
     if report.acknowledged == "all-there":
-        note("these nodes are a majority: start them, and they go on as before; nobody has to log in again")
+        note("these nodes are a majority: start them, and they continue as before; all logins stay valid")
     if report.gone:
         note(f"out of the cluster: {', '.join(report.gone)}")
     if report.users:
@@ -120,55 +119,55 @@ def _lost(count: int, rows: list[dict[str, Any]]) -> None:
         note(f"  and {count - SHOWN_MAX} more; --json has them")
 
 
-def _done(answer: dict[str, Any], paths: list[Path]) -> None:
-    if not answer["recovered"]:
+def _done(response: dict[str, Any], paths: list[Path]) -> None:
+    if not response["recovered"]:
         return
-    click.echo(f"cluster {answer['cluster']} of {', '.join(answer['nodes'])}")
-    if answer["unfinished"]:
+    click.echo(f"cluster {response['cluster']} of {', '.join(response['nodes'])}")
+    if response["unfinished"]:
         note(
-            f"the recovery was begun together with {', '.join(answer['unfinished'])} and may be "
+            f"the recovery was begun together with {', '.join(response['unfinished'])} and may be "
             "unfinished there; give their directories, too"
         )
-    if answer.get("finished"):
-        note(f"a {answer['finished']} that was interrupted is finished")
+    if response.get("finished"):
+        note(f"a {response['finished']} that was interrupted is finished")
     else:
-        click.echo(answer["token"])
+        click.echo(response["token"])
         note("the token lets nodes in: `idunno join ADDRESS --token TOKEN --dir DIR --adopt`")
     note(
-        f"start them with `idunno node run --dir DIR`; the old data is in DIR/{answer['aside']}; "
+        f"start them with `idunno node run --dir DIR`; the old data is in DIR/{response['aside']}; "
         "delete it when you no longer need it"
     )
 
 
 @command("snapshot", section=Section.CLUSTER, brief="back up the metadata", example="idunno snapshot monday.backup")
 @click.argument("file", type=LOCAL)
-@click.option("--with-keys", is_flag=True, help="Include the cluster's keys, sealed with a passphrase.")
+@click.option("--with-keys", is_flag=True, help="Include the cluster's keys, encrypted with a passphrase.")
 @click.option(
     "--passphrase-file",
     type=LOCAL,
     metavar="FILE",
-    help="The passphrase is its first line. [default: $IDUNNO_PASSPHRASE, or asked]",
+    help="Read the passphrase from the first line of FILE. [default: $IDUNNO_PASSPHRASE, or a prompt]",
 )
 def snapshot(file: str, with_keys: bool, passphrase_file: str | None) -> None:
-    """Write the cluster's metadata, as it is now, into FILE: names, versions, models, jobs, and
-    small files' contents."""
+    """Back up the cluster's metadata to FILE: file names, versions, models, jobs, and the contents
+    of small files."""
     _check_output(file, passphrase_file)
     passphrase = _passphrase(with_keys, passphrase_file, confirm=True)
-    answer = work(lambda cluster: cluster.snapshot(file, passphrase=passphrase))
+    response = work(lambda cluster: cluster.snapshot(file, passphrase=passphrase))
 
     def show() -> None:
         click.echo(
-            f"{render.counted(answer.files, 'file')} as of entry {answer.index}, {answer.size:,} bytes in {file}"
+            f"{render.counted(response.files, 'file')} as of entry {response.index}, {response.size:,} bytes in {file}"
         )
-        if answer.smalls_missing:
-            note(f"{answer.smalls_missing} contents of small files are on no node; see `idunno repair`")
+        if response.smalls_missing:
+            note(f"{response.smalls_missing} contents of small files are on no node; see `idunno repair`")
 
-    result(answer, show)
+    result(response, show)
 
 
 def _check_output(file: str, passphrase_file: str | None = None) -> None:
     if file == "-":
-        raise usage("FILE is written whole or not at all, so standard output cannot take its place: name a file")
+        raise usage("FILE is written atomically, so it cannot be standard output: name a file")
     protect_inputs(Path(file), [] if passphrase_file is None else [Path(passphrase_file)])
 
 
@@ -185,10 +184,13 @@ def _check_output(file: str, passphrase_file: str | None = None) -> None:
     type=LOCAL,
     multiple=True,
     metavar="DIR",
-    help="The directory of a stopped node. [default: WHERE]",
+    help="The directory of a stopped node; may be repeated. [default: WHERE]",
 )
 @click.option(
-    "--listen", type=TEXT, metavar="HOST:PORT", help="Make DIR the first node of a new cluster, which listens there."
+    "--listen",
+    type=TEXT,
+    metavar="HOST:PORT",
+    help="Make DIR the first node of a new cluster, listening on this address.",
 )
 @click.option("--name", type=TEXT, metavar="NAME", help="The new node's name. [default: host name and port]")
 @click.option("--with-keys", is_flag=True, help="Restore the cluster's keys as well.")
@@ -196,7 +198,7 @@ def _check_output(file: str, passphrase_file: str | None = None) -> None:
     "--passphrase-file",
     type=LOCAL,
     metavar="FILE",
-    help="The passphrase is its first line. [default: $IDUNNO_PASSPHRASE, or asked]",
+    help="Read the passphrase from the first line of FILE. [default: $IDUNNO_PASSPHRASE, or a prompt]",
 )
 def restore(
     file: str,
@@ -207,7 +209,7 @@ def restore(
     passphrase_file: str | None,
 ) -> None:
     """Restore the metadata in FILE into a cluster that is stopped and empty, or into a new one.
-    Adopted nodes bring the blocks."""
+    Nodes that join with `idunno join --adopt` supply the blocks."""
     from idunno.client.connection.locate import expanded
     from idunno.node.admin.restore import restore as make
 
@@ -217,8 +219,8 @@ def restore(
     if listen is not None and len(paths) != 1:
         raise usage("--listen makes one new node: give its directory with --dir")
     passphrase = _passphrase(with_keys, passphrase_file, confirm=False)
-    answer = make(expanded(file), paths, new=_new_node(listen, name), passphrase=passphrase)
-    result(answer, lambda: _restored(answer))
+    response = make(expanded(file), paths, new=_new_node(listen, name), passphrase=passphrase)
+    result(response, lambda: _restored(response))
 
 
 def _new_node(listen: str | None, name: str | None) -> NodeConfig | None:
@@ -261,38 +263,38 @@ def _passphrase(with_keys: bool, file: str | None, *, confirm: bool) -> str | No
     return str(click.prompt("passphrase", hide_input=True, confirmation_prompt=confirm, err=True))
 
 
-def _restored(answer: dict[str, Any]) -> None:
-    if "from" not in answer:
-        note(f"a {answer['finished']} that was interrupted is finished; run this again if you want another one")
-        click.echo(f"cluster {answer['cluster']}")
+def _restored(response: dict[str, Any]) -> None:
+    if "from" not in response:
+        note(f"a {response['finished']} that was interrupted is finished; run this again if you want another one")
+        click.echo(f"cluster {response['cluster']}")
         return
-    was = answer["from"]
-    files = render.counted(answer["files"], "file")
-    click.echo(f"cluster {answer['cluster']} holds {files}, as of {was['time']} in {was['cluster'][:8]}")
-    click.echo(answer["token"])
+    was = response["from"]
+    files = render.counted(response["files"], "file")
+    click.echo(f"cluster {response['cluster']} holds {files}, as of {was['time']} in {was['cluster'][:8]}")
+    click.echo(response["token"])
     note("the token lets nodes in: `idunno join ADDRESS --token TOKEN --dir DIR --adopt` brings blocks of old nodes")
-    if answer["jobs_cancelled"]:
-        note(f"cancelled: {render.counted(answer['jobs_cancelled'], 'unfinished job')}")
-    _lost(answer["versions_lost"], answer["lost"])
+    if response["jobs_cancelled"]:
+        note(f"cancelled: {render.counted(response['jobs_cancelled'], 'unfinished job')}")
+    _lost(response["versions_lost"], response["lost"])
 
 
 @command("dump", section=Section.CLUSTER, brief="state for a bug report", example="idunno dump report.zip")
 @click.argument("file", type=LOCAL)
 def dump(file: str) -> None:
-    """Write the state of all nodes that answer into FILE, a zip for a bug report. It contains
-    names, but no contents and no keys."""
+    """Write the state of all reachable nodes to FILE, a zip for a bug report. It contains names,
+    but no file contents or keys."""
     _check_output(file)
-    answer = work(lambda cluster: cluster.dump(file))
+    response = work(lambda cluster: cluster.dump(file))
 
     def show() -> None:
-        nodes = render.counted(len(answer.nodes), "node")
-        click.echo(f"{nodes}, the machine as of entry {answer.index}, {answer.size:,} bytes in {file}")
-        for name, why in answer.missing.items():
+        nodes = render.counted(len(response.nodes), "node")
+        click.echo(f"{nodes}, the state machine as of entry {response.index}, {response.size:,} bytes in {file}")
+        for name, why in response.missing.items():
             note(f"{name} is not in it: {why}")
-        if not answer.complete:
+        if not response.complete:
             note("the metadata is too large for a report: only its beginning is in it")
 
-    result(answer, show)
+    result(response, show)
 
 
 COMMANDS = [snapshot, restore, recover, dump]

@@ -15,17 +15,17 @@ from idunno.cli.common.running import note, result
 def _options(function: Callable[..., None]) -> Callable[..., None]:
     for option in (
         click.option(
-            "--units", type=LOCAL, metavar="FOLDER", help="The folder of the units. [default: where systemd looks]"
+            "--units", type=LOCAL, metavar="FOLDER", help="The folder for the unit files. [default: systemd's own]"
         ),
         click.option(
-            "--system/--user", default=None, help="A unit of the system, or of this user. [default: --system for root]"
+            "--system/--user", default=None, help="Use a system unit, or a user unit. [default: --system for root]"
         ),
         click.option(
             "--dir",
             "directory",
             type=LOCAL,
             metavar="DIR",
-            help="A node's directory, or one of `idunno up`. [default: WHERE]",
+            help="The directory of a node, or of a cluster from `idunno up`. [default: WHERE]",
         ),
     ):
         function = option(function)
@@ -49,7 +49,7 @@ def _place(system: bool | None, units: str | None) -> tuple[bool, Path, str]:
     example="idunno service install --dir /var/lib/idunno",
 )
 def service() -> None:
-    """Let systemd start a node at boot, and again when it has died."""
+    """Manage systemd units that start a node at boot and restart it after a crash."""
 
 
 @command("install", example="idunno service install --dir /var/lib/idunno")

@@ -1,4 +1,4 @@
-# Shows what a model takes and gives (`idunno models NAME`).
+# Shows a model's signature (`idunno models NAME`).
 from __future__ import annotations
 
 import json
@@ -9,8 +9,8 @@ import click
 
 from idunno.cli.common import render
 from idunno.cli.common.running import result, work
-from idunno.features.drift import cli as quality
-from idunno.models.signature import DEFAULT, UNTRIED, batching_note, batching_reason, call_timeout_s
+from idunno.features.drift import cli as drift
+from idunno.models.signature import DEFAULT, IMAGE, UNTRIED, batching_note, batching_reason, call_timeout_s
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from idunno.models.signature import ImagePreprocessing, TensorSpec
 
 NAMES_SHOWN: Final = 8
-"""Of columns and labels. `--json` has all of them."""
+"""The number of column names or labels shown. `--json` has all of them."""
 
 
 def show_signature(model: str, *, as_toml: bool) -> None:
@@ -27,7 +27,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
 
     async def body(cluster: Cluster) -> tuple[ModelSignature, Drift | None]:
         found = await with_quorum(cluster, cluster.signature(model))
-        return found, None if as_toml else await quality.if_allowed(cluster, model)
+        return found, None if as_toml else await drift.if_allowed(cluster, model)
 
     found, days = work(body)
     if as_toml:
@@ -48,7 +48,7 @@ def _json(found: ModelSignature) -> dict[str, Any]:
     document = {name: parts.pop(name) for name in order} | parts
     document["inputs"] = [asdict(spec) for spec in found.inputs]
     document["outputs"] = [asdict(spec) for spec in found.outputs]
-    document["picture"] = asdict(found.image) if found.image is not None else None
+    document[IMAGE] = asdict(found.image) if found.image is not None else None
     return document
 
 
@@ -59,27 +59,27 @@ def _page(found: ModelSignature, days: Drift | None) -> Iterator[str]:
     if others := [str(version) for version in found.versions if version != found.version]:
         yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
     unknown = found.sources.get("missing")
-    for what, specs in (("takes", found.inputs), ("gives", found.outputs)):
-        yield f"{what}{_source(found, 'inputs' if what == 'takes' else 'outputs')}"
-        yield from (f"  {_spec(spec, is_input=what == 'takes')}" for spec in specs)
-        if what == "takes" and unknown:
-            yield f"  a missing text stays empty: {unknown}"
+    for what, specs in (("inputs", found.inputs), ("outputs", found.outputs)):
+        yield f"{what}{_source(found, what)}"
+        yield from (f"  {_spec(spec, is_input=what == 'inputs')}" for spec in specs)
+        if what == "inputs" and unknown:
+            yield f"  a missing string stays empty: {unknown}"
     if found.image is not None:
-        yield f"pictures{_source(found, 'picture')}"
+        yield f"image preprocessing{_source(found, IMAGE)}"
         yield from (f"  {step}" for step in image_steps(found.image))
-    elif any(spec.meaning == "picture" for spec in found.inputs):
-        yield "pictures"
-        how = found.sources.get("picture", "it is not known how to prepare them")
-        yield f"  {how}" if found.inputs[0].type == "bytes" else f"  not taken: {how}"
+    elif any(spec.meaning == IMAGE for spec in found.inputs):
+        yield "image preprocessing"
+        how = found.sources.get(IMAGE, "the preprocessing is not known")
+        yield f"  {how}" if found.inputs[0].type == "bytes" else f"  images are not accepted: {how}"
     if found.labels:
         yield f"labels{_source(found, 'labels')}"
-        best = f"the best {found.top_k} of " if found.top_k else ""
+        best = f"the top {found.top_k} of " if found.top_k else ""
         yield f"  {best}{len(found.labels):,}: {_names(found.labels)}"
-    yield "queries"
+    yield "batching"
     together = {
-        True: "run together",
-        False: "run one at a time",
-        None: "the first real ones decide if they run together",
+        True: "rows run together",
+        False: "rows run one at a time",
+        None: "the first real rows decide whether rows run together",
     }
     why = "" if found.batched and found.why.startswith(UNTRIED) else batching_reason(found)
     yield f"  {together[found.batched]}{why and f': {why}'}"
@@ -93,9 +93,9 @@ def _page(found: ModelSignature, days: Drift | None) -> Iterator[str]:
         yield "  different requests may share a call"
     yield f"  a call may take {call_timeout_s(found):g} s"
     if found.batch:
-        yield f"  a run takes exactly {render.counted(found.batch, 'query', 'queries')}"
-    yield from quality.lines(days)
-    yield f"`idunno models {found.model} --toml` prints this as a model.toml, in which you may change it"
+        yield f"  a call takes exactly {render.counted(found.batch, 'row')}"
+    yield from drift.lines(days)
+    yield f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit"
 
 
 def _source(found: ModelSignature, part: str) -> str:
@@ -104,9 +104,9 @@ def _source(found: ModelSignature, part: str) -> str:
 
 
 def _spec(spec: TensorSpec, *, is_input: bool) -> str:
-    text = f"{spec}: {spec.meaning}" if is_input else str(spec)
+    text = f"{spec}: {'image' if spec.meaning == IMAGE else spec.meaning}" if is_input else str(spec)
     if spec.missing is not None:
-        text += f", a missing one is {json.dumps(spec.missing, ensure_ascii=False)}"
+        text += f", a missing value is {json.dumps(spec.missing, ensure_ascii=False)}"
     return f"{text}, in this order: {_names(spec.columns)}" if spec.columns else text
 
 
@@ -117,9 +117,11 @@ def _names(names: Sequence[str]) -> str:
 
 
 def image_steps(rule: ImagePreprocessing) -> Iterator[str]:
-    """What is done to a picture, in order."""
+    """The preprocessing steps, in order."""
     if rule.channels:
-        yield {"L": "made grey", "BGR": "channels in the order blue, green, red"}.get(rule.channels, "as RGB")
+        yield {"L": "converted to greyscale", "BGR": "channels in the order blue, green, red"}.get(
+            rule.channels, "as RGB"
+        )
     by = f" ({rule.resample})"
     if rule.shortest_edge:
         most = f", the longer at most {rule.longest_edge}" if rule.longest_edge else ""
@@ -131,16 +133,16 @@ def image_steps(rule: ImagePreprocessing) -> Iterator[str]:
     if rule.letterbox:
         yield f"resized to fit into {_size(rule.letterbox)}, with grey {rule.fill} around it{by}"
     if rule.crop:
-        yield f"cut to the {_size(rule.crop)} in the middle"
+        yield f"centre-cropped to {_size(rule.crop)}"
     if rule.scale != 1.0:
         factor = f"divided by {1 / rule.scale:.6g}" if rule.scale < 1 else f"multiplied by {rule.scale:g}"
         yield f"values 0 to 255 {factor}"
     else:
         yield "values left at 0 to 255"
     if rule.mean:
-        yield f"less the mean {_numbers(rule.mean)}"
+        yield f"minus the mean {_numbers(rule.mean)}"
     if rule.deviation:
-        yield f"divided by the deviation {_numbers(rule.deviation)}"
+        yield f"divided by the std {_numbers(rule.deviation)}"
 
 
 def _size(size: tuple[int, int]) -> str:

@@ -12,43 +12,52 @@ TOKEN_TTL_S = 86_400.0
 
 @group("token", section=Section.CLUSTER, brief="tokens and API keys", example="idunno token new --role user --ttl 1d")
 def token() -> None:
-    """Manage the tokens with which nodes join and users log in, and the keys of programs."""
+    """Manage the tokens with which nodes join and users log in, and HTTP API keys."""
 
 
 @command("new", example="idunno token new --role user --ttl 1d")
-@click.option("--role", type=click.Choice(["node", "admin", "user", "reader"]), help="What it lets in.")
+@click.option(
+    "--role",
+    type=click.Choice(["node", "admin", "user", "reader"]),
+    help="The role that it grants: node to join, any other to log in.",
+)
 @click.option("--ttl", type=Duration(), metavar="TIME", help="How long it is valid. [default: 1d]")
-@click.option("--http", "user", type=TEXT, metavar="NAME", help="Make a key that acts as the user NAME over HTTP.")
-@click.option("--rate", type=click.IntRange(min=1), metavar="N", help="Requests/s for a key. [default: 1000]")
+@click.option("--http", "user", type=TEXT, metavar="NAME", help="Create an HTTP API key that acts as the user NAME.")
+@click.option(
+    "--rate",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="A key's rate limit, in requests per second on each node. [default: 1000]",
+)
 def token_new(role: str | None, ttl: float | None, user: str | None, rate: int | None) -> None:
-    """Make a new token, or a key for HTTP, which holds until it is revoked. It is shown only once:
-    the cluster keeps only its hash."""
+    """Create a token, or an HTTP API key, which is valid until it is revoked. The secret is shown
+    only once: the cluster keeps only its hash."""
     if user is not None:
         if ttl is not None or role == "node":
-            raise click.UsageError("a key for HTTP holds until it is revoked, and acts for no node")
+            raise click.UsageError("an HTTP API key is valid until it is revoked, and cannot have the role node")
         _new_key(user, role or "", rate)
         return
     if role is None or rate is not None:
-        raise click.UsageError("give --role ROLE for a token, or --http NAME for a key of a program")
-    answer = work(lambda cluster: cluster.new_token(role, ttl_s=max(1, round(ttl or TOKEN_TTL_S))))
+        raise click.UsageError("give --role ROLE for a token, or --http NAME for an API key")
+    response = work(lambda cluster: cluster.new_token(role, ttl_s=max(1, round(ttl or TOKEN_TTL_S))))
 
     def show() -> None:
-        click.echo(answer.token)
-        note(f"token {answer.id} for role {answer.role}, valid until {answer.expires}")
+        click.echo(response.token)
+        note(f"token {response.id} for role {response.role}, valid until {response.expires}")
 
-    result(answer, show)
+    result(response, show)
 
 
 def _new_key(user: str, role: str, rate: int | None) -> None:
     from idunno.coordinator.api import REQUESTS_PER_S
 
-    answer = work(lambda cluster: cluster.new_http_key(user, role=role, requests_per_s=rate or REQUESTS_PER_S))
+    response = work(lambda cluster: cluster.new_http_key(user, role=role, requests_per_s=rate or REQUESTS_PER_S))
 
     def show() -> None:
-        click.echo(answer.token)
-        note(f"key {answer.id} acts as {answer.user} ({answer.role}) until `idunno token revoke {answer.id}`")
+        click.echo(response.token)
+        note(f"key {response.id} acts as {response.user} ({response.role}) until `idunno token revoke {response.id}`")
 
-    result(answer, show)
+    result(response, show)
 
 
 @command("ls", example="idunno token ls")
@@ -63,7 +72,8 @@ def token_ls() -> None:
 @command("revoke", example="idunno token revoke 5f3a9c")
 @click.argument("token_id", type=TEXT, metavar="ID")
 def token_revoke(token_id: str) -> None:
-    """Revoke a token or a key. Nodes and users that have already used a token keep their access."""
+    """Revoke the token or key ID; a unique prefix is enough. Nodes and users that have already used
+    a token keep their access."""
     whole = work(lambda cluster: cluster.revoke_token(token_id))
     result({"id": whole}, lambda: click.echo(f"token {whole} revoked"))
 
@@ -88,8 +98,8 @@ def users(ctx: click.Context) -> None:
 @command("revoke", example="idunno users revoke alice")
 @click.argument("name", type=TEXT)
 def users_revoke(name: str) -> None:
-    """Revoke the certificate of the user NAME. The name and all that it owns stay; a second time
-    frees them."""
+    """Revoke the certificate of the user NAME. The name stays reserved and keeps what it owns;
+    revoke it again to free both."""
     work(lambda cluster: cluster.revoke_user(name))
     result({"name": name}, lambda: click.echo(f"{name} revoked"))
     tokens = work(lambda cluster: cluster.tokens())

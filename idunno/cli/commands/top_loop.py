@@ -1,7 +1,7 @@
-# Asks the cluster for `idunno top`, and reads the keys.
+# Polls the cluster for `idunno top`, and reads key presses.
 #
-# Rule 1: what cannot be asked is named on the screen, and the rest is still shown. So `top` goes on
-#         through elections, and while the cluster is down.
+# Rule 1: a failed request is reported on the screen, and the rest is still shown. So `top` keeps
+#         running through elections, and while the cluster is down.
 # Rule 2: the terminal is as it was when the command ends, however it ends, and during Ctrl-Z.
 from __future__ import annotations
 
@@ -23,30 +23,30 @@ from idunno.cli.commands.top_screen import Screen, screen
 from idunno.client.api import Cluster
 from idunno.scheduler.api.calls import JobInfo
 
-ASK_S: Final = 2.0
+POLL_S: Final = 2.0
 QUIT_KEYS: Final = b"qQ\x04"
 
 T = TypeVar("T")
 
 
-async def look(cluster: Cluster) -> Screen:
+async def poll(cluster: Cluster) -> Screen:
     problems: list[str] = []
 
-    async def ask(question: Awaitable[T]) -> T | None:
+    async def attempt(request: Awaitable[T]) -> T | None:
         try:
-            async with asyncio.timeout(ASK_S):
-                return await question
+            async with asyncio.timeout(POLL_S):
+                return await request
         except TimeoutError:
-            problems.append(f"no answer within {ASK_S:g} s; see `idunno doctor`")
+            problems.append(f"no response within {POLL_S:g} s; see `idunno doctor`")
         except IdunnoError as error:
             problems.append(str(error))
         return None
 
-    status, members = await asyncio.gather(ask(cluster.status()), ask(cluster.members()))
+    status, members = await asyncio.gather(attempt(cluster.status()), attempt(cluster.members()))
     if status is None or status.scheduler is None:  # only a scheduler knows the rest
         return Screen(status, members or [], problems=problems[:1])
     workers, rates, models, jobs = await asyncio.gather(
-        ask(cluster.assignments()), ask(cluster.rates()), ask(cluster.models()), ask(_jobs(cluster))
+        attempt(cluster.assignments()), attempt(cluster.rates()), attempt(cluster.models()), attempt(_jobs(cluster))
     )
     rows = rates.models if rates is not None else []
     return Screen(status, members or [], workers or [], models or [], rows, jobs or [], problems[:1])
@@ -66,7 +66,7 @@ async def watch(cluster: Cluster, every_s: float) -> None:
 
     async def draw() -> None:
         while True:
-            live.update(screen(await look(cluster), console.height), refresh=True)
+            live.update(screen(await poll(cluster), console.height), refresh=True)
             await asyncio.sleep(every_s)
 
     def pressed() -> None:

@@ -1,7 +1,7 @@
 # Lays out one screen of `idunno top`.
 #
-# Rule: when the screen is too short, each table keeps its rows that matter most: machines that are
-#       not well, the busiest models, the oldest jobs.
+# Rule: when the screen is too short, each table keeps its rows that matter most: unhealthy
+#       machines, the busiest models, the oldest jobs.
 from __future__ import annotations
 
 import time
@@ -17,7 +17,7 @@ from idunno.coordinator.api import Member, StatusResponse
 from idunno.scheduler.api.calls import JobInfo, ModelInfo, ModelRate, WorkerRow
 
 COLOURS: Final = {"active": "green", "deployed": "green", "failed": "red", "now": "red", "running": "none"}
-"""Of states and levels. All others are yellow."""
+"""By state or level. All others are yellow."""
 DECISIONS_SHOWN: Final = 4
 PROGRESS_WIDTH: Final = 20
 
@@ -39,10 +39,10 @@ class _Section(NamedTuple):
     rows: Sequence[Sequence[str]]
 
 
-def screen(image: Screen, height: int | None) -> RenderableType:
+def screen(snapshot: Screen, height: int | None) -> RenderableType:
     """`height`: the lines of the terminal; None: there is no limit, and no key to press."""
-    parts: list[RenderableType] = [*_head(image, is_live=height is not None)]
-    sections = [one for one in (_machines(image), _models(image), _jobs(image)) if one.rows]
+    parts: list[RenderableType] = [*_head(snapshot, is_live=height is not None)]
+    sections = [one for one in (_machines(snapshot), _models(snapshot), _jobs(snapshot)) if one.rows]
     wanted = [len(section.rows) for section in sections]
     room = wanted if height is None else shares(wanted, height - len(parts) - 2 * len(sections))
     for section, lines in zip(sections, room, strict=True):
@@ -65,11 +65,13 @@ def _line(text: str, style: str = "") -> Text:
     return Text(render.printable(text), style, no_wrap=True, overflow="ellipsis")
 
 
-def _head(image: Screen, *, is_live: bool) -> list[Text]:
-    status = image.status
+def _head(snapshot: Screen, *, is_live: bool) -> list[Text]:
+    status = snapshot.status
     lines = [_line(f"idunno  {time.strftime('%H:%M:%S')}{'  (q quits)' if is_live else ''}", "bold")]
     if status is not None:
-        lines[0].append(render.printable(f"  asked {status.node}, scheduler {status.scheduler or 'none'}"), "not bold")
+        lines[0].append(
+            render.printable(f"  connected to {status.node}, scheduler {status.scheduler or 'none'}"), "not bold"
+        )
         lines.append(_line("healthy", "green") if status.healthy else _line(f"not healthy: {status.why}", "red"))
         tasks = f"{status.queue.get('ready', 0):,} tasks wait, {status.queue.get('waiting', 0):,} are on workers"
         lines.append(_line(f"{render.counted(status.files, 'file')}, {attention.copies(status)}; {tasks}"))
@@ -79,7 +81,7 @@ def _head(image: Screen, *, is_live: bool) -> list[Text]:
             )
         if (more := len(status.attention) - DECISIONS_SHOWN) > 0:
             lines.append(_line(f"and {more} more: idunno status", "dim"))
-    return lines + [_line(f"not all is shown: {problem}", "yellow") for problem in image.problems]
+    return lines + [_line(f"not all is shown: {problem}", "yellow") for problem in snapshot.problems]
 
 
 def _table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> list[Text]:
@@ -94,10 +96,10 @@ def _table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> list[Text]:
     return lines
 
 
-def _machines(image: Screen) -> _Section:
-    workers = {row.node: row for row in image.workers}
+def _machines(snapshot: Screen) -> _Section:
+    workers = {row.node: row for row in snapshot.workers}
     rows = []
-    for member in sorted(image.members, key=lambda member: member.state == "active" and not member.problem):
+    for member in sorted(snapshot.members, key=lambda member: member.state == "active" and not member.problem):
         worker = workers.get(member.name) or WorkerRow(member.name, member.role, [], None, None)
         memory = f"{render.size(worker.memory_used)} of {render.size(worker.memory)}" if worker.memory else ""
         state = "paused" if member.paused and member.state == "active" else member.state
@@ -106,9 +108,9 @@ def _machines(image: Screen) -> _Section:
     return _Section(("machine", "state", "role", "task", "memory of models", "loaded"), rows)
 
 
-def _models(image: Screen) -> _Section:
-    rates = {row.model: row for row in image.rates}
-    pairs = [(model, rates.get(model.model) or ModelRate(model.model, 0.0, 0, 0, 0)) for model in image.models]
+def _models(snapshot: Screen) -> _Section:
+    rates = {row.model: row for row in snapshot.rates}
+    pairs = [(model, rates.get(model.model) or ModelRate(model.model, 0.0, 0, 0, 0)) for model in snapshot.models]
     pairs.sort(key=lambda pair: (pair[0].state != "failed", -pair[1].rate, -pair[1].waiting))
     rows = [
         [
@@ -123,9 +125,9 @@ def _models(image: Screen) -> _Section:
     return _Section(("model", "state", "queries/s", "waiting", "workers"), rows)
 
 
-def _jobs(image: Screen) -> _Section:
+def _jobs(snapshot: Screen) -> _Section:
     rows = []
-    for job in image.jobs:
+    for job in snapshot.jobs:
         if job.finished is None:
             bar = "#" * (PROGRESS_WIDTH * job.done // max(1, job.queries))
             progress = f"[{bar:<{PROGRESS_WIDTH}}] {job.done:,} of {job.queries:,} {job.reason}"

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     help="Remove the rule for PREFIX: everything is kept. An admin removes all users' rules for it.",
 )
 def retain(prefix: str, versions: int | None, age: float | None, none: bool) -> None:
-    """Set and show how many versions of the files below PREFIX are kept. A version goes when it is
-    beyond each limit given."""
+    """Set the retention rule for files whose names begin with PREFIX, or without options show it. A
+    version expires when it exceeds every limit given."""
     if none and (versions is not None or age is not None):
         raise usage("give either --none, or --versions and --age")
     show = not none and versions is None and age is None
@@ -56,13 +56,13 @@ def retain(prefix: str, versions: int | None, age: float | None, none: bool) -> 
 
 @group("trash", section=Section.FILES, brief="undelete files", example="idunno trash restore notes.txt")
 def trash() -> None:
-    """See and restore what was deleted or has expired. It is kept for a day."""
+    """List and restore deleted or expired files. They are kept for a day."""
 
 
 @command("ls", example="idunno trash ls logs/")
 @click.argument("prefix", type=PREFIX, default="")
 def trash_ls(prefix: str) -> None:
-    """List what can be restored, oldest first."""
+    """List the files in the trash whose names begin with PREFIX, oldest first."""
     rows = work(lambda cluster: cluster.trash(prefix))
     result(
         rows,
@@ -80,7 +80,7 @@ def trash_ls(prefix: str) -> None:
 @command("restore", example="idunno trash restore notes.txt")
 @click.argument("name", type=ANY)
 def trash_restore(name: str) -> None:
-    """Bring back all versions of NAME; NAME/ brings back every file below it."""
+    """Restore all versions of NAME; NAME/ restores every file below it."""
     from idunno.base.errors import NotFound
 
     if name.endswith("/"):
@@ -97,8 +97,8 @@ def trash_restore(name: str) -> None:
                 ) from None
             raise
 
-    answer = work(body)
-    result(answer, lambda: click.echo(f"{answer.name}: {render.counted(answer.versions, 'version')} restored"))
+    response = work(body)
+    result(response, lambda: click.echo(f"{response.name}: {render.counted(response.versions, 'version')} restored"))
 
 
 def _restore_folder(name: str) -> None:
@@ -108,22 +108,22 @@ def _restore_folder(name: str) -> None:
         with render.bar(name) as progress:
             return await cluster.restore_folder(name, progress=progress)
 
-    answer = work(body)
+    response = work(body)
     document = {
-        "files": len(answer.files),
-        "versions": sum(file.versions for file in answer.files),
-        "refused": {file: str(error) for file, error in answer.refused.items()},
+        "files": len(response.files),
+        "versions": sum(file.versions for file in response.files),
+        "refused": {file: str(error) for file, error in response.refused.items()},
     }
-    result(document, lambda: click.echo(f"{render.counted(len(answer.files), 'file')} below {name} restored"))
-    if answer.refused:
-        why, kept = next(iter(answer.refused.values())), render.counted(len(answer.refused), "file")
+    result(document, lambda: click.echo(f"{render.counted(len(response.files), 'file')} below {name} restored"))
+    if response.refused:
+        why, kept = next(iter(response.refused.values())), render.counted(len(response.refused), "file")
         raise Conflict(f"{kept} below {name} could not be restored, the first because: {why}")
 
 
 @command("empty", example="idunno trash empty logs/")
 @click.argument("prefix", type=PREFIX, required=False)
 def trash_empty(prefix: str | None) -> None:
-    """Delete your files in the trash for good: those whose names begin with PREFIX, or all."""
+    """Permanently delete your files in the trash: those whose names begin with PREFIX, or all."""
     if prefix == "":  # an empty prefix would empty all of the trash
         raise usage("PREFIX is empty; is a variable unset? To empty all of your trash leave it out")
     if prefix and not prefix.endswith("/") and can_ask():
@@ -135,12 +135,12 @@ def trash_empty(prefix: str | None) -> None:
             click.confirm(
                 f"{example}{more} would be deleted, too: empty all that begins with {prefix}?", abort=True, err=True
             )
-    answer = work(lambda cluster: cluster.empty_trash(prefix or ""))
-    document = {"versions": answer.versions, "size": answer.size}
-    gone = render.counted(answer.versions, "version")
+    response = work(lambda cluster: cluster.empty_trash(prefix or ""))
+    document = {"versions": response.versions, "size": response.size}
+    gone = render.counted(response.versions, "version")
     result(
         document,
-        lambda: click.echo(f"{gone}, {render.size(answer.size)}, deleted for good"),
+        lambda: click.echo(f"{gone}, {render.size(response.size)}, permanently deleted"),
     )
 
 
@@ -156,52 +156,52 @@ def repair() -> None:
 
     from idunno.base.errors import WHEN_FULL
 
-    answer = work(lambda cluster: cluster.repair())
+    response = work(lambda cluster: cluster.repair())
 
     def show() -> None:
-        about = "time unknown" if answer.seconds is None else f"about {answer.seconds:.0f} s"
-        if answer.recovering:
+        about = "time unknown" if response.seconds is None else f"about {response.seconds:.0f} s"
+        if response.recovering:
             click.echo("recovering: not every present node has reported to this scheduler yet")
-        if answer.blocks:
-            missing = render.counted(answer.copies, "copy is", "copies are")
-            short = f"{missing} missing, of {render.counted(answer.blocks, 'block')}"
-            click.echo(f"{short}; {render.size(answer.bytes)} to be copied, {about}; {answer.running} under way")
-            if answer.begins_s:
+        if response.blocks:
+            missing = render.counted(response.copies, "copy is", "copies are")
+            short = f"{missing} missing, of {render.counted(response.blocks, 'block')}"
+            click.echo(f"{short}; {render.size(response.bytes)} to be copied, {about}; {response.running} in progress")
+            if response.begins_s:
                 click.echo(
-                    f"the next copies begin in {answer.begins_s:.0f} s: while 3 copies are left, "
+                    f"the next copies begin in {response.begins_s:.0f} s: while 3 copies are left, "
                     "a short absence is waited out"
                 )
-            waits = answer.bytes or answer.running or answer.waiting_for or answer.recovering
-            if not waits and answer.blocks > answer.lost_blocks:
-                away = [node.node for node in answer.nodes if node.presence != "present"]
+            waits = response.bytes or response.running or response.waiting_for or response.recovering
+            if not waits and response.blocks > response.lost_blocks:
+                away = [node.node for node in response.nodes if node.presence != "present"]
                 steps = [f"start {', '.join(away)} again"] if away else []
-                steps += [WHEN_FULL] if not away or any(node.problem for node in answer.nodes) else ["add a node"]
+                steps += [WHEN_FULL] if not away or any(node.problem for node in response.nodes) else ["add a node"]
                 click.echo(f"no other node can take them now: {', or '.join(steps)}")
-        elif not answer.recovering:
+        elif not response.recovering:
             click.echo("every block has its copies")
-        if answer.waiting_for:
-            click.echo(f"waiting for {', '.join(answer.waiting_for)} to come back")
-        if answer.lost_blocks:
-            files = ", ".join(render.printable(name) for name in answer.lost_files)
-            lost = render.counted(answer.lost_blocks, "block")
+        if response.waiting_for:
+            click.echo(f"waiting for {', '.join(response.waiting_for)} to come back")
+        if response.lost_blocks:
+            files = ", ".join(render.printable(name) for name in response.lost_files)
+            lost = render.counted(response.lost_blocks, "block")
             click.echo(f"{lost} without a copy on a present node: {files}")
         render.table(
-            ["node", "presence", "blocks", "free", "rotten", "problem"],
-            [(n.node, n.presence, n.blocks, render.size(n.free_bytes), n.rotten, n.problem) for n in answer.nodes],
+            ["node", "presence", "blocks", "free", "corrupt", "problem"],
+            [(n.node, n.presence, n.blocks, render.size(n.free_bytes), n.rotten, n.problem) for n in response.nodes],
         )
 
-    result(msgspec.to_builtins(answer), show)
+    result(msgspec.to_builtins(response), show)
 
 
 @command("scrub", section=Section.FILES, brief="verify stored blocks", example="idunno scrub n2")
 @click.argument("node", type=NODE, required=False)
 def scrub(node: str | None) -> None:
-    """Make NODE (by default all) read again all that it stores, at its set rate. Damaged blocks are
+    """Verify all blocks on NODE (default: every node), at its configured rate. Corrupt blocks are
     replaced."""
-    answer = work(lambda cluster: cluster.scrub(node or ""))
-    for why in answer.failed:
+    response = work(lambda cluster: cluster.scrub(node or ""))
+    for why in response.failed:
         note(f"not started on {why}")
-    result(answer, lambda: click.echo(f"started on {', '.join(answer.nodes) or 'no node'}; see `idunno repair`"))
+    result(response, lambda: click.echo(f"started on {', '.join(response.nodes) or 'no node'}; see `idunno repair`"))
 
 
 COMMANDS = [trash, retain, repair, scrub]

@@ -19,7 +19,7 @@ def lines(entries: Sequence[Attention]) -> Iterator[str]:
 
 
 def copies(status: StatusResponse) -> str:
-    """Only a scheduler counts them, so without one 0 does not mean that all are there."""
+    """Only a scheduler counts missing copies, so without one the count of 0 means nothing."""
     if status.scheduler is None:
         return "missing copies are not known"
     return f"{status.copies_missing} copies missing"

@@ -1,10 +1,10 @@
 # The options and types of arguments that all commands share.
 #
 # Rule 1: --json, --cluster and --timeout are options of every command and every group, so they may
-#         stand anywhere. The one nearest to the end wins.
+#         appear anywhere. The last one wins.
 # Rule 2: every command's help ends in an example. `command` does not accept one without it.
 # Rule 3: this module and the command modules import nothing heavy at their top, so that `idunno
-#         --help` answers at once.
+#         --help` is fast.
 from __future__ import annotations
 
 import os
@@ -168,7 +168,7 @@ class Named(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot s
 
 
 class Text(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
-    """Any text that can be sent. It may be empty only where that means something."""
+    """Any string that can be sent. `empty` allows the empty string."""
 
     name = "text"
 
@@ -217,7 +217,7 @@ def given(text: str, kind: click.ParamType, param: click.Parameter | None, ctx: 
     """`text` itself. It is wrong usage if it looks like the result of an unset variable in a
     script.
 
-    "$UNSET" leaves an empty text, and `--dir $UNSET` takes the option after it as its value.
+    "$UNSET" leaves an empty string, and `--dir $UNSET` takes the option after it as its value.
     Neither is what the user meant.
     """
     if not text:
@@ -247,7 +247,7 @@ def _common() -> list[click.Parameter]:
             is_flag=True,
             expose_value=False,
             callback=_remember,
-            help="Print one JSON document on standard output, and nothing else.",
+            help="Print only one JSON document on standard output.",
         ),
         click.Option(
             ["--cluster"],
@@ -255,7 +255,7 @@ def _common() -> list[click.Parameter]:
             metavar="WHERE",
             expose_value=False,
             callback=_remember,
-            help="The directory of a cluster or node, or HOST:PORT after a login. [default: "
+            help="The cluster to use: a cluster or node directory, or HOST:PORT after a login. [default: "
             "$IDUNNO_CLUSTER, ~/.idunno/local, the only login]",
         ),
         click.Option(
@@ -264,7 +264,7 @@ def _common() -> list[click.Parameter]:
             metavar="SECONDS",
             expose_value=False,
             callback=_remember,
-            help="Give up after this long, e.g. 30 or 5m.",
+            help="Time out after this long, e.g. 30 or 5m.",
         ),
     ]
 

@@ -1,7 +1,7 @@
-# Questions with which people look for what is wrong, when there is no quorum.
+# Runs a diagnostic request, and reports early if the cluster has no quorum.
 #
-# Rule 1: a person hears of it after a second. A program (--json), and whoever gives --timeout, is
-#         told the same but goes on waiting, because the nodes may just be starting.
+# Rule 1: an interactive user gets the error after a second. With --json or --timeout the command
+#         prints a note and keeps waiting, because the nodes may be starting.
 from __future__ import annotations
 
 import asyncio
@@ -22,27 +22,27 @@ T = TypeVar("T")
 
 
 class QuorumLost(NoQuorum):
-    """The asked node sees too few voters, so the question was not waited for."""
+    """The connected node sees too few voters, so the request was abandoned."""
 
 
-async def with_quorum(cluster: Cluster, question: Awaitable[T]) -> T:
-    """Raises QuorumLost, and what `question` raises."""
-    asked, why = asyncio.ensure_future(question), ""
+async def with_quorum(cluster: Cluster, request: Awaitable[T]) -> T:
+    """Raises QuorumLost, and what `request` raises."""
+    pending, why = asyncio.ensure_future(request), ""
     try:
-        while not why and not (await asyncio.wait([asked], timeout=PATIENCE_S))[0]:
+        while not why and not (await asyncio.wait([pending], timeout=PATIENCE_S))[0]:
             why = await _why_none(cluster)
-        if why and not asked.done():
+        if why and not pending.done():
             if not settings().json and settings().timeout_s is None:
                 raise QuorumLost(f"{why} See `idunno status`, or wait with --timeout")
             note(f"waiting: {why}")
-        return await asked
+        return await pending
     finally:
-        asked.cancel()
-        await asyncio.gather(asked, return_exceptions=True)
+        pending.cancel()
+        await asyncio.gather(pending, return_exceptions=True)
 
 
 async def _why_none(cluster: Cluster) -> str:
-    with suppress(IdunnoError, TimeoutError):  # the question itself will end with the reason
+    with suppress(IdunnoError, TimeoutError):  # the request itself will fail with the reason
         async with asyncio.timeout(STATUS_S):
             status = await cluster.status()
         for entry in status.attention:

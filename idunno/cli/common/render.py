@@ -4,8 +4,7 @@
 #         out. If it still does not fit, or the output is not a terminal, the table is plain aligned
 #         text: one line for each row, and nothing is cut.
 # Rule 2: a progress bar is drawn on standard error, and only when that is a terminal.
-# Rule 3: text from elsewhere (logs, names, errors) never reaches a terminal with its control
-#         characters.
+# Rule 3: untrusted text (logs, names, errors) never reaches a terminal with its control characters.
 from __future__ import annotations
 
 import contextlib
@@ -27,7 +26,7 @@ WIDTH_MAX: Final = 10_000
 REASON_WIDTH: Final = 40
 """The characters that a column of reasons needs to be easy to read."""
 ID_SHOWN: Final = 8
-"""The characters of a job's id that a terminal shows. Of 10,000 jobs hardly two begin alike, and
+"""The characters of a job's id that a terminal shows. Collisions are rare among 10,000 jobs, and
 commands accept an id of this length."""
 NAMES_SHOWN: Final = 5
 
@@ -45,8 +44,8 @@ def table(
     """Print rows under their columns. Numbers are aligned to the right.
 
     On a terminal, jobs' ids in the columns `ids` are shortened. If it is too narrow, the columns
-    `spare` are left out one by one. `reason` is the column of long texts. When its turn comes, it
-    is written below the table. All three may name columns that the table does not have.
+    `spare` are left out one by one. `reason` is the column of long text. If it is left out, it is
+    written below the table. All three may name columns that the table does not have.
     """
     texts = [[cell(value) for value in row] for row in rows]
     if sys.stdout.isatty() and _on_terminal(_Table(columns, rows, texts), ids, spare, reason):
@@ -152,7 +151,7 @@ def cell(value: Any) -> str:
 
 
 def printable(text: str) -> str:
-    """`text` on one line, with control characters shown instead of obeyed."""
+    """`text` on one line, with control characters escaped."""
     if text.isprintable():
         return text
     return "".join(
@@ -166,7 +165,7 @@ def model_state(model: ModelInfo | ModelSignature) -> str:
 
 
 def counted(count: int, what: str, several: str = "") -> str:
-    """A number with its noun: 1 version, 2 versions; 1 query, 2 queries."""
+    """A number with its noun: 1 version, 2 versions; 1 copy, 2 copies."""
     return f"{count} {what if count == 1 else several or f'{what}s'}"
 
 

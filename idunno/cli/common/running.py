@@ -3,8 +3,8 @@
 # Rule 1: the exit status is 0 for done, 1 for failed with one line `error: what, numbers, next
 #         step`, 2 for wrong usage, 3 for an unknown outcome. Only `exit_code_of` and `report` know
 #         this.
-# Rule 2: a question whose answer was lost has changed nothing, so it has failed (1). 3 is only for
-#         a change that may have happened.
+# Rule 2: a read whose response was lost has changed nothing, so it has failed (1). 3 is only for a
+#         change that may have happened.
 # Rule 3: results go to standard output, everything else to standard error.
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 DONE, FAILED, USAGE, UNKNOWN, INTERRUPTED = 0, 1, 2, 3, 130  # 130: what shells use for Ctrl-C
 STDIN, STDOUT = 0, 1
 
-LOOK_FIRST: Final = "it may have happened: look before trying again"
+CHECK_FIRST: Final = "it may have happened: check before trying again"
 
 NEXT_STEPS: Final = {
     errno.ENOSPC: "free some space there, or choose another place",
@@ -122,7 +122,7 @@ def _failed(error: Exception, arguments: list[str], where: str) -> int:
         report(error.format_message(), where)
     elif isinstance(error, IdunnoError):
         text = str(error) or type(error).__name__
-        report(f"{text}; {LOOK_FIRST}" if code == UNKNOWN and "see `" not in text else text, where)
+        report(f"{text}; {CHECK_FIRST}" if code == UNKNOWN and "see `" not in text else text, where)
     elif isinstance(error, OSError):
         about = f"{error.filename}: " if error.filename is not None else ""
         step = NEXT_STEPS.get(error.errno or 0, "")
@@ -163,9 +163,9 @@ def report(text: str, where: str = "") -> None:
 
 
 def note(text: str) -> None:
-    """Write a message for the user to standard error. Control characters are shown, not obeyed."""
+    """Write a message for the user to standard error. Control characters are escaped."""
     lines = [render.printable(line) for line in text.split("\n")]
-    # If standard error is full or closed, the message is lost, but the exit status still tells of a
+    # If standard error is full or closed, the message is lost, but the exit status still signals a
     # failure.
     with contextlib.suppress(OSError):
         # `file` is needed: the stream that click finds by itself bypasses a progress bar, and the
@@ -191,7 +191,7 @@ def json_line(value: Any) -> None:
 
 @contextlib.contextmanager
 def printing() -> Iterator[None]:
-    """Write a result in this context, so that an error in writing is told from one of the command.
+    """Write a result in this context, to distinguish a write error from a failure of the command.
     Raises OSError."""
     try:
         yield
@@ -215,13 +215,13 @@ def protect_inputs(output: Path | int, inputs: Iterable[Path] = ()) -> None:
 
 
 def can_ask() -> bool:
-    """Whether a user sees a question and can answer it. With --json, a program reads the output."""
+    """Whether a user can see a prompt and reply. With --json, a program reads the output."""
     return not settings().json and sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def agree(question: str) -> None:
+def agree(prompt: str) -> None:
     """Ask the user. Raises Exit if the answer is no."""
-    if not click.confirm(question, err=True):
+    if not click.confirm(prompt, err=True):
         decline()
 
 

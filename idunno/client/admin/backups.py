@@ -1,9 +1,9 @@
 # `snapshot`: writes a cluster's metadata to a file.
 #
-# Rule 1: the file is whole or not there, and no other user may read it (0600).
+# Rule 1: the file is written atomically, and no other user may read it (0600).
 # Rule 2: keys are encrypted in this process. The passphrase never leaves it, and the keys never
 #         reach the disk unencrypted.
-# Rule 3: backup_file is imported where it is used. It brings the replicated machine and the
+# Rule 3: backup_file is imported where it is used. It imports the state machine and the
 #         cryptography, which would cost every command 40 ms.
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from idunno.wire.calls import Item, Stream
 
 SNAPSHOT_S: Final = 3_600.0
 SILENCE_S: Final = 300.0
-"""A node that sends nothing for this long stands still. It may pause for less, because it asks
-other nodes for small contents, which takes up to 30 s each."""
+"""A node that sends nothing for this long has stalled. Shorter pauses are normal: it fetches small
+files from other nodes, which takes up to 30 s each."""
 
 
 @contextlib.contextmanager
 def private(target: str | os.PathLike[str]) -> Iterator[IO[bytes]]:
-    """Give a file to write to. It appears whole or not at all, and no other user can read it.
+    """Open a file for writing. It appears atomically, and no other user can read it.
 
     Raises InvalidArgument, OSError.
     """
@@ -45,6 +45,8 @@ def private(target: str | os.PathLike[str]) -> Iterator[IO[bytes]]:
 
 
 class Snapshot(msgspec.Struct, AsDataclass, frozen=True):
+    """A backup that `snapshot` wrote."""
+
     cluster: str
     index: int
     files: int
@@ -55,11 +57,11 @@ class Snapshot(msgspec.Struct, AsDataclass, frozen=True):
 
 class Backups(Base):
     async def snapshot(self, target: str | os.PathLike[str], *, passphrase: str | None = None) -> Snapshot:
-        """Write the cluster's metadata to a local file, from which `idunno restore` makes it again.
+        """Back up the cluster's metadata to the local file `target`, for `idunno restore`.
 
-        Contents of up to 4 KiB are in it, larger ones are not. With a passphrase its keys are in it
-        too. Raises PermissionDenied, InvalidArgument, NoQuorum, OSError. Nothing changes in the
-        cluster.
+        It includes the contents of files of up to 4 KiB. With a `passphrase` it also includes the
+        cluster's keys, encrypted. The cluster is not changed. Raises PermissionDenied,
+        InvalidArgument, NoQuorum, OSError.
 
         >>> await cluster.snapshot("backup.idunno", passphrase="correct horse battery")
         """
@@ -85,7 +87,7 @@ class Backups(Base):
         async with self.session.open(TAKE_BACKUP, request, timeout_s=deadline.left_s("snapshot")) as stream:
             while (item := await _next(stream)) is not None:
                 if item.note == b.HEAD:
-                    head = b.decode_head(bytes(item.body), "the node's answer")
+                    head = b.decode_head(bytes(item.body), "the node's response")
                     size += file.write(writer.begin(head))
                 elif item.note == b.KEYS and len(keys) + len(item.body) <= b.BYTES_MAX[b.KEYS] // 2:
                     keys += item.body
@@ -98,7 +100,7 @@ class Backups(Base):
                     )
             taken: BackupTaken = await stream.answer()
         if head is None or bool(keys) != (passphrase is not None):
-            raise Corrupt("the node's answer is incomplete: try again")
+            raise Corrupt("the node's response is incomplete: try again")
         if passphrase is not None:
             size += file.write(writer.record(b.KEYS, b.seal_keys(bytes(keys), passphrase, head, secrets.token_bytes)))
         size += file.write(writer.end())

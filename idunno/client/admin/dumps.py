@@ -1,8 +1,8 @@
 # `dump`: writes the state that the nodes report into one zip file, for a
 # bug report.
 #
-# Rule 1: each node has a folder. `manifest.json` says which nodes answered, which did not and why,
-#         and which machine is in the file.
+# Rule 1: each node has a folder. `manifest.json` lists which nodes responded, which did not and
+#         why, and which state machine is in the file.
 # Rule 2: the client does not trust nodes to send little, or to use harmless names.
 from __future__ import annotations
 
@@ -22,28 +22,30 @@ from idunno.client.connection.base import Base
 from idunno.coordinator.api import DUMP, Dump, Dumped, DumpPart
 
 DUMP_S: Final = 60.0
-"""The machine takes at most 20 s, and each group of nodes that is asked at once 8 s."""
+"""The state machine takes at most 20 s, and each group of nodes that is called at once 8 s."""
 BYTES_MAX: Final = 512 * 1024 * 1024
 FORMAT: Final = 1
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,80}")
 
 
 class DumpMade(msgspec.Struct, AsDataclass, frozen=True):
+    """A report that `dump` wrote."""
+
     node: str  # the node that collected the parts
     nodes: list[str]
     missing: dict[str, str]
     index: int
     digest: str
-    complete: bool  # whether the whole machine is in it
+    complete: bool  # whether the whole state machine is in it
     size: int
 
 
 class Dumps(Base):
     async def dump(self, target: str | os.PathLike[str]) -> DumpMade:
-        """Write the state of all nodes that answer to a local zip file, for a bug report.
+        """Write the state of all reachable nodes to the local zip file `target`, for a bug report.
 
-        It has no secrets and no contents. Raises PermissionDenied, InvalidArgument, Unavailable,
-        OSError.
+        It contains no secrets or file contents. Raises PermissionDenied, InvalidArgument,
+        Unavailable, OSError.
 
         >>> await cluster.dump("dump.zip")
         """

@@ -60,9 +60,9 @@ from idunno.grep.messages import QUERY, QUERY_FILES, Line, LineBatch, Query, Que
 from idunno.wire.calls import Empty
 
 LEAVE_S: Final = 3_600.0
-"""The limit for a node to leave. All its copies are moved meanwhile: 180 GB at 50 MB/s."""
+"""The timeout for a node to leave. All its copies are moved meanwhile: 180 GB at 50 MB/s."""
 GREP_S: Final = 300.0
-"""The limit for a search over all logs. Their size is bounded, so minutes are plenty."""
+"""The timeout for a search over all logs. Their size is bounded, so minutes are plenty."""
 TOKEN_ROLES: Final = ("node", "admin", "user", "reader")
 
 
@@ -80,74 +80,74 @@ class Matches(QueryResponse, frozen=True, kw_only=True):
 
 class Operations(Base):
     _nodes: Mapping[str, int] = {}
-    """The number of members in each state, as this client last heard."""
+    """The number of members in each state, as last seen by this client."""
     _scheduler: str | None = None
 
     async def members(self) -> list[Member]:
-        """List the nodes as the one that answers sees them.
+        """List the nodes and their states, as the connected node sees them.
 
         >>> [row.name for row in await cluster.members() if row.state == "active"]
         """
-        return await self._look(self._deadline())
+        return await self._list_members(self._deadline())
 
-    async def _look(self, deadline: Deadline) -> list[Member]:
-        found = (await self._ask(MEMBERS, Members(), deadline)).members
+    async def _list_members(self, deadline: Deadline) -> list[Member]:
+        found = (await self._call(MEMBERS, Members(), deadline)).members
         self._nodes = Counter(member.state for member in found)
         self._scheduler = next((member.name for member in found if member.role == "scheduler"), None)
         return found
 
     async def member_events(self) -> list[MemberEvent]:
-        """List the last changes of the nodes' states as the one that answers saw them.
+        """List the recent state changes of nodes, as the connected node saw them.
 
         >>> await cluster.member_events()
         """
-        return (await self._ask(MEMBER_EVENTS, Empty())).events
+        return (await self._call(MEMBER_EVENTS, Empty())).events
 
     async def status(self) -> StatusResponse:
-        """Tell whether the cluster is healthy and if not why, with counts of all that it has.
+        """Return the cluster's health, the reason if it is unhealthy, and summary counts.
 
         >>> (await cluster.status()).healthy
         """
-        answer = await self._ask(STATUS, Status())
-        self._nodes, self._scheduler = answer.members, answer.scheduler
-        return answer
+        response = await self._call(STATUS, Status())
+        self._nodes, self._scheduler = response.members, response.scheduler
+        return response
 
     async def new_token(self, role: str, *, ttl_s: int = 86_400) -> NewTokenResponse:
-        """Make a token: for role "node" to join, for "admin", "user" and "reader" to log in.
+        """Create a token: for role "node" to join, for "admin", "user" and "reader" to log in.
 
-        Its text is shown this once. Raises InvalidArgument.
+        It is valid for `ttl_s` seconds. The secret is returned only once. Raises InvalidArgument.
 
         >>> (await cluster.new_token("user", ttl_s=3_600)).token
         """
         if role not in TOKEN_ROLES:
             raise InvalidArgument(f"there are no tokens for the role {role!r}: choose one of {', '.join(TOKEN_ROLES)}")
-        return await self._ask(TOKEN_NEW, NewToken(role, ttl_s, new_request()))
+        return await self._call(TOKEN_NEW, NewToken(role, ttl_s, new_request()))
 
     async def new_http_key(
         self, user: str, *, role: str = "", requests_per_s: int = REQUESTS_PER_S
     ) -> NewHttpKeyResponse:
-        """Make a key with which programs act as `user` over HTTP, until it is revoked.
+        """Create an HTTP API key that acts as `user` until it is revoked.
 
-        A name that is free becomes a user with `role`, by default "user". `requests_per_s` is what
-        each node answers for the key; 0: no limit. Its text is shown this once. Raises
-        InvalidArgument, Conflict.
+        If the user does not exist, it is created with `role` (default: "user"). `requests_per_s` is
+        the key's rate limit on each node; 0 means no limit. The secret is returned only once.
+        Raises InvalidArgument, Conflict.
 
         >>> (await cluster.new_http_key("web-shop")).token
         """
         return await self._change_routes(HTTP_KEY_NEW, NewHttpKey(user, new_request(), role, requests_per_s))
 
     async def tokens(self) -> list[TokenRow]:
-        """List the tokens, without their secrets.
+        """List the tokens and API keys, without their secrets.
 
         >>> await cluster.tokens()
         """
-        return (await self._ask(TOKEN_LIST, Empty())).tokens
+        return (await self._call(TOKEN_LIST, Empty())).tokens
 
     async def revoke_token(self, token_id: str) -> str:
-        """Make a token invalid. The nodes and users that have used it stay. Returns its whole id.
+        """Revoke a token or API key, and return its full id.
 
-        The beginning of its id is enough. Raises NotFound, or InvalidArgument when several ids
-        begin like that.
+        Nodes and users that have already used a token keep their access. A prefix of the id is
+        enough. Raises NotFound, or InvalidArgument if the prefix is ambiguous.
 
         >>> await cluster.revoke_token("5f3a9c")
         """
@@ -161,38 +161,40 @@ class Operations(Base):
 
         >>> [row.name for row in await cluster.users()]
         """
-        return (await self._ask(USERS, Empty())).users
+        return (await self._call(USERS, Empty())).users
 
     async def revoke_user(self, name: str) -> None:
-        """End a user's certificate and connections. The name stays taken; a second time frees it.
+        """Revoke a user's certificate and close the user's connections.
+
+        The name stays reserved; a second call frees it.
 
         >>> await cluster.revoke_user("alice")
         """
         await self._change_routes(USER_REVOKE, ById(name, new_request()))
 
     async def leave(self, node: str) -> GoneNode:
-        """Have a node leave for good, and wait until its copies are on other nodes.
+        """Decommission a node, and wait until its copies are on other nodes.
 
         Raises NotFound, Conflict.
 
         >>> (await cluster.leave("n3")).text
         """
-        return await self._ask(NODE_LEAVE, LeaveNode(node, new_request()), self._deadline(LEAVE_S))
+        return await self._call(NODE_LEAVE, LeaveNode(node, new_request()), self._deadline(LEAVE_S))
 
     async def remove(self, node: str) -> GoneNode:
-        """Take a node that is down and does not come back out of the cluster.
+        """Remove a node that is permanently down from the cluster.
 
         Raises NotFound, Conflict (the node is up).
 
         >>> await cluster.remove("n3")
         """
-        return await self._ask(NODE_REMOVE, RemoveDead(node, new_request()))
+        return await self._call(NODE_REMOVE, RemoveDead(node, new_request()))
 
     async def pause(self, node: str, until: str | datetime | timedelta | None = None) -> NodePause:
-        """Give a node no more work, until a moment or for a while; without `until`, until `resume`.
+        """Stop assigning tasks to a node, until the given time or until `resume`.
 
-        Tasks that it has end there, and it still serves files. A text is a moment in this machine's
-        time zone ("18:00", "2026-12-24 08:00") or a duration ("2h"). Raises NotFound,
+        Its running tasks finish, and it still serves files. As a string, `until` is a time in this
+        machine's time zone ("18:00", "2026-12-24 08:00") or a duration ("2h"). Raises NotFound,
         InvalidArgument, Conflict (the cluster needs an upgrade).
 
         >>> (await cluster.pause("n3", "2h")).until
@@ -207,25 +209,25 @@ class Operations(Base):
         elif end is not None:
             until_ms = round(end.timestamp() * 1000)
         if end is not None and max(until_ms, for_ms) <= 0:
-            raise InvalidArgument(f"{until} is over: a pause ends later than now")
-        return await self._ask(NODE_PAUSE, PauseNode(node, new_request(), until_ms, for_ms))
+            raise InvalidArgument(f"{until} is in the past: a pause must end later than now")
+        return await self._call(NODE_PAUSE, PauseNode(node, new_request(), until_ms, for_ms))
 
     async def resume(self, node: str) -> NodePause:
-        """Give a paused node work again. One that is not paused stays as it is. Raises NotFound.
+        """Assign tasks to a paused node again; other nodes are unaffected. Raises NotFound.
 
         >>> await cluster.resume("n3")
         """
-        return await self._ask(NODE_RESUME, ResumeNode(node, new_request()))
+        return await self._call(NODE_RESUME, ResumeNode(node, new_request()))
 
     async def upgrade(self, *, check: bool = False) -> UpgradeResponse:
-        """Raise the cluster's machine version to the newest that all nodes know.
+        """Raise the state machine version to the newest that all nodes support.
 
-        With `check` nothing is raised: the answer tells whether it can be. Raises Conflict with the
-        nodes that are not ready.
+        With `check`, only report whether that is possible. Raises Conflict with the nodes that are
+        not ready.
 
         >>> (await cluster.upgrade(check=True)).ready
         """
-        return await self._ask(UPGRADE_CHECK if check else UPGRADE, Upgrade(check, new_request()))
+        return await self._call(UPGRADE_CHECK if check else UPGRADE, Upgrade(check, new_request()))
 
     async def clock(self, *, fix: bool = False, mend: bool = False) -> ClockResponse:
         """Compare the cluster's time with the nodes' clocks.
@@ -235,8 +237,8 @@ class Operations(Base):
         >>> (await cluster.clock()).why
         """
         if fix or mend:
-            return await self._ask(SET_CLOCK, SetClock(new_request()))
-        return await self._ask(CLOCK, Empty())
+            return await self._call(SET_CLOCK, SetClock(new_request()))
+        return await self._call(CLOCK, Empty())
 
     async def grep(
         self,
@@ -258,11 +260,12 @@ class Operations(Base):
     ) -> Matches:
         """Search the logs of all nodes for a regular expression.
 
-        The answer iterates over the lines. With `heard` it has only the counts: `heard` is called
-        with lists of lines as they come. `limit` bounds the lines of each node. Lines with `gone`
-        are from the copy of a node that gave no answer. `by_time` merges the lines, when all have
-        come. `files`, for admins, is a shell pattern of files to search instead. Raises
-        InvalidArgument, PermissionDenied.
+        The result iterates over the lines. If the callback `heard` is given, it receives lists of
+        lines as they arrive, and the result has only the counts. `before` and `after` add context
+        lines. `since_ms` and `until_ms` (ms since 1970), `level` and `nodes` narrow the search.
+        `limit` bounds the lines per node. Lines marked `gone` come from the log copy of an
+        unreachable node. `by_time` merges the lines by time after all have arrived. `files` (admins
+        only) is a glob of files to search instead. Raises InvalidArgument, PermissionDenied.
 
         >>> for line in await cluster.grep("leader", since_ms=1_790_000_000_000):
         ...     print(line.node, line.text)
@@ -291,12 +294,12 @@ class Operations(Base):
                     batch = msgspec.msgpack.decode(item.note, type=LineBatch)
                 except msgspec.MsgspecError as error:
                     raise DecodeError(
-                        f"{len(item.note)} bytes of grep's answer are not valid lines: {error}"
+                        f"{len(item.note)} bytes of grep's response are not valid lines: {error}"
                     ) from error
                 (matches.extend if by_time or heard is None else heard)(batch.lines)
-            answer = await stream.answer()
+            response = await stream.answer()
         if by_time:
             matches = merged(matches)
             if heard is not None:
                 heard(matches)
-        return Matches(**msgspec.structs.asdict(answer), matches=matches if heard is None else [])
+        return Matches(**msgspec.structs.asdict(response), matches=matches if heard is None else [])

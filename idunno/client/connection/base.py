@@ -1,9 +1,8 @@
-# The base of all groups of client methods: the session, the file client, and
-# time limits.
+# The base of all groups of client methods: the session, the file client, and timeouts.
 #
-# Rule 1: every method has a time limit: the cluster's `timeout_s` if one was given, otherwise the
+# Rule 1: every method has a timeout: the cluster's `timeout_s` if one was given, otherwise the
 #         default for its kind.
-# Rule 2: each intention of the caller has one request id. The retries in the layers below keep it.
+# Rule 2: each operation has one request id. The retries in the layers below keep it.
 from __future__ import annotations
 
 import asyncio
@@ -22,22 +21,21 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("idunno.client")
 
-QUESTION_S: Final = 30.0
-"""The limit for a question, or a change that is one command. Several elections fit into it."""
+REQUEST_S: Final = 30.0
+"""The timeout for a read or a single change, long enough for several leader elections."""
 TRANSFER_S: Final = 3_600.0
-"""The limit for a file or folder. It is enough for 360 GB at 100 MB/s."""
+"""The timeout for a file or folder. It is enough for 360 GB at 100 MB/s."""
 DEPLOY_S: Final = 300.0
-"""The limit for all workers to fetch and set up a model."""
+"""The timeout for all workers to fetch and set up a model."""
 JOB_S: Final = 86_400.0
-"""The limit for waiting for a job. The job goes on after that."""
+"""The timeout for waiting for a job. The job keeps running after it."""
 POLL_S: Final = 10.0
 """The length of one long poll. It is short, so that it does not hold up a node that is about to
 stop."""
 POLL_MARGIN_S: Final = 0.5
-"""A poll near the end of the time waits this much less, so that its answer still arrives."""
+"""A poll near the deadline waits this much less, so that its response still arrives."""
 POLL_PAUSE_S: Final = 0.1
-"""The pause after a poll that returned at once without news. It bounds how often a server can make
-us ask."""
+"""The pause after a poll that returned at once without a change. It bounds the polling rate."""
 
 
 def new_request() -> str:
@@ -45,7 +43,7 @@ def new_request() -> str:
 
 
 class Deadline:
-    """The time limit of one method call."""
+    """The deadline of one method call."""
 
     def __init__(self, given_s: float | None, default_s: float) -> None:
         self.total_s = default_s if given_s is None else given_s
@@ -54,7 +52,7 @@ class Deadline:
         self._end_s = self._loop.time() + self.total_s
 
     def renew_default(self) -> None:
-        """Begin the time again, unless the caller has chosen it."""
+        """Restart the timeout, unless the caller has set it."""
         if self._is_default:
             self._end_s = self._loop.time() + self.total_s
 
@@ -77,21 +75,21 @@ class Base:
         """Files as streams, ranges and pages, for code that is built on the client (idunno.fs)."""
         return self._file_client
 
-    def _deadline(self, default_s: float = QUESTION_S) -> Deadline:
+    def _deadline(self, default_s: float = REQUEST_S) -> Deadline:
         return Deadline(self._timeout_s, default_s)
 
-    async def _ask(self, method: Method[Q, A], request: Q, deadline: Deadline | None = None) -> A:
+    async def _call(self, method: Method[Q, A], request: Q, deadline: Deadline | None = None) -> A:
         deadline = deadline or self._deadline()
         return await self.session.call(method, request, timeout_s=deadline.left_s(method.name))
 
     async def _change_routes(self, method: Method[Q, A], request: Q) -> A:
-        """As `_ask`, for a change of what gateways answer, or to whom."""
-        answer = await self._ask(method, request)
+        """Like `_call`, for a change to what gateways serve or who may use them."""
+        response = await self._call(method, request)
         await self._spread_news()
-        return answer
+        return response
 
     async def _spread_news(self) -> None:
-        """Wait until every node knows what has been changed, since the caller may ask any next."""
+        """Wait until every node has applied the change, since the caller may use any node next."""
         try:
             await self.session.call(SPREAD_NEWS, Empty(), timeout_s=2 * HEAR_S)
         except IdunnoError as error:  # the change is made all the same, and reaches them by the log
@@ -100,14 +98,14 @@ class Base:
     async def _poll(self, method: Method[Q, A], request: Callable[[float], Q], deadline: Deadline) -> A | None:
         """Make one long poll with `request(wait_s)`.
 
-        Returns None when the time is over. The caller then reports what it waited for.
+        Returns None on timeout. The caller then reports what it waited for.
         """
         try:
             left_s = deadline.left_s()
             wait_s = max(0.0, min(POLL_S, left_s - POLL_MARGIN_S))
             return await self.session.call(method, request(wait_s), timeout_s=left_s)
         except DeadlineExceeded:
-            return None  # a poll changes nothing, and the session repeated it until the time was over
+            return None  # a poll changes nothing, and the session retried it until the deadline
         except NoQuorum as error:
             if WHEN_LOST in str(error):
                 raise

@@ -1,17 +1,16 @@
-# Connects to a node through a "door" (an address or a socket), and gets the
-# certificate that a remote door needs (`idunno login`).
+# Connects to a node through an endpoint (an address or a socket), and gets the certificate that a
+# remote endpoint needs (`idunno login`).
 #
-# Rule 1: the first answer of an unknown server is not trusted. It brings a CA, which must have the
-#         fingerprint that the token carries. The token itself is sent only over a second
+# Rule 1: the first response of an unknown server is not trusted. It brings a CA, which must have
+#         the fingerprint that the token carries. The token itself is sent only over a second
 #         connection, verified under that CA.
 # Rule 2: a client that connects through a Unix socket does not load the cryptography, which would
 #         cost 10 MiB and 50 ms for nothing.
-# Rule 3: a login is either complete or not there. Its files are written aside and renamed together,
+# Rule 3: a login is atomic. Its files are written to a temporary directory and renamed together,
 #         and only this user can read them (0700, 0600).
-# Rule 4: the key is on disk before the cluster hears of it. If a full disk or a kill ends the login
+# Rule 4: the key is on disk before the cluster receives it. If a full disk or a kill ends the login
 #         half-way, the cluster may have given the name to that key already, and no other user has
-#         the key. The next login with that name goes on with the key, and gets the same
-#         certificate.
+#         the key. The next login with that name reuses the key, and gets the same certificate.
 # Rule 5: a user who logs in again under the same name shows the same key, and so stays the same
 #         user to the cluster. A key is used again only if the cluster still accepts its
 #         certificate, because a revoked one may have been stolen.
@@ -56,7 +55,7 @@ from idunno.wire.rpc import connect_tcp, connect_unix
 
 
 def dialer(place: Place) -> Dial:
-    """Return the function that opens the doors of `place`."""
+    """Return the function that connects to the endpoints of `place`."""
     context: ssl.SSLContext | None = None
 
     async def dial(endpoint: Endpoint, timeout_s: float) -> Link:
@@ -66,7 +65,7 @@ def dialer(place: Place) -> Dial:
         if context is None:
             from idunno.wire.certificates import client_context
 
-            assert place.login is not None, "a TCP door without a login"
+            assert place.login is not None, "a TCP endpoint without a login"
             login = place.login
             try:
                 ca_pem = (login / "ca.pem").read_bytes()
@@ -101,7 +100,7 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
     first = await connect_tcp(host, port, client_context(None, None, None), expect=None, timeout_s=timeout_s)
     try:
         hello = await first.call(HELLO, Hello(), timeout_s=timeout_s)
-    except Unconfirmed as error:  # a question changes nothing
+    except Unconfirmed as error:  # a read changes nothing
         raise Unavailable(str(error)) from None
     finally:
         await first.close()
@@ -119,7 +118,7 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
     )
     request = Enroll(token=token, csr_pem=csr_pem, name=name)
     try:
-        answer = await _enrolled(host, port, client_context(None, None, hello.ca_pem), request, timeout_s)
+        response = await _enrolled(host, port, client_context(None, None, hello.ca_pem), request, timeout_s)
     except IdunnoError as error:
         if begun.is_new and not error.may_have_happened:
             begun.end()
@@ -128,10 +127,10 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
                 f"{error}; log in under another name: `idunno login {address} --token TOKEN --name {name}-2`"
             ) from None
         raise
-    about = Login(answer.cluster, answer.name, answer.role, address, answer.members)
+    about = Login(response.cluster, response.name, response.role, address, response.members)
     files = {
         "ca.pem": hello.ca_pem,
-        "client.pem": answer.certificate_pem,
+        "client.pem": response.certificate_pem,
         "client.key": key_pem,
         LOGIN_FILE: msgspec.json.format(msgspec.json.encode(about)),
     }
@@ -143,8 +142,8 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
 async def _key_in_use(
     at_home: Path, name: str, ca_pem: bytes, connect: Callable[[ssl.SSLContext], Awaitable[Link]], timeout_s: float
 ) -> bytes | None:
-    """The key of an earlier login to that cluster under that name, if its certificate still opens
-    the door (rule 5)."""
+    """The key of an earlier login to that cluster under that name, if its certificate is still
+    accepted (rule 5)."""
     from idunno.wire.certificates import client_context
 
     for directory in _logins_of(at_home, name, ca_pem):
@@ -187,7 +186,7 @@ def logout(address: str, at_home: Path) -> Login:
 
 
 class _Key(msgspec.Struct, frozen=True):
-    """The key of a login that is under way."""
+    """The key of a login that is in progress."""
 
     ca_fingerprint: bytes
     name: str
@@ -196,7 +195,7 @@ class _Key(msgspec.Struct, frozen=True):
 
 
 class _Begun:
-    """The file that a login keeps while it is under way (rule 4)."""
+    """The file that a login keeps while it is in progress (rule 4)."""
 
     def __init__(self, directory: Path, ca_fingerprint: bytes, name: str) -> None:
         self.is_new = False  # True: the cluster cannot know of the key yet
@@ -228,10 +227,10 @@ class _Begun:
 
 
 async def _enrolled(host: str, port: int, context: ssl.SSLContext, request: Enroll, timeout_s: float) -> EnrollResponse:
-    """Send the request until there is an answer.
+    """Send the request until there is a response.
 
-    With the same key, the cluster always gives the same answer. A later login with another key
-    would find the name taken.
+    With the same key, the cluster always gives the same response. A later login with another
+    key would find the name taken.
     """
     loop = asyncio.get_running_loop()
     end_s = loop.time() + timeout_s

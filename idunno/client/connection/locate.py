@@ -1,5 +1,4 @@
-# Finds the "doors" (addresses and sockets of nodes) for the WHERE that a
-# user writes.
+# Finds the endpoints (addresses and sockets of nodes) for the WHERE that a user writes.
 #
 # Rule 1: WHERE is the directory of an `idunno up` (any node of it), the directory of one node (that
 #         node alone), or HOST:PORT after `idunno login`. If nothing is given, it is
@@ -59,12 +58,12 @@ Endpoint: TypeAlias = SocketEndpoint | TcpEndpoint
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """What WHERE means: the doors, in the order of their names. `login` is the directory with the
-    certificate for TCP doors."""
+    """What WHERE means: the endpoints, in the order of their names. `login` is the directory with
+    the certificate for TCP endpoints."""
 
     where: str
     endpoints: tuple[Endpoint, ...]
-    next_step: str  # for the error when no door opens
+    next_step: str  # for the error when no endpoint responds
     login: Path | None = None
 
 
@@ -135,7 +134,7 @@ def default_login(at_home: Path) -> Login | None:
 
 
 def locate(where: str | Path | None, environ: Mapping[str, str]) -> Place:
-    """The doors of WHERE.
+    """The endpoints of WHERE.
 
     Raises Unavailable (nothing runs there), Unauthenticated (no login for that address),
     InvalidArgument, Corrupt.
@@ -177,7 +176,7 @@ def _default(at_home: Path) -> Place:
 
 
 def remember(at_home: Path, directory: Path) -> None:
-    """Note where a cluster is that no command finds by itself. Raises OSError."""
+    """Record the location of a cluster that commands do not find by default. Raises OSError."""
     at_home.mkdir(parents=True, exist_ok=True)
     link = at_home / ELSEWHERE
     link.unlink(missing_ok=True)
@@ -258,7 +257,7 @@ def _spot(address: str) -> tuple[str, int]:
 
 
 def _logged_in(text: str, at_home: Path, login: Login) -> Place:
-    """The doors of the cluster of `login`. The one at the address `text` comes first."""
+    """The endpoints of the cluster of `login`. The one at the address `text` comes first."""
     host, port = parse_address(text)
     endpoints = [TcpEndpoint(host, port, text)]
     for member in login.members:

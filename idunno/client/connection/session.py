@@ -1,23 +1,23 @@
-# One caller that stays connected to a living node of the cluster. A
-# "door" is an address at which a node can be reached.
+# A session that stays connected to a live node of the cluster. An endpoint is an address or socket
+# at which a node can be reached.
 #
-# Rule 1: a request that only asks, or carries an id that makes it safe to send twice
-#         (`Method.may_repeat`), is sent again to the next node after every error that may pass,
-#         until the caller's time is over (wire/attempts.py).
-# Rule 2: if no node was ever reached, one round over all doors is enough. The user does not wait
-#         30 s to hear that nothing runs.
+# Rule 1: a request that only reads, or carries an id that makes it safe to send twice
+#         (`Method.may_repeat`), is sent again to the next node after every transient error, until
+#         the caller's deadline (wire/attempts.py).
+# Rule 2: if no node was ever reached, one round over all endpoints is enough. The user does not
+#         wait 30 s to learn that nothing runs.
 # Rule 3: code that repeats requests itself gets an `EntryNode`, which sends each of them once.
-# Rule 4: once every door has refused us for PATIENCE_S, the nodes have ended and are not being
-#         restarted, so no request waits any longer. Silence is not such a sign: the network may be
-#         mended, so the caller's whole time is used.
-# Rule 5: no request waits for a node that stands still. If a door does not open at once, the next
-#         one is tried beside it. A node that stops answering is left as soon as the cluster calls
-#         it failed (watch.py).
+# Rule 4: once every endpoint has refused us for PATIENCE_S, the nodes have ended and are not being
+#         restarted, so no request waits any longer. Silence is not such a sign: the network may
+#         recover, so the caller's whole timeout is used.
+# Rule 5: no request waits for a frozen node. If an endpoint does not connect at once, the next one
+#         is tried in parallel. A node that stops responding is abandoned as soon as the cluster
+#         declares it failed (watch.py).
 # Rule 6: when a cluster keeps a request waiting, the log `idunno.client` names it and the reason,
 #         because some requests wait for a day. Python writes this log to standard error unless told
 #         otherwise.
-# Rule 7: streams are not repeated here, since their sender has to start again. They only get a
-#         living connection.
+# Rule 7: streams are not repeated here, since their sender has to start again. They only get a live
+#         connection.
 from __future__ import annotations
 
 import asyncio
@@ -39,37 +39,37 @@ from idunno.wire.attempts import PAUSE_MAX_S, Attempts, may_pass
 from idunno.wire.calls import A, Actor, Caller, Item, Method, Q, Stream
 
 CONNECT_TIMEOUT_S: Final = 3.0
-"""The limit for opening one door. A handshake takes milliseconds, but without a limit a machine
-that is off would hold us for minutes."""
+"""The timeout for connecting to one endpoint. A handshake takes milliseconds, but a machine that is
+off would block us for minutes."""
 NEXT_ENDPOINT_S: Final = 0.5
-"""After this time the next door is tried as well. The kernel of a frozen node still accepts
-connections, but the node does not answer on them."""
+"""After this time the next endpoint is tried as well. The kernel of a frozen node still accepts
+connections, but the node does not respond on them."""
 ATTEMPT_S: Final = 10.0
-"""The limit for one attempt, on top of the time that a long poll waits. After this, a frozen node
+"""The timeout for one attempt, on top of the time that a long poll waits. After this, a frozen node
 is left for another one."""
 WAITS_S: Final = 5.0
-"""After this long without an answer, more than an election is wrong, and the user is told."""
-SAID_AGAIN_S: Final = 60.0
-LOOKED_S: Final = 2 * (PAUSE_MAX_S + CONNECT_TIMEOUT_S)
+"""After this long without a response, the cause is more than an election, and the user is told."""
+WARN_AGAIN_S: Final = 60.0
+ABSENCE_GAP_S: Final = 2 * (PAUSE_MAX_S + CONNECT_TIMEOUT_S)
 """Refusals further apart than this do not count as one absence. The nodes may have run in between,
 when no request tried them."""
 
 log = logging.getLogger("idunno.client")
 
 
-class NobodyLeft(Unavailable):
-    """Every node has refused the connection for so long that asking again would not help."""
+class AllNodesDown(Unavailable):
+    """Every node has refused the connection for so long that a retry would not help."""
 
     retryable = False
 
 
 Dial = Callable[[Endpoint, float], Awaitable[Link]]
-"""Opens a door within so many seconds. Raises Unavailable or DeadlineExceeded if no node
-answers."""
+"""Connects to an endpoint within a timeout. Raises Unavailable or DeadlineExceeded if no node
+responds."""
 
 
 class Session:
-    """The way to a cluster. It works as long as at least one node of `place` lives."""
+    """A connection to a cluster. It works as long as at least one node of `place` is up."""
 
     def __init__(self, place: Place, dial: Dial, rng: random.Random) -> None:
         self.place = place
@@ -79,8 +79,8 @@ class Session:
         self._now = rng.randrange(len(place.endpoints))  # random, so that clients spread over the nodes
         self._links: dict[int, Link] = {}
         self._reached = False
-        self._refused: tuple[float, float] | None = None  # loop times when all doors refused: first, last
-        self._said_s = -math.inf  # the loop time when the user was last told that a request waits
+        self._refused: tuple[float, float] | None = None  # loop times when all endpoints refused: first, last
+        self._warned_s = -math.inf  # the loop time when the user was last told that a request waits
         self._lock = asyncio.Lock()
         self._watch = Watch(self._other) if len(place.endpoints) > 1 else None
 
@@ -95,7 +95,7 @@ class Session:
     async def call(
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A:
-        """Send a request until it is answered (rules 1 and 2)."""
+        """Send a request until it gets a response (rules 1 and 2)."""
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
         again = method.may_repeat(request)
@@ -106,14 +106,14 @@ class Session:
                 return await self._call_once(method, request, min(left_s, longest_s), end_s, body, actor)
             except IdunnoError as error:
                 attempts.failed(error, passes=again and self._reached and may_pass(error))
-                self.say_why(error, attempts.waited_s)
+                self.log_waiting(error, attempts.waited_s)
         raise attempts.late()
 
     async def _call_once(
         self, method: Method[Q, A], request: Q, timeout_s: float, end_s: float, body: Buffer, actor: Actor | None
     ) -> A:
-        """Send a request to one living node, which is left if it fails. Until `end_s`, in loop
-        time, such a node may be looked for."""
+        """Send a request to one live node, and switch nodes if it fails. Connecting may take until
+        `end_s`, in loop time."""
         index = self._now
         try:
             index, link = await self._link(end_s)
@@ -139,22 +139,22 @@ class Session:
         for link in links:
             await link.close()
 
-    def say_why(self, error: IdunnoError, waited_s: float) -> None:
+    def log_waiting(self, error: IdunnoError, waited_s: float) -> None:
         """Tell the user why a request waits, if it has waited for long (rule 6)."""
         now_s = asyncio.get_running_loop().time()
-        if waited_s >= WAITS_S and now_s - self._said_s >= SAID_AGAIN_S:
-            self._said_s = now_s
+        if waited_s >= WAITS_S and now_s - self._warned_s >= WARN_AGAIN_S:
+            self._warned_s = now_s
             log.warning("waiting for the cluster: %s", error)
 
     def _leave(self, index: int) -> None:
-        """Go to the next door. The old link stays open for streams that still use it."""
+        """Go to the next endpoint. The old link stays open for streams that still use it."""
         if index == self._now:
             self._now = (self._now + 1) % len(self.place.endpoints)
 
     async def _link(self, end_s: float) -> tuple[int, Link]:
-        """The index of a door, and a living connection through it.
+        """The index of an endpoint, and a live connection to it.
 
-        Raises Unavailable when no door opens, or none before `end_s`.
+        Raises Unavailable if no endpoint connects before `end_s`.
         """
         link = self._links.get(self._now)
         if link is not None and not link.closed:
@@ -182,15 +182,16 @@ class Session:
         absent_s = self._note_absence(refused)
         if not isinstance(last, (Unavailable, Unconfirmed)):
             raise last
-        tried = "its node does not answer" if count == 1 else f"none of its {count} nodes answers"
+        tried = "its node does not respond" if count == 1 else f"none of its {count} nodes responds"
         if absent_s >= PATIENCE_S:
             tried += f" for {absent_s:.0f} s"
-            raise NobodyLeft(f"{self.place.where}: {tried} ({last}): {self.place.next_step}")
+            raise AllNodesDown(f"{self.place.where}: {tried} ({last}): {self.place.next_step}")
         raise Unavailable(f"{self.place.where}: {tried} ({last}): {self.place.next_step}")
 
     async def _first_open(self, endpoints: Sequence[int], errors: list[IdunnoError]) -> tuple[int, Link] | None:
-        """The first of these doors that opens. They are tried in this order, but a slow one does
-        not hold up the next. If none opens, returns None, and `errors` holds the reason of each."""
+        """The first of these endpoints that connects. They are tried in this order, but a slow one
+        does not hold up the next. If none connects, returns None, and `errors` holds the reason of
+        each."""
         waiting = list(endpoints)
         trying: dict[asyncio.Future[Link], int] = {}
         try:
@@ -231,20 +232,21 @@ class Session:
         return opened[1]
 
     def _note_absence(self, refused: bool) -> float:
-        """Note the result of a round. Returns for how many seconds all doors have refused us."""
+        """Note the result of a round. Returns for how many seconds all endpoints have refused
+        us."""
         now_s = asyncio.get_running_loop().time()
         if not refused:
             self._refused = None
             return 0.0
-        since_s, looked_s = self._refused or (now_s, now_s)
-        if now_s - looked_s > LOOKED_S:
+        since_s, last_s = self._refused or (now_s, now_s)
+        if now_s - last_s > ABSENCE_GAP_S:
             since_s = now_s
         self._refused = since_s, now_s
         return now_s - since_s
 
 
 class _EntryNode:
-    """Whichever node lives: each request is sent once."""
+    """Any live node: each request is sent once."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -267,15 +269,15 @@ class _SessionStream(Stream[A]):
         self._open: Callable[[Link], Stream[A]] = lambda link: link.open(
             method, request, timeout_s=timeout_s, actor=actor
         )
-        self._asks = not method.changes
+        self._read_only = not method.changes
         self._timeout_s = timeout_s
         self._inner: Stream[A] | None = None
-        self._index = -1  # the door that the stream goes through
+        self._index = -1  # the endpoint that the stream uses
         self._watched = contextlib.ExitStack()
 
     async def __aenter__(self) -> Stream[A]:
         self._index, link = await self._session._link(asyncio.get_running_loop().time() + self._timeout_s)
-        self._session.changed = self._session.changed or not self._asks
+        self._session.changed = self._session.changed or not self._read_only
         self._inner = self._open(link)
         with contextlib.ExitStack() as watched:
             watched.enter_context(self._session.watched(link))

@@ -22,7 +22,8 @@ from idunno.sdfs.client.retry import Asker
 from idunno.sdfs.core.api import STAT, FileInfo, PutResponse, RetainRow, Stat
 
 DISCARD_S: Final = 5.0
-"""The limit for deleting a file that was put in vain. Meanwhile an error waits to be shown."""
+"""The timeout for deleting the file of a failed request. The request's error is delayed
+meanwhile."""
 
 
 class Files(Base, FileCalls):
@@ -42,9 +43,10 @@ class Files(Base, FileCalls):
 
         `source` is a local path, bytes, or a file that is open in binary mode. With `if_version` it
         is stored only if that is the current version (0: there is none yet), else Conflict is
-        raised. `progress(done, total)` hears of bytes. Raises OSError if the file cannot be read.
+        raised. `write_quorum` is the number of synced copies to wait for. `progress(done, total)`
+        is called with byte counts. Raises OSError if the file cannot be read.
 
-        >>> await cluster.put("cats.zip", "pictures/cats.zip")
+        >>> await cluster.put("cats.zip", "images/cats.zip")
         >>> await cluster.put(b"hello", "greeting.txt", if_version=0)
         """
         check_file_name(name)
@@ -79,12 +81,12 @@ class Files(Base, FileCalls):
     ) -> FileInfo:
         """Fetch a file, by default its current version.
 
-        `version` chooses another, `as_of_ms` the one that was current then (ms since 1970).
-        `target` is a local path, or a file that is open in binary mode. A local file appears whole
-        or not at all. Raises NotFound, Corrupt, Unavailable (no node that is up has a copy),
-        OSError.
+        `version` selects another version, and `as_of_ms` the one that was current at that time (ms
+        since 1970). `target` is a local path, or a file that is open in binary mode. A local file
+        is written atomically. Raises NotFound, Corrupt, Unavailable (no node that is up has a
+        copy), OSError.
 
-        >>> await cluster.get("pictures/cats.zip", "cats.zip")
+        >>> await cluster.get("images/cats.zip", "cats.zip")
         >>> await cluster.get("greeting.txt", io.BytesIO(), version=1)
         """
         deadline = self._deadline(TRANSFER_S)
@@ -108,14 +110,14 @@ class Files(Base, FileCalls):
     ) -> list[FileInfo]:
         """Fetch the last `count` versions into one file, the newest first.
 
-        A line `=== NAME version V ===` stands before each.
+        Each is preceded by a line `=== NAME version V ===`. `target` is as in `get`.
 
         >>> await cluster.get_versions("greeting.txt", 3, "greetings.txt")
         """
         if count < 1:
             raise InvalidArgument(f"{count} versions of {name}: ask for at least 1")
         deadline = self._deadline(TRANSFER_S)
-        found = (await self._ask(STAT, Stat(name, last=count), deadline)).versions
+        found = (await self._call(STAT, Stat(name, last=count), deadline)).versions
         tally = Tally(progress, sum(info.size for info in found))
         if isinstance(target, (str, os.PathLike)):
             async with replacing_aside(target_path(name, target)) as file:
@@ -146,9 +148,10 @@ class Files(Base, FileCalls):
     async def retain(
         self, prefix: str, *, versions: int = 0, age_s: float = 0.0, show: bool = False
     ) -> list[RetainRow]:
-        """Set how many versions of each file below `prefix` are kept, and how long older ones.
+        """Set the retention rule for the files below `prefix`, and return the rules in effect.
 
-        Zero means no limit. With `show` nothing is set. The rules that hold are returned.
+        It keeps the last `versions` versions, and those replaced less than `age_s` seconds ago.
+        Zero means no limit. With `show`, nothing is changed.
 
         >>> await cluster.retain("logs/", versions=10, age_s=7 * 86_400)
         """

@@ -2,8 +2,8 @@
 #
 # Rule 1: many files are transferred at once, within the bounds of `several`, so that they take no
 #         more memory than one large transfer.
-# Rule 2: if the caller wants it so, a file that fails does not stop the others. The answer names
-#         it, with the reason.
+# Rule 2: optionally, a file that fails does not stop the others. The result names it, with the
+#         reason.
 from __future__ import annotations
 
 import asyncio
@@ -16,16 +16,18 @@ from pathlib import Path, PurePosixPath
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name
 from idunno.base.os_errors import reason
-from idunno.client.connection.base import QUESTION_S, TRANSFER_S
+from idunno.client.connection.base import REQUEST_S, TRANSFER_S
 from idunno.client.files.files import Files
 from idunno.client.files.local_files import replacing_aside
-from idunno.client.files.local_folder import LocalFile, look_below
+from idunno.client.files.local_folder import LocalFile, scan_folder
 from idunno.client.files.transfer import Progress, Tally, several, sink_into
 from idunno.sdfs.core.api import DeleteResponse, FileInfo, ListRow, PutResponse, RestoreResponse
 
 
 @dataclass(frozen=True, slots=True)
 class FolderPut:
+    """The result of `put_folder`."""
+
     files: list[PutResponse]
     size: int
     left_out: dict[str, str] = field(default_factory=dict)
@@ -34,12 +36,16 @@ class FolderPut:
 
 @dataclass(frozen=True, slots=True)
 class FolderGot:
+    """The result of `get_folder`."""
+
     files: list[FileInfo]
     size: int
 
 
 @dataclass(frozen=True, slots=True)
 class FolderRestored:
+    """The result of `restore_folder`."""
+
     files: list[RestoreResponse]
     refused: dict[str, IdunnoError]
     """The files that stay in the trash: name and reason."""
@@ -47,6 +53,8 @@ class FolderRestored:
 
 @dataclass(frozen=True, slots=True)
 class FolderDeleted:
+    """The result of `delete_folder`."""
+
     files: list[DeleteResponse]
     refused: dict[str, IdunnoError]
     """The files that were not deleted: name and reason."""
@@ -76,15 +84,15 @@ class Folders(Files):
     ) -> FolderPut:
         """Store every file below `folder` as `name`/its relative path.
 
-        Empty folders are not stored, and links to folders are not followed. Anything that is not
-        a readable file is refused before anything is sent. A later error ends the call, and the
-        files that were stored until then stay. With `skip_unreadable`, unreadable files and those
-        that change meanwhile are left out instead, and `left_out` of the answer names them.
+        Empty folders are not stored, and links to folders are not followed. Anything that is not a
+        readable file is refused before anything is sent. A later error ends the call, and the files
+        that were stored until then stay. With `skip_unreadable`, unreadable files and those that
+        change meanwhile are left out instead, and `left_out` of the result names them.
 
-        >>> await cluster.put_folder("holiday", "pictures/holiday")
+        >>> await cluster.put_folder("holiday", "images/holiday")
         """
         deadline = self._deadline(TRANSFER_S)
-        found = await asyncio.to_thread(look_below, folder, name)
+        found = await asyncio.to_thread(scan_folder, folder, name)
         left_out = found.unreadable
         if left_out and not skip_unreadable:
             raise InvalidArgument(f"{folder} is not stored: {found.why_unreadable()}")
@@ -101,16 +109,16 @@ class Folders(Files):
                 left_out[file.path] = reason(error) if isinstance(error, OSError) else str(error)
                 return None
 
-        answers = await several([(file.size, partial(one, file)) for file in found.files])
-        stored = [answer for answer in answers if answer is not None]
-        return FolderPut(stored, sum(answer.size for answer in stored), left_out)
+        responses = await several([(file.size, partial(one, file)) for file in found.files])
+        stored = [response for response in responses if response is not None]
+        return FolderPut(stored, sum(response.size for response in stored), left_out)
 
     async def get_folder(
         self, prefix: str, folder: str | os.PathLike[str], *, progress: Progress | None = None
     ) -> FolderGot:
         """Fetch every file below `prefix`, which ends in "/", into the local `folder`.
 
-        >>> await cluster.get_folder("pictures/holiday/", "holiday")
+        >>> await cluster.get_folder("images/holiday/", "holiday")
         """
         if not prefix.endswith("/"):
             raise InvalidArgument(f"{prefix!r} names one file: end it with '/' to get everything below it")
@@ -143,7 +151,7 @@ class Folders(Files):
         PermissionDenied, and Conflict if some files of a folder stay.
 
         >>> await cluster.delete("greeting.txt")
-        >>> await cluster.delete("pictures/holiday/")
+        >>> await cluster.delete("images/holiday/")
         """
         if not name.endswith("/"):
             return await self._file_client.delete(name, timeout_s=self._deadline().left_s())
@@ -156,11 +164,11 @@ class Folders(Files):
         """Delete every file below `prefix`, which ends in "/", with all versions.
 
         If a file is refused, for example because it belongs to another user, `refused` names it.
-        Any other error ends the call; a second call goes on. `progress(done, total)` is called
-        with numbers of files. Raises NotFound if there is no file. For a day, `restore_folder`
-        can bring the files back.
+        Any other error ends the call; a second call continues. `progress(done, total)` is called
+        with numbers of files. Raises NotFound if there is no file. For a day, `restore_folder` can
+        bring the files back.
 
-        >>> await cluster.delete_folder("pictures/holiday/")
+        >>> await cluster.delete_folder("images/holiday/")
         """
         if not prefix.endswith("/"):
             raise InvalidArgument(f"{prefix!r} names one file: end it with '/' to delete everything below it")
@@ -174,7 +182,7 @@ class Folders(Files):
 
         async def one(name: str) -> None:
             nonlocal seen
-            timeout_s = min(QUESTION_S, deadline.left_s(f"delete of {name}"))
+            timeout_s = min(REQUEST_S, deadline.left_s(f"delete of {name}"))
             try:
                 deleted.append(await self._file_client.delete(name, timeout_s=timeout_s))
             except NotFound:
@@ -190,14 +198,14 @@ class Folders(Files):
         return FolderDeleted(deleted, refused, [row.name for row in left if row.name not in refused])
 
     async def restore_folder(self, prefix: str, *, progress: Progress | None = None) -> FolderRestored:
-        """Take every file below `prefix`, which ends in "/", out of the trash.
+        """Restore every file below `prefix`, which ends in "/", from the trash.
 
-        A file is refused if it belongs to another user, or if its name is in use again. It stays
-        in the trash, and `refused` names it. Any other error ends the call; a second call goes
-        on. `progress(done, total)` is called with numbers of files. Raises NotFound if the trash
-        has none.
+        A file is refused if it belongs to another user, or if its name is in use again. It stays in
+        the trash, and `refused` names it. Any other error ends the call; a second call continues.
+        `progress(done, total)` is called with numbers of files. Raises NotFound if the trash has
+        none.
 
-        >>> await cluster.restore_folder("pictures/holiday/")
+        >>> await cluster.restore_folder("images/holiday/")
         """
         if not prefix.endswith("/"):
             raise InvalidArgument(f"{prefix!r} names one file: end it with '/' to restore everything below it")
@@ -210,7 +218,7 @@ class Folders(Files):
         refused: dict[str, IdunnoError] = {}
 
         async def one(name: str) -> None:
-            timeout_s = min(QUESTION_S, deadline.left_s(f"restore of {name}"))
+            timeout_s = min(REQUEST_S, deadline.left_s(f"restore of {name}"))
             try:
                 restored.append(await self._file_client.within(timeout_s).restore(name))
             except (Conflict, NotFound, PermissionDenied) as error:

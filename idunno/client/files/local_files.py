@@ -1,8 +1,8 @@
 # Files on the user's own machine.
 #
-# Rule 1: a fetched file appears whole or not at all: temporary file in the target's directory,
-#         sync, rename, sync. If the file system allows it, the temporary file has no name until it
-#         is whole, so that a killed process leaves nothing behind.
+# Rule 1: a fetched file is written atomically: temporary file in the target's directory, sync,
+#         rename, sync. If the file system allows it, the temporary file has no name until it is
+#         whole, so that a killed process leaves nothing behind.
 # Rule 2: a target that is not a regular file (a device, a pipe) is written to directly, never
 #         replaced.
 # Rule 3: a regular file that changes while it is read is refused. A mix of old and new bytes was
@@ -66,7 +66,7 @@ def target_path(name: str, local: str | os.PathLike[str]) -> Path:
 
 @contextlib.contextmanager
 def replacing(path: Path, *, private: bool = False) -> Iterator[IO[bytes]]:
-    """Give a new file to write to. On success it replaces `path`; after an error it is deleted.
+    """Open a new file for writing. On success it replaces `path`; after an error it is deleted.
 
     `private`: other users can never read the new file, even if they could read the old one.
     Raises OSError.
@@ -158,7 +158,7 @@ def _regular_file(file: Path | int) -> tuple[int, int] | None:
 
 
 class _Place:
-    """A file on its way to `path`."""
+    """A temporary file that will replace `path`."""
 
     def __init__(self, path: Path, *, private: bool = False) -> None:
         self._temporary: Path | None = None

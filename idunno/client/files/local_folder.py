@@ -1,7 +1,7 @@
 # Lists the files below a folder on the user's machine, before any of
 # them is stored.
 #
-# Rule 1: one look finds everything that cannot be stored, with the reason. Permissions and content
+# Rule 1: one scan finds everything that cannot be stored, with the reason. Permissions and content
 #         may still change before a file is read.
 # Rule 2: links to files are followed. Links to folders are not, because they may lead in circles.
 from __future__ import annotations
@@ -44,7 +44,7 @@ class LocalFolder:
         return "; ".join([*named, f"and {more:,} more"] if more else named)
 
 
-def look_below(folder: str | os.PathLike[str], name: str) -> LocalFolder:
+def scan_folder(folder: str | os.PathLike[str], name: str) -> LocalFolder:
     """List everything below `folder`, which is to be stored below `name`.
 
     Raises OSError if `folder` itself cannot be read, InvalidArgument if `name` is not a valid name.
@@ -66,7 +66,7 @@ def look_below(folder: str | os.PathLike[str], name: str) -> LocalFolder:
                 size = _size(path)
                 target = check_file_name(f"{prefix}/{path[len(root) :].lstrip('/')}")
             except FileNotFoundError:
-                continue  # it was removed after the look began
+                continue  # it was removed after the scan began
             except OSError as error:
                 found.unreadable[path] = reason(error)
             except InvalidArgument as error:

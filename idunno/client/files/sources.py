@@ -18,13 +18,13 @@ Content: TypeAlias = str | os.PathLike[str] | bytes | bytearray | memoryview | I
 """What can be stored: a local path, bytes, or a binary file, which is read from its current
 position."""
 
-_A_TEXT_IS_A_PATH: Final = "a str is taken as a local path; to store the text itself, give it as bytes: text.encode()"
+_STR_IS_A_PATH: Final = "a str is taken as a local path; to store the string itself, give it as bytes: text.encode()"
 
 
 @contextlib.contextmanager
-def local_path(source: str | os.PathLike[str], hint: str = _A_TEXT_IS_A_PATH) -> Iterator[Path]:
-    """`source` as a path. If there is no such file, the error has the `hint` for who means a
-    text."""
+def local_path(source: str | os.PathLike[str], hint: str = _STR_IS_A_PATH) -> Iterator[Path]:
+    """`source` as a path. If the file does not exist, `hint` is added to the error, in case the
+    string was meant as content."""
     try:
         yield Path(source)
     except (OSError, ValueError) as error:

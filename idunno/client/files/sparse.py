@@ -3,8 +3,8 @@
 #
 # Rule 1: use this only for a new file that is written from its beginning to its end. Only there do
 #         the parts that are left out read as zeros.
-# Why: images of machines and databases are mostly holes. In the cluster they take little space,
-#      because equal blocks are stored once. Written out in full, they could fill the user's disk.
+# Why: disk images and databases are mostly holes. In the cluster they take little space, because
+#      equal blocks are stored once. Written out in full, they could fill the user's disk.
 from __future__ import annotations
 
 import os

@@ -29,7 +29,7 @@ Progress = Callable[[int, int], None]
 """Is called with (bytes done, bytes in all). The second is 0 when unknown."""
 
 TOGETHER: Final = 64
-"""The number of files under way at once that are small enough to travel in a command each. One
+"""The number of files in flight at once that are small enough to travel in a command each. One
 round and one sync of the log carry many of them."""
 SMALL_FILE_BYTES: Final = 1024 * 1024
 """Eight files of up to this size are transferred at once, which hides round trips and disk syncs.
@@ -97,7 +97,8 @@ def source_of(file: IO[bytes]) -> tuple[Source, int | None]:
 def _reads_as_stored(file: IO[bytes]) -> bool:
     """Whether reading `file` gives the bytes that its descriptor has.
 
-    It does not for gzip.open, whose descriptor is that of the packed file. Many objects have none.
+    It does not for gzip.open, whose descriptor is that of the compressed file. Many objects
+    have none.
     """
     inner = getattr(file, "file", file)  # tempfile wraps the real one
     return isinstance(getattr(inner, "raw", inner), io.FileIO)
@@ -227,13 +228,13 @@ class Tally:
             return None
         before = 0
 
-        def heard(done: int, _: int) -> None:
+        def on_progress(done: int, _: int) -> None:
             nonlocal before
             self._done += done - before  # a retried block makes this smaller, and that is right
             before = done
             report(self._done, self._total)
 
-        return heard
+        return on_progress
 
 
 class LineEnds:

@@ -24,7 +24,7 @@ from idunno.scheduler.core.common.application_records import record_of
 T = TypeVar("T", bound=msgspec.Struct)
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 _OF_THE_CLUSTER = ("name", "owner", "trial", "reason")
-"""Fields of an application that are no keys of the file."""
+"""Fields of an application that are not keys of the file."""
 
 
 class ModelEntry(msgspec.Struct, frozen=True):
@@ -88,7 +88,7 @@ def application_fields(application: Application) -> dict[str, Any]:
 
 
 def given_fields(value: msgspec.Struct) -> dict[str, Any]:
-    """Those that differ from their defaults."""
+    """The fields that differ from their defaults."""
     found = {}
     for field in msgspec.structs.fields(value):
         default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
@@ -103,7 +103,7 @@ def _has_null(value: Any) -> bool:
 
 
 def _stage_value(stage: Stage) -> Any:
-    with suppress(InvalidArgument):  # then only a table can say it
+    with suppress(InvalidArgument):  # then only a table can express it
         if read_stage(stage_text(stage)) == stage:
             return stage_text(stage)
     return given_fields(stage) | {"variants": list(map(given_fields, stage.variants))}
@@ -122,10 +122,10 @@ def _application(name: str, given: Any) -> Application:
             table["default"] = json.loads(table.pop("default_json"))
         json.dumps(table.get("default"), allow_nan=False)
     except (TypeError, ValueError) as error:
-        raise InvalidArgument(f"{where}: the default is no JSON value: {error}") from None
+        raise InvalidArgument(f"{where}: the default is not a JSON value: {error}") from None
     found = [_stage(stage, f"stage {number} of {where}") for number, stage in enumerate(stages, 1)]
     application = msgspec.structs.replace(_struct(table | {"name": name}, Application, where), stages=found)
-    record_of(application)  # what the cluster would refuse is told before anything changes
+    record_of(application)  # report what the cluster would reject before anything changes
     return application
 
 

@@ -1,8 +1,8 @@
-# Makes the cluster what a file says, and writes such a file.
+# Applies a cluster file to the cluster, and exports one.
 #
 # Rule 1: the file is read and compared as a whole before anything is changed.
-# Rule 2: models come before the applications that name them, and go after these. So a run that ends
-#         half-way leaves a cluster that works, and the next run does the rest.
+# Rule 2: models are added before the applications that name them, and removed after them. So a run
+#         that ends half-way leaves a cluster that works, and the next run does the rest.
 # Rule 3: what the file does not name stays. Pruning takes only what the caller owns.
 from __future__ import annotations
 
@@ -64,11 +64,11 @@ class Declarations(Applications):
         dry_run: bool = False,
         agreed: Callable[[list[Change]], bool] | None = None,
     ) -> list[Change]:
-        """Make models and applications what a TOML file says, and return what had to change.
+        """Change the models and applications to match a TOML file, and return the changes.
 
-        A second time nothing does. `prune` also removes those of your own that the file does not
-        name. Nothing changes with `dry_run`, or if `agreed` says no to the changes. Raises
-        InvalidArgument, OSError, and what `deploy` and `set_application` raise.
+        It is idempotent. `prune` also removes your models and applications that the file does not
+        name. Nothing changes with `dry_run`, or if the callback `agreed(changes)` returns False.
+        Raises InvalidArgument, OSError, and what `deploy` and `set_application` raise.
 
         >>> await cluster.export("cluster.toml")
         >>> await cluster.apply("cluster.toml", dry_run=True)
@@ -88,18 +88,17 @@ class Declarations(Applications):
     async def export(
         self, path: str | os.PathLike[str] | None = None, *, models: str | os.PathLike[str] | None = None
     ) -> str:
-        """The models and applications as the text that `apply` takes.
+        """Return the models and applications as TOML, for `apply`.
 
-        It is also written to `path`. With `models` their files are fetched into that folder, so
-        that another cluster can take the text. There the versions begin at 1, so an application
-        whose numbers would mean other versions is only a comment. A trial is not part of it. Raises
-        OSError.
+        It is also written to `path`, if given. With `models`, the model files are fetched into that
+        folder, for use in another cluster. Versions start at 1 there, so an application that would
+        then name other versions is commented out. Rollouts are not exported. Raises OSError.
 
         >>> text = await cluster.export()
         """
         entries, at_first_version = {}, set()
         for info in await self.models():
-            stored, place, api = await self._ask(STORED_MODEL, ByVersion(info.model)), "", ""
+            stored, place, api = await self._call(STORED_MODEL, ByVersion(info.model)), "", ""
             if models is not None:
                 folder = Path(models) / f"{check_label('model', info.model)}-{stored.settings.version}"
                 await self._fetch_model(stored, folder)
@@ -152,21 +151,21 @@ class Declarations(Applications):
                 change = Change("change" if name in there else "add", "application", name, what)
                 steps.append(_Step(change, partial(self.put_application, application, missing_models=True)))
         if prune:
-            me = (await self._ask(APPLICATIONS, ListApplications())).asker
+            me = (await self._call(APPLICATIONS, ListApplications())).asker
             for name in sorted(there.keys() - file.applications.keys()):
                 if there[name].owner == me:
                     steps.append(_Step(Change("remove", "application", name), partial(self.remove_application, name)))
                 else:
                     named |= {variant.model for variant in there[name].variants()}
             for name in sorted(deployed.keys() - file.models.keys() - named):
-                if (await self._ask(STORED_MODEL, ByVersion(name))).owner == me:
+                if (await self._call(STORED_MODEL, ByVersion(name))).owner == me:
                     steps.append(_Step(Change("remove", "model", name), partial(self.undeploy, name)))
         return steps
 
     async def _model_step(
         self, name: str, entry: ModelEntry, folder: Path, state: str, *, on_trial: bool
     ) -> _Step | None:
-        """`state`: of the model; "" if it is not deployed."""
+        """`state` is the model's state; "" if it is not deployed."""
         if not state and not entry.path:
             raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
         path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
@@ -181,9 +180,9 @@ class Declarations(Applications):
         deploy = partial(self.deploy, name, path, api=entry.api, **settings)
         if not state:
             return _Step(Change("add", "model", name, entry.path), deploy)
-        stored = await self._ask(STORED_MODEL, ByVersion(name))
+        stored = await self._call(STORED_MODEL, ByVersion(name))
         if found is not None and (state == "failed" or not await asyncio.to_thread(_is_stored, found, stored)):
-            what = f"a new version from {entry.path}" + (", which ends the trial" if on_trial else "")
+            what = f"a new version from {entry.path}" + (", which ends the rollout" if on_trial else "")
             return _Step(Change("change", "model", name, what), deploy)
         wanted = ModelSettings(name, stored.settings.version, **settings)
         what = _differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))
@@ -196,13 +195,13 @@ def _entry(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry
 
 
 def _is_renumbered(application: Application, at_first_version: set[str]) -> bool:
-    """Whether it names a version that is another one where the fetched models are deployed."""
+    """Whether it names a version whose number would differ in another cluster."""
     numbered = (variant for variant in application.variants() if variant.version)
     return any(variant.version > 1 or variant.model not in at_first_version for variant in numbered)
 
 
 def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    """Compares texts, because for Python 1, 1.0 and true are equal."""
+    """Compares as TOML, because for Python 1, 1.0 and true are equal."""
     found = []
     for key in {**before, **after}:
         old, new = (_shown(key, fields[key]) if key in fields else "" for fields in (before, after))
@@ -218,12 +217,12 @@ def _shown(key: str, value: Any) -> str:
 
 
 def _check_models(application: Application, before: Application | None, models: set[str]) -> None:
-    """Raises NotFound for a model that is new to the application, and nowhere to be had."""
+    """Raises NotFound for a model that is new to the application, and does not exist."""
     known = models | {variant.model for variant in (before.variants() if before is not None else ())}
     for variant in application.variants():
         if variant.model not in known:
             raise NotFound(
-                f"application {application.name} asks {variant.model}, which is neither deployed nor in the file"
+                f"application {application.name} uses {variant.model}, which is neither deployed nor in the file"
             )
 
 
@@ -233,7 +232,7 @@ def _as_deployed(folder: Path, stored: StoredModel, runtime: str, start: Path) -
     entry, api = entry_of(folder, kind(runtime))
     for path in (folder, entry, *(folder / file.path for file in stored.files[:1])):
         for named in dict.fromkeys(("", api)):
-            with suppress(InvalidArgument):  # this is not the way
+            with suppress(InvalidArgument):  # try the next candidate
                 if _is_stored(find_model(path, named), stored):
                     return os.path.relpath(path, start), named
     return os.path.relpath(folder, start), api

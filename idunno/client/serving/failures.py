@@ -1,7 +1,7 @@
-# The reasons why queries of a finished job failed, with counts.
+# The reasons why rows of a finished job failed, with counts.
 #
-# Rule 1: the reason of the first failed query comes first. The others follow, sorted by how many
-#         queries they concern.
+# Rule 1: the reason of the first failed row comes first. The others follow, sorted by how many rows
+#         they affect.
 # Rule 2: reasons that differ only in numbers are one kind. The first of them stands for all.
 from __future__ import annotations
 
@@ -18,33 +18,32 @@ from idunno.client.serving.models import shortened
 from idunno.scheduler.api.calls import JobInfo
 
 REASONS_SHOWN: Final = 4
-"""The most reasons in one line. If there are more, the last place tells how many others there
-are."""
+"""The most reasons in one line. If there are more, the last entry counts the rest."""
 _NUMBER: Final = re.compile(r"\b\d+(\.\d+)?\b")
 
 
 class Failure(msgspec.Struct, AsDataclass, frozen=True):
-    """Queries that failed for the same reason."""
+    """Rows that failed for the same reason; `queries` is their number."""
 
     queries: int
     error: str
 
 
 class FinishedJob(JobInfo, frozen=True, dict=True):
-    """A finished job, with the reasons why queries failed.
+    """A finished job, with the reasons why rows failed.
 
-    Of a large job, only the first failed queries are counted.
+    Of a large job, only the first failed rows are counted.
     """
 
     failures: list[Failure] = msgspec.field(default_factory=list)
 
     @property
     def succeeded(self) -> int:
-        """The number of queries with an output."""
+        """The number of rows with an output."""
         return self.done - self.errors
 
     def results(self) -> Any:
-        """Give each query's result, as `results` of the Job does.
+        """Iterate over the result of each row, like `Job.results`.
 
         A copy that was saved or sent elsewhere has no connection: there use `cluster.results(job)`.
         """
@@ -53,13 +52,13 @@ class FinishedJob(JobInfo, frozen=True, dict=True):
         return self.__dict__["_results"]()
 
     def with_results(self, results: Callable[[], object]) -> FinishedJob:
-        """This job, whose `results` are those that `results` gives."""
+        """Set the function behind `results`, and return this job."""
         self.__dict__["_results"] = results
         return self
 
     @property
     def failed(self) -> int:
-        """The number of queries that have an error, belong to a failed task, or never ran."""
+        """The number of rows that have an error, belong to a failed task, or never ran."""
         return self.queries - self.succeeded
 
 
@@ -84,7 +83,7 @@ def errors_in(lines: Iterable[bytes]) -> Iterator[str]:
 
 
 def by_reason(errors: Counter[str]) -> list[Failure]:
-    """The failures by kind, sorted as in rule 1. `errors` counts queries, in the order in which the
+    """The failures by kind, sorted as in rule 1. `errors` counts rows, in the order in which the
     reasons came up."""
     kinds: dict[str, Failure] = {}
     for error, count in errors.items():
@@ -96,8 +95,8 @@ def by_reason(errors: Counter[str]) -> list[Failure]:
 
 
 def failure_text(job: FinishedJob) -> str:
-    """`3 of 5 queries failed: 2x has shape [65], ...; 1x is no image ...`."""
-    text = f"{job.failed} of {job.queries} queries failed"
+    """`3 of 5 rows failed: 2x has shape [65], ...; 1x is not an image ...`."""
+    text = f"{job.failed} of {job.queries} rows failed"
     if not job.failures:
         return text
     counted = sum(failure.queries for failure in job.failures)

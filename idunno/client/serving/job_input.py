@@ -2,7 +2,8 @@
 # workers can read.
 #
 # Rule 1: the suffix decides the kind. If there is no known suffix, the first bytes decide.
-# Rule 2: packing is streamed through a temporary file, so that memory does not grow with the input.
+# Rule 2: archiving is streamed through a temporary file, so that memory does not grow with the
+#         input.
 # Rule 3: the same folder always gives the same bytes (sorted, not compressed, no times), so that
 #         its blocks are stored once.
 from __future__ import annotations
@@ -53,9 +54,7 @@ def kind_of_stored(name: str) -> str:
     """The kind of a file in SDFS, by its name alone. Raises InvalidArgument."""
     kind = kind_of_name(name)
     if kind is None:
-        raise InvalidArgument(
-            f"sdfs:{name} does not say what kind of input it is: its name must end in one of {_known()}"
-        )
+        raise InvalidArgument(f"sdfs:{name} has an unknown input format: its name must end in one of {_known()}")
     return kind
 
 
@@ -68,8 +67,7 @@ def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:
     beginning.
 
     The names are the paths relative to `folder`. They are sorted, and that is the order of the
-    queries.
-    Raises InvalidArgument when there is no picture (unless `any_files`), OSError.
+    rows. Raises InvalidArgument if there is no image (unless `any_files`), OSError.
     """
     members = [(path.relative_to(folder).as_posix(), path) for path in _files_below(folder)]
     if not members:
@@ -93,7 +91,7 @@ def files_read(inputs: Sequence[str]) -> Iterator[Path]:
 
 
 def _check_images(folder: Path, paths: Sequence[Path]) -> None:
-    """Raises InvalidArgument if none of the files in `folder` is a picture."""
+    """Raises InvalidArgument if none of the files in `folder` is an image."""
     kinds = [(path, kind_of_name(path.name)) for path in paths]
     if any(kind == "image" for _, kind in kinds):
         return
@@ -106,7 +104,8 @@ def _check_images(folder: Path, paths: Sequence[Path]) -> None:
         )
     if len(inputs) > 1 and all(path.name.lower().endswith(".txt") for path in inputs):
         raise InvalidArgument(
-            f"{folder} contains {len(inputs)} text files, and no images: put the texts into one .txt file, one a line, or "
+            f"{folder} contains {len(inputs)} text files, and no images: put the strings into one .txt file, one per "
+            "line, or "
             "give them to cluster.infer in Python as a list of str"
         )
     names = ", ".join(str(path.relative_to(folder)) for path in inputs[:5])
@@ -120,7 +119,7 @@ def _kind_inside(path: Path) -> str | None:
 
 
 def pack_paths(paths: Sequence[str | os.PathLike[str]]) -> IO[bytes]:
-    """A zip of these files in the given order. The name of each query is its path as it was
+    """A zip of these files in the given order. The name of each row is its path as it was
     given."""
     if not paths:
         raise InvalidArgument("the list of paths is empty: give at least one image")
@@ -142,7 +141,7 @@ def pack_paths(paths: Sequence[str | os.PathLike[str]]) -> IO[bytes]:
 
 
 def pack_array(array: Any) -> IO[bytes]:
-    """A numpy array (or nested lists of numbers) as .npy; its first axis counts the queries. Raises
+    """A numpy array (or nested lists of numbers) as .npy; its first axis counts the rows. Raises
     InvalidArgument."""
     import numpy  # imported here, because a program that has arrays has loaded it already
 
@@ -151,7 +150,7 @@ def pack_array(array: Any) -> IO[bytes]:
         if rows.dtype.hasobject or rows.ndim == 0:
             raise ValueError(f"dtype {rows.dtype} with {rows.ndim} axes")
     except ValueError as error:
-        raise InvalidArgument(f"this is not an array of numbers with one row a query: {error}") from None
+        raise InvalidArgument(f"this is not an array of numbers with at least one axis: {error}") from None
     file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
     try:
         numpy.save(file, rows, allow_pickle=False)

@@ -1,10 +1,10 @@
 # Jobs from input to results.
 #
 # Rule 1: the client makes the job's id before it sends anything, so that a retry finds the job.
-# Rule 2: results come in input order, with one line for each query. It is a line from the file of a
+# Rule 2: results come in input order, with one line for each row. It is a line from the file of a
 #         finished task, or an error line if there is none (the task failed, the job was cancelled).
-# Rule 3: the reasons for failed queries are read from the first parts that hold errors, never from
-#         all of a large job.
+# Rule 3: the reasons for failed rows are read from the first parts that hold errors, never from all
+#         of a large job.
 # Rule 4: memory is bounded. Only a few parts are fetched ahead, and a part goes to a temporary file
 #         when it is larger than SPOOL_BYTES.
 from __future__ import annotations
@@ -53,7 +53,7 @@ from idunno.scheduler.api.calls import (
 from idunno.sdfs.core.api import STAT, FileInfo, Stat
 from idunno.sdfs.core.block_id import block_id
 
-A_TEXT_IN_A_LIST: Final = "a str is taken as a local path; to ask about the text itself, give it in a list"
+STR_IS_A_PATH: Final = "a str is taken as a local path; to send the string itself, give it in a list"
 FINISHED: Final = frozenset({"success", "failed", "cancelled"})
 FETCH_AHEAD: Final = 4
 """The number of parts that are fetched at once, which hides the round trips of small ones."""
@@ -63,16 +63,16 @@ BATCH_BYTES: Final = 64 * 1024
 """The size of the batches in which results are handed on. To hand a single one from thread to
 thread costs 0.5 ms."""
 LINE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The limit for one query's output as JSON. A longer one is refused, because it could fill the
+"""The limit for one row's output as JSON. A longer one is refused, because it could fill the
 memory."""
-STANDS_S: Final = 2.0
+REASON_POLL_S: Final = 2.0
 """A long poll ends when the job changes, but not when the reason for its waiting changes. The user
 learns of a new reason at most this much later."""
-PAGES_LOOKED_AT: Final = 10
+PAGES_SEARCHED: Final = 10
 """How many pages of a finished job's parts are searched for errors. They list about 70,000
 tasks."""
-FILES_LOOKED_AT: Final = 16
-LOOKED_AT_BYTES_MAX: Final = 16 * 1024 * 1024
+FILES_SEARCHED: Final = 16
+SEARCHED_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit for all of those files together. It takes a second over a slow line."""
 
 log = logging.getLogger("idunno.client")
@@ -109,46 +109,46 @@ class Job:
         self._cluster = cluster
         self.id = info.job
         self.model = info.model
-        self._heard = info
+        self._info = info
 
     def __repr__(self) -> str:
-        """The job as last heard of. This does not ask the cluster."""
-        heard = self._heard
-        counts = f" {heard.done}/{heard.queries}" if heard.queries else ""
-        errors = f", {heard.errors} with an error" if heard.errors else ""
-        return f"<Job {self.id[:8]} {heard.state}{counts}{errors}>"
+        """The last known state of the job. This sends no request."""
+        on_info = self._info
+        counts = f" {on_info.done}/{on_info.queries}" if on_info.queries else ""
+        errors = f", {on_info.errors} with an error" if on_info.errors else ""
+        return f"<Job {self.id[:8]} {on_info.state}{counts}{errors}>"
 
-    def _hear(self, info: JobInfo) -> JobInfo:
-        if info.note and not self._heard.note:  # once
+    def _update(self, info: JobInfo) -> JobInfo:
+        if info.note and not self._info.note:  # once
             log.warning("job %s: %s", self.id[:8], info.note)
-        self._heard = info
+        self._info = info
         return info
 
     async def info(self) -> JobInfo:
-        """Tell the job's state and how many queries are answered.
+        """Return the job's state and progress.
 
         >>> (await job.info()).done
         """
-        return self._hear(await self._cluster.job(self.id))
+        return self._update(await self._cluster.job(self.id))
 
     async def wait(self, progress: Callable[[JobInfo], None] | None = None) -> FinishedJob:
-        """Wait until the job is finished, in whatever way; `progress` hears of every change.
+        """Wait until the job succeeds, fails or is cancelled.
 
-        `failures` of the answer says why queries failed.
-        Raises DeadlineExceeded; the job goes on.
+        `progress` is called on every change. `failures` of the result lists why rows failed. Raises
+        DeadlineExceeded; the job keeps running.
 
         >>> (await job.wait()).state
         """
 
-        def heard(info: JobInfo) -> None:
-            self._hear(info)
+        def on_info(info: JobInfo) -> None:
+            self._update(info)
             if progress is not None:
                 progress(info)
 
-        return await self._cluster.wait(self.id, heard)
+        return await self._cluster.wait(self.id, on_info)
 
     def results(self) -> AsyncGenerator[dict[str, Any], None]:
-        """Give each query's result in input order, as soon as it is there.
+        """Iterate over the result of each row in input order, as results become available.
 
         A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises
         ModelFailed if the input could not be read.
@@ -156,17 +156,17 @@ class Job:
         >>> async for row in job.results():
         ...     print(row["query"], row.get("output"), row.get("error"))
         """
-        return self._cluster.results(self.id, self._hear)
+        return self._cluster.results(self.id, self._update)
 
     def _result_batches(self) -> AsyncGenerator[list[dict[str, Any]], None]:
-        return self._cluster._result_batches(self.id, self._hear)
+        return self._cluster._result_batches(self.id, self._update)
 
     async def cancel(self) -> JobInfo:
-        """Stop the job. What is answered already stays.
+        """Cancel the job. Existing results are kept.
 
         >>> await job.cancel()
         """
-        return self._hear(await self._cluster.cancel(self.id))
+        return self._update(await self._cluster.cancel(self.id))
 
     async def forget(self) -> None:
         """Delete the finished job with its input and results. Raises NotFound, Conflict.
@@ -185,14 +185,15 @@ class Jobs(Models):
         batch_size: int = 0,
         sent: Callable[[int, int], None] | None = None,
     ) -> Job:
-        """Send `data` and have the model answer each query in it, as a job.
+        """Upload `data` and submit a batch job that runs `model` on each row.
 
         `data` is a path (a file, or a folder of images), "sdfs:NAME" or "idunno://NAME" for a
-        stored file, or what a program has in memory: an array or tensor whose first axis counts
-        the queries, a table of pandas, polars or pyarrow, rows as lists or dicts, a dict of arrays
-        by input, a picture, or a list of pictures, of image paths, or of texts if the model takes
-        text. The job is safe once this returns: its whole input is stored. Raises NotFound,
-        NotReady (the model is not deployed, with the reason), InvalidArgument, OSError.
+        stored file, or an in-memory value: an array or tensor whose first axis is the rows, a
+        pandas, polars or pyarrow table, rows as lists or dicts, a dict of arrays by input name, an
+        image, or a list of images, image paths or strings (if the model takes text). `batch_size`
+        is the rows per task; 0 uses the model's. `sent(done, total)` is called with the bytes
+        uploaded. The job is durable once this returns. Raises NotFound, NotReady (the model is not
+        deployed, with the reason), InvalidArgument, OSError.
 
         >>> job = await cluster.infer("digits", "digits.zip")
         >>> job = await cluster.infer("digits", ["a.png", "b.png"], batch_size=64)
@@ -203,13 +204,13 @@ class Jobs(Models):
         if stored is not None:
             kind_of_stored(stored)
         elif isinstance(data, (str, os.PathLike)):
-            with local_path(data, A_TEXT_IN_A_LIST) as path:
-                path.stat()  # before the model is asked about, so that a typing mistake is named first
+            with local_path(data, STR_IS_A_PATH) as path:
+                path.stat()  # before the model is looked up, so that a mistyped path is reported first
         serving = await self._check_deployed(model, deadline)
         job = new_request()
         if stored is not None:
             kind = kind_of_stored(stored)
-            found = await self._ask(STAT, Stat(stored), deadline)
+            found = await self._call(STAT, Stat(stored), deadline)
             name, version = stored, found.versions[0].version
         else:
             if isinstance(data, (str, os.PathLike)):
@@ -223,7 +224,7 @@ class Jobs(Models):
                 put = await self._put_file(file, name, deadline=deadline, system=True, progress=sent)
             version = put.version
         try:
-            info = await self._ask(SUBMIT, Submit(job, model, name, version, kind, batch_size), deadline)
+            info = await self._call(SUBMIT, Submit(job, model, name, version, kind, batch_size), deadline)
         except IdunnoError as error:
             if stored is None:
                 await self._discard(name, error)
@@ -233,9 +234,9 @@ class Jobs(Models):
 
     async def _check_deployed(self, model: str, deadline: Deadline) -> ModelInfo:
         try:
-            info = await self._ask(GET_MODEL, GetModel(model), deadline)
+            info = await self._call(GET_MODEL, GetModel(model), deadline)
         except NotFound:
-            known = sorted(found.model for found in (await self._ask(MODELS, ListModels(), deadline)).models)
+            known = sorted(found.model for found in (await self._call(MODELS, ListModels(), deadline)).models)
             names = ", ".join(known[:20]) if known else "none"
             raise NotFound(
                 f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`"
@@ -247,38 +248,38 @@ class Jobs(Models):
         return info
 
     async def jobs(self, *, all: bool = False) -> list[JobInfo]:
-        """List the caller's jobs, or everybody's, as submitted.
+        """List your jobs, or with `all` those of all users, in order of submission.
 
         >>> [row.job for row in await cluster.jobs() if row.state == "running"]
         """
-        return (await self._ask(JOBS, ListJobs(all))).jobs
+        return (await self._call(JOBS, ListJobs(all))).jobs
 
     async def job(self, job: str | HasId) -> JobInfo:
-        """Tell a job's state and how many queries are answered.
+        """Return a job's state and progress.
 
-        `job` is a Job, its id or the beginning of that, as in all methods that take a job. Raises
+        `job` is a Job, its id or a prefix of the id, as in all methods that take a job. Raises
         NotFound, InvalidArgument.
 
         >>> (await cluster.job(job.id)).state
         """
-        return await self._ask(GET_JOB, GetJob(_id_of(job)))
+        return await self._call(GET_JOB, GetJob(_id_of(job)))
 
     async def cancel(self, job: str | HasId) -> JobInfo:
-        """Stop a job. What is answered already stays. Raises NotFound.
+        """Cancel a job. Existing results are kept. Raises NotFound.
 
         >>> await cluster.cancel(job.id)
         """
-        return await self._ask(CANCEL, JobRequest(await self._whole(job), new_request()))
+        return await self._call(CANCEL, JobRequest(await self._whole(job), new_request()))
 
     async def forget(self, job: str | HasId) -> str:
-        """Delete a finished job with its input and results. Returns its whole id.
+        """Delete a finished job with its input and results. Returns its full id.
 
         Raises NotFound, Conflict.
 
         >>> await cluster.forget(job.id)
         """
         whole = await self._whole(job)
-        await self._ask(FORGET, JobRequest(whole, new_request()))
+        await self._call(FORGET, JobRequest(whole, new_request()))
         return whole
 
     async def _whole(self, job: str | HasId) -> str:
@@ -292,7 +293,7 @@ class Jobs(Models):
             return False
         name = _input_name(await self._whole(job))
         try:
-            stored = (await self._ask(STAT, Stat(name))).versions[0]
+            stored = (await self._call(STAT, Stat(name))).versions[0]
         except NotFound:  # the job was given a stored file
             return False
         return await asyncio.to_thread(_has_content, path, stored)
@@ -304,21 +305,21 @@ class Jobs(Models):
         """
         found: list[OutputInfo] = []
         while True:
-            answer = await self._ask(OUTPUTS, JobRequest(_id_of(job), first=found[-1].last if found else 0))
-            found += answer.outputs
-            if not answer.more or not answer.outputs:
+            response = await self._call(OUTPUTS, JobRequest(_id_of(job), first=found[-1].last if found else 0))
+            found += response.outputs
+            if not response.more or not response.outputs:
                 return found
 
     async def wait(self, job: str | HasId, progress: Callable[[JobInfo], None] | None = None) -> FinishedJob:
-        """Wait until a job is finished, in whatever way; `progress` hears of every change.
+        """Wait until a job succeeds, fails or is cancelled.
 
-        It also hears of what the job waits for.
-        Raises NotFound, DeadlineExceeded; the job goes on.
+        `progress` is called on every change, including the reason why the job waits. Raises
+        NotFound, DeadlineExceeded; the job keeps running.
 
         >>> (await cluster.wait(job.id)).errors
         """
         deadline = self._deadline(JOB_S)
-        info = await self._ask(GET_JOB, GetJob(_id_of(job)), deadline)
+        info = await self._call(GET_JOB, GetJob(_id_of(job)), deadline)
         while True:
             if progress is not None:
                 progress(info)
@@ -339,11 +340,11 @@ class Jobs(Models):
         return finished.with_results(lambda: self.results(info.job))
 
     async def _count_errors(self, job: str, errors: Counter[str], deadline: Deadline) -> None:
-        """Add failed queries to `errors`, by reason and in input order, as far as rule 3 allows."""
-        first, files, left_bytes = 0, FILES_LOOKED_AT, LOOKED_AT_BYTES_MAX
-        for _ in range(PAGES_LOOKED_AT):
-            answer = await self._ask(OUTPUTS, JobRequest(job, first=first), deadline)
-            for part in answer.outputs:
+        """Add failed rows to `errors`, by reason and in input order, as far as rule 3 allows."""
+        first, files, left_bytes = 0, FILES_SEARCHED, SEARCHED_BYTES_MAX
+        for _ in range(PAGES_SEARCHED):
+            response = await self._call(OUTPUTS, JobRequest(job, first=first), deadline)
+            for part in response.outputs:
                 if part.error:
                     errors[part.error] += part.last - part.first
                 elif part.errors and part.size <= left_bytes:
@@ -353,17 +354,17 @@ class Jobs(Models):
                         errors.update(errors_in(file))
                 if not files:
                     return
-            if not answer.more or not answer.outputs:
+            if not response.more or not response.outputs:
                 return
-            first = answer.outputs[-1].last
+            first = response.outputs[-1].last
 
     async def _changed(self, info: JobInfo, deadline: Deadline) -> JobInfo:
-        """Wait for news about the job. If it stands still, return what is known already."""
-        new = await self._poll(GET_JOB, lambda wait_s: GetJob(info.job, min(wait_s, STANDS_S), info), deadline)
+        """Wait for the job to change. If it does not, return its current state."""
+        new = await self._poll(GET_JOB, lambda wait_s: GetJob(info.job, min(wait_s, REASON_POLL_S), info), deadline)
         if new is None:
             raise DeadlineExceeded(
-                f"job {info.job} is {info.state} after {deadline.total_s:g} s, {info.done} of {info.queries} queries "
-                f"answered; it goes on: see `idunno results {info.job}`"
+                f"job {info.job} is {info.state} after {deadline.total_s:g} s, {info.done} of {info.queries} rows "
+                f"processed; it keeps running: see `idunno results {info.job}`"
             )
         if msgspec.structs.replace(new, seconds=info.seconds) == info:  # nothing but the time has changed
             await asyncio.sleep(POLL_PAUSE_S)
@@ -372,7 +373,7 @@ class Jobs(Models):
     async def results(
         self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
     ) -> AsyncGenerator[dict[str, Any], None]:
-        """Give each query's result in input order, as soon as it is there.
+        """Iterate over the result of each row in input order, as results become available.
 
         A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises NotFound,
         ModelFailed (the input could not be read).
@@ -391,13 +392,13 @@ class Jobs(Models):
         """The same rows as `results`, in batches of those that are there, up to BATCH_BYTES."""
         last: JobInfo | None = None
 
-        def heard(info: JobInfo) -> None:
+        def on_info(info: JobInfo) -> None:
             nonlocal last
             last = info
             if progress is not None:
                 progress(info)
 
-        async with aclosing(self._line_batches(job, heard)) as batches:
+        async with aclosing(self._line_batches(job, on_info)) as batches:
             async for lines in batches:
                 yield [msgspec.json.decode(line) for line in lines]
         if last is not None and last.state == "failed" and not last.queries:
@@ -409,7 +410,7 @@ class Jobs(Models):
     ) -> AsyncGenerator[bytes, None]:
         """The results as JSON lines, each with its newline.
 
-        It waits for what is not there yet, and `progress` hears why.
+        It waits for missing results, and calls `progress` with the job's state meanwhile.
         """
         async with aclosing(self._line_batches(job, progress)) as batches:
             async for lines in batches:
@@ -433,14 +434,14 @@ class Jobs(Models):
 
         In a finished job, the gaps are filled with errors.
         """
-        first = 0  # the first query not yet given out
+        first = 0  # the first row not yet yielded
         while True:
-            answer = await self._ask(OUTPUTS, JobRequest(job, first=first), deadline)
-            info = answer.job
+            response = await self._call(OUTPUTS, JobRequest(job, first=first), deadline)
+            info = response.job
             finished = info.state in FINISHED
-            more = answer.more and bool(answer.outputs)
-            until = answer.outputs[-1].last if more else info.queries
-            run = _run_from(first, answer.outputs, info if finished else None, until)
+            more = response.more and bool(response.outputs)
+            until = response.outputs[-1].last if more else info.queries
+            run = _run_from(first, response.outputs, info if finished else None, until)
             if run:
                 first = run[-1].last
                 yield run
@@ -518,7 +519,7 @@ def _batches(lines: Iterator[bytes]) -> Iterator[list[bytes]]:
 
 
 def _run_from(first: int, outputs: Sequence[OutputInfo], finished: JobInfo | None, until: int) -> list[OutputInfo]:
-    """The parts that follow from query `first` on without a gap.
+    """The parts that follow from row `first` on without a gap.
 
     In a `finished` job, each gap up to `until` becomes a part whose error is the job's reason.
     """

@@ -1,5 +1,5 @@
-# Stores the files of a model that a user deploys. Its kind says which
-# these are (models/kinds).
+# Stores the files of a model that a user deploys. The model kind determines which files these are
+# (models/kinds).
 from __future__ import annotations
 
 import io
@@ -27,12 +27,12 @@ class ModelFiles(Signatures):
         async def put(file: ModelFile, name: str) -> FileVersion:
             part = tally.part()
             if file.path is None:
-                answer = await self._put_file(
+                response = await self._put_file(
                     io.BytesIO(file.content), name, deadline=deadline, system=True, progress=part
                 )
             else:
-                answer = await self._put_path(file.path, name, deadline=deadline, system=True, progress=part)
-            return FileVersion(path=file.name, name=name, version=answer.version)
+                response = await self._put_path(file.path, name, deadline=deadline, system=True, progress=part)
+            return FileVersion(path=file.name, name=name, version=response.version)
 
         todo = [(file.size, partial(put, file, name)) for file, name in zip(found.files, names, strict=True)]
         try:

@@ -1,4 +1,4 @@
-# Client methods that deploy models, and that answer questions about them.
+# Client methods that deploy models, and report on them.
 from __future__ import annotations
 
 import asyncio
@@ -11,8 +11,8 @@ from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, M
 from idunno.base.ids import check_label
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
 from idunno.client.serving.model_files import ModelFiles
-from idunno.client.serving.setup_progress import setup_told
-from idunno.client.serving.signatures import to_know
+from idunno.client.serving.setup_progress import reporting_setup
+from idunno.client.serving.signatures import deploy_notices
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
 from idunno.scheduler.api.calls import (
@@ -70,36 +70,38 @@ class Models(ModelFiles):
         progress: Callable[[ModelInfo], None] | None = None,
         told: Callable[[str], None] | None = None,
     ) -> ModelInfo:
-        """Serve the model in the local `path` as `model`, and wait until it is ready.
+        """Deploy the local model at `path` under the name `model`, and wait until it is ready.
 
-        An earlier version serves until then, and goes on if the new one cannot be set up.
-        `path` is a model's file, which is sent with the files that it names and the .toml file of
-        the same name, or its folder (docs/models.md), or "example:echo", "example:iris" or
-        "example:diabetes", which come with idunno. `api` names the entry point of a model that
-        has several. If a number is zero, the scheduler chooses it. With `canary` the earlier
-        version goes on serving, and this one answers so many percent of the requests; as a `shadow`
-        it is only compared. `promote` or `rollback` ends that trial (docs/applications.md).
-        `sent(done, total)` is called with the bytes that were sent, `progress` at every change
-        of state, and `told` with what the user should know about the model; by default that goes
-        to the log. Raises InvalidArgument, OSError, ModelFailed (with each worker's reason),
-        DeadlineExceeded (it may still succeed).
+        The previous version serves until then, and keeps serving if the new one fails to load.
+        `path` is a model folder, a model file (sent with the files that it references and the .toml
+        file of the same name), or a built-in example: "example:echo", "example:iris" or
+        "example:diabetes". `api` names the entry point if the model has several.
+
+        `workers`, `workers_min` and `workers_max` set how many workers serve it, and `batch_size`
+        the rows per task; with zero the scheduler chooses. `weight` is its relative share of the
+        throughput. With `canary`, the new version gets that percentage of the requests; as a
+        `shadow`, its outputs are only compared. `promote` or `rollback` ends the rollout.
+
+        `sent(done, total)` is called with the bytes uploaded, `progress` on every state change, and
+        `told` with notices about the model, which are logged by default. Raises InvalidArgument,
+        OSError, ModelFailed (with each worker's reason), DeadlineExceeded (it may still succeed).
 
         >>> await cluster.deploy("digits", "digits.onnx")
         """
         deadline = self._deadline(DEPLOY_S)
         check_label("model", model)
         if canary and shadow:
-            raise InvalidArgument("a version is a canary, which answers, or a shadow, which does not: choose one")
+            raise InvalidArgument("a version is either a canary or a shadow: choose one")
         found = await asyncio.to_thread(find_model, example_or_path(path), api)
-        tell = told or log.warning
+        report = told or log.warning
         for text in found.notes:
-            tell(text)
+            report(text)
         if len(found.local) > 1:
             (told or log.info)(f"{path} is sent as {found.listed()}")
         request = new_request()
         files = await self._put_model(model, request, found, deadline, sent)
         try:
-            info = await self._ask(
+            info = await self._call(
                 DEPLOY,
                 DeployModel(
                     model=model,
@@ -118,11 +120,11 @@ class Models(ModelFiles):
         except IdunnoError as error:
             await self._discard_model(files, error)
             raise
-        async with setup_told(self.session, model, info.version, deadline, told or log.info):
+        async with reporting_setup(self.session, model, info.version, deadline, told or log.info):
             info = await self._deployed(info, deadline, progress)
         signature = await self._stored_signature(info, deadline)
-        for text in to_know(model, signature) if signature is not None else ():
-            tell(text)
+        for text in deploy_notices(model, signature) if signature is not None else ():
+            report(text)
         return info
 
     async def _deployed(
@@ -144,26 +146,26 @@ class Models(ModelFiles):
             if new is None:
                 raise DeadlineExceeded(
                     f"{info.model} is not deployed after {deadline.total_s:g} s ({_waits(info)}); "
-                    f"it goes on: see `idunno explain {info.model}`"
+                    f"the deploy continues: see `idunno explain {info.model}`"
                 )
             if new == info:
                 await asyncio.sleep(POLL_PAUSE_S)
             info = new
 
     async def rollback(self, model: str, to: int | None = None) -> ModelInfo:
-        """Let the version that served before serve again, or version `to`, and wait until it does.
+        """Roll back to the previous version, or to version `to`, and wait until it serves.
 
-        The present version serves until then. While a new version is being set up, that is given up
-        instead. Raises NotFound (no such version is kept), ModelFailed (with each worker's reason),
-        DeadlineExceeded (it may still succeed).
+        The current version serves until then. If a new version is loading or in a rollout, it is
+        aborted instead. Raises NotFound (no such version is kept), ModelFailed (with each worker's
+        reason), DeadlineExceeded (it may still succeed).
 
         >>> (await cluster.rollback("digits")).version
         """
         deadline = self._deadline(DEPLOY_S)
         if to is not None and to < 1:
-            raise InvalidArgument(f"there is no version {to}: versions are 1 and more")
-        info = await self._ask(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
-        async with setup_told(self.session, model, info.version, deadline, log.info):
+            raise InvalidArgument(f"there is no version {to}: versions start at 1")
+        info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
+        async with reporting_setup(self.session, model, info.version, deadline, log.info):
             return await self._deployed(info, deadline, None)
 
     async def undeploy(self, model: str) -> None:
@@ -176,44 +178,44 @@ class Models(ModelFiles):
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.
 
-        `own`: as one node last heard of them, which needs no quorum, and may be out of date.
+        With `own`, return the connected node's view, which needs no quorum but may be stale.
 
         >>> [row.model for row in await cluster.models() if row.state == "deployed"]
         """
         found: list[ModelInfo] = []
         while True:
-            answer = await self._ask(MODELS, ListModels(found[-1].model if found else "", own))
-            found += answer.models
-            if not answer.more or not answer.models:
+            response = await self._call(MODELS, ListModels(found[-1].model if found else "", own))
+            found += response.models
+            if not response.more or not response.models:
                 return found
 
     async def model(self, model: str) -> ModelInfo:
-        """Tell version, state and workers of a model. Raises NotFound.
+        """Return the version, state and workers of a model. Raises NotFound.
 
         >>> (await cluster.model("digits")).state
         """
-        return await self._ask(GET_MODEL, GetModel(model))
+        return await self._call(GET_MODEL, GetModel(model))
 
     async def batch_size(self, model: str, batch_size: int) -> ModelInfo:
-        """Set how many queries a task has from now on; with 0 the scheduler chooses.
+        """Set the rows per task for a model's new tasks; with 0 the scheduler chooses.
 
         >>> await cluster.batch_size("digits", 64)
         """
-        return await self._ask(BATCH_SIZE, BatchSize(model, batch_size, new_request()))
+        return await self._call(BATCH_SIZE, BatchSize(model, batch_size, new_request()))
 
     async def rates(self) -> Rates:
-        """Tell how many queries a second each model has answered in the last 10 s.
+        """Return each model's queries per second over the last 10 s.
 
         >>> {row.model: row.rate for row in (await cluster.rates()).models}
         """
-        return await self._ask(RATES, Empty())
+        return await self._call(RATES, Empty())
 
     async def times(self, model: str) -> Times:
-        """Tell how long a model takes for a query, in seconds: mean, median and percentiles.
+        """Return the seconds that a model takes per row: mean, median and percentiles.
 
         >>> (await cluster.times("digits")).p95
         """
-        return await self._ask(TIMES, ByModel(model))
+        return await self._call(TIMES, ByModel(model))
 
     async def assignments(self) -> list[WorkerRow]:
         """List the workers by name, with their models and the task that each works on.
@@ -222,17 +224,19 @@ class Models(ModelFiles):
         """
         found: list[WorkerRow] = []
         while True:
-            answer = await self._ask(ASSIGNMENTS, ListAssignments(found[-1].node if found else ""))
-            found += answer.workers
-            if not answer.more or not answer.workers:
+            response = await self._call(ASSIGNMENTS, ListAssignments(found[-1].node if found else ""))
+            found += response.workers
+            if not response.more or not response.workers:
                 return found
 
     async def explain(self, what: str) -> Explanation:
-        """Tell why a model, job or node is where it is, and what it waits for. Raises NotFound.
+        """Return the recent decisions about a model, job or node, and what it is waiting for.
+
+        `what` is its name or id. Raises NotFound.
 
         >>> (await cluster.explain("digits")).waits_for
         """
-        return await self._ask(EXPLAIN, Explain(what))
+        return await self._call(EXPLAIN, Explain(what))
 
 
 def _changed_since(seen: ModelInfo) -> Callable[[float], GetModel]:

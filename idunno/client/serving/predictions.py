@@ -151,7 +151,7 @@ class Predictions(Applications):
             try:
                 return await asyncio.to_thread(_read, Path(data))
             except InvalidArgument:
-                if not await self._takes_files(await self._ask(GET_MODEL, GetModel(model), deadline), deadline):
+                if not await self._takes_files(await self._call(GET_MODEL, GetModel(model), deadline), deadline):
                     raise
                 return await asyncio.to_thread(_read, Path(data), any_files=True)
         if _is_json(data):
@@ -164,12 +164,12 @@ class Predictions(Applications):
     async def _first_signature(self, name: str, deadline: Deadline) -> Signature | None:
         """Of the model, or of the first one that the application calls."""
         try:
-            info = await self._ask(GET_MODEL, GetModel(name), deadline)
+            info = await self._call(GET_MODEL, GetModel(name), deadline)
         except NotFound:
             variants = [variant for found in await self.applications(name) for variant in found.variants()]
             if not variants:
                 raise
-            info = await self._ask(GET_MODEL, GetModel(variants[0].model), deadline)
+            info = await self._call(GET_MODEL, GetModel(variants[0].model), deadline)
         return await self._stored_signature(info, deadline)
 
 

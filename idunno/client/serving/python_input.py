@@ -1,9 +1,9 @@
-# Turns arrays, tables, lists, dicts and pictures of Python programs
-# into one file that workers can read.
+# Turns arrays, tables, lists, dicts and images of Python programs into one file that workers can
+# read.
 #
 # Rule 1: a value means what the same data means in a file. Numbers become .npy, rows with names or
-#         text become JSON, and pictures an archive.
-# Rule 2: Pillow, torch and the libraries of tables are known by their methods, never imported.
+#         text become JSON, and images an archive.
+# Rule 2: Pillow, torch and the libraries of tables are recognized by their methods, never imported.
 # Rule 3: what cannot be sent, or could mean two things, is refused before anything is sent. The
 #         error says what to give instead.
 from __future__ import annotations
@@ -32,19 +32,19 @@ from idunno.client.serving.tables import (
 from idunno.inputs.common.archive_names import NUMBERED
 from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
 from idunno.models.columns import by_position
-from idunno.models.signature import JSON, TEXT, TOKENS, Signature, row_size, takes_files
+from idunno.models.signature import IMAGE, JSON, TEXT, TOKENS, Signature, row_size, takes_files
 
 ITEMS_MAX: Final = 1_000_000
-"""The most that a generator may give. Archives of pictures have the same limit."""
+"""The most that a generator may give. Image archives have the same limit."""
 PNG_MODES: Final = ("1", "L", "LA", "P", "RGB", "RGBA", "I;16")
-"""Pillow's kinds of pictures that PNG keeps as they are. TIFF keeps the others."""
+"""The Pillow modes that PNG preserves. TIFF keeps the others."""
 
 log = logging.getLogger("idunno.client")
 
 
 def open_path(path: Path, *, any_files: bool = False) -> tuple[IO[bytes], str]:
     """A file or folder as an open file, and its kind. `any_files`: the model takes files of any
-    kind, so they go as pictures do. Raises InvalidArgument, OSError."""
+    kind, so they are sent like images. Raises InvalidArgument, OSError."""
     if path.is_dir():
         return pack_folder(path, any_files=any_files), "zip"
     kind = (kind_of_name(path.name) or "image") if any_files else kind_of_file(path)
@@ -52,7 +52,7 @@ def open_path(path: Path, *, any_files: bool = False) -> tuple[IO[bytes], str]:
 
 
 def open_value(data: Any, signature: Signature | None) -> tuple[IO[bytes], str]:
-    """`data` as an open file, and its kind. `contract` is that of the model, if it has one.
+    """`data` as an open file, and its kind. `signature` is the model's, if it has one.
 
     Raises InvalidArgument, OSError.
     """
@@ -90,15 +90,15 @@ def _why_not(data: Any) -> str:
         return "it has no order; give a list"
     if hasattr(data, "toarray"):  # scipy's sparse matrices
         return "give its toarray()"
-    for method in ("collect", "compute"):  # tables of polars and dask that are not worked out yet
+    for method in ("collect", "compute"):  # tables of polars and dask that are lazy
         if hasattr(data, method):
             return f"give its {method}()"
     if not isinstance(data, Iterable):
-        return "give a path, a list of image paths, pictures or rows, a table or an array"
+        return "give a path, a list of image paths, images or rows, a table or an array"
     return ""
 
 
-# -- pictures --------------------------------------------------------------------------------------
+# -- images ----------------------------------------------------------------------------------------
 
 
 def _is_image(value: Any) -> bool:
@@ -109,11 +109,11 @@ def _image(image: Any) -> bytes:
     file = io.BytesIO()
     kind = "PNG" if image.mode in PNG_MODES else "TIFF"
     try:
-        # The pixels of a photo may lie on their side. Its EXIF data say so, and travel along.
+        # Keep the EXIF data, which specifies the orientation of a photo.
         image.save(file, kind, exif=image.getexif(), **({"compress_level": 1} if kind == "PNG" else {}))
     except (OSError, ValueError, KeyError) as error:
         raise InvalidArgument(
-            f"a picture of mode {image.mode} cannot be sent ({error}): give picture.convert('RGB')"
+            f"an image of mode {image.mode} cannot be sent ({error}): give image.convert('RGB')"
         ) from None
     return file.getvalue()
 
@@ -122,18 +122,18 @@ def _kind_of_content(content: bytes | bytearray | memoryview) -> str:
     kind = kind_of_bytes(bytes(content[:HEAD_BYTES]))
     if kind is None:
         raise InvalidArgument(
-            f"these {len(content):,} bytes are not a picture that this version knows: give the file's path, or text as a "
+            f"these {len(content):,} bytes are not an image in a supported format: give the file's path, or text as a "
             "list of str"
         )
     return kind
 
 
 def _pack_images(items: Sequence[Any]) -> tuple[IO[bytes], str]:
-    """An archive of pictures. Each query is named by its place in the list."""
+    """An archive of images. Each is named by its index in the list."""
     for place, item in enumerate(items):
         if not (_is_image(item) or isinstance(item, bytes)):
             raise InvalidArgument(
-                f"item {place} of the list is of type {type(item).__name__}, but others are pictures: give only pictures, "
+                f"item {place} of the list is of type {type(item).__name__}, but others are images: give only images, "
                 "or only paths"
             )
 
@@ -151,7 +151,7 @@ def _pack_images(items: Sequence[Any]) -> tuple[IO[bytes], str]:
 
 
 def _as_array(value: Any) -> Any:
-    """A tensor of torch as an array, wherever it lies; other values as they are."""
+    """A tensor of torch as an array, from any device; other values as they are."""
     if not (hasattr(value, "detach") and hasattr(value, "cpu")):
         return value
     tensor = value.detach().cpu()
@@ -178,8 +178,8 @@ def _pack_table(table: MemoryTable, signature: Signature | None) -> tuple[IO[byt
     for_text = signature is not None and _takes_text(signature)
     places = table.names is None or signature is None or _takes_places(signature, len(table.columns))
     numbers = table.numbers() if places and not for_text else None
-    if numbers is None and signature is not None and any(spec.meaning == "picture" for spec in signature.inputs):
-        raise InvalidArgument("the model takes pictures: give the column with their paths, such as table['path']")
+    if numbers is None and signature is not None and any(spec.meaning == IMAGE for spec in signature.inputs):
+        raise InvalidArgument("the model takes images: give the column with their paths, such as table['path']")
     if numbers is not None:
         if signature is not None and len(table.names or ()) > 1 and (note := by_position(table.names or ())):
             log.warning("%s", note)
@@ -188,16 +188,16 @@ def _pack_table(table: MemoryTable, signature: Signature | None) -> tuple[IO[byt
 
 
 def _pack_column(column: Any, signature: Signature | None) -> tuple[IO[bytes], str]:
-    """A column of a table has one query in each cell. A row of pandas is of the same type, but its
-    cells have the columns' names."""
+    """A column of a table has one input row in each cell. A row of pandas is of the same type, but
+    its cells have the columns' names."""
     if signature is not None and _values_wanted(signature) != 1 and isinstance(row := _by_label(column), dict):
         return _pack_mapping(row, signature)
     name = getattr(column, "name", None)
     if signature is not None and name and isinstance(name, str) and 1 < len(column) == _values_wanted(signature):
         # Its reader would take so many numbers for one row.
         raise InvalidArgument(
-            f"the column {name!r} has one value for each query, the model wants {len(column)}: give the table, or "
-            "column.to_list() if these are the values of one query"
+            f"the column {name!r} has one value for each row, the model wants {len(column)}: give the table, or "
+            "column.to_list() if these are the values of one row"
         )
     numbers = checked_table(None, [column]).numbers()
     for_text = signature is not None and _takes_text(signature)
@@ -243,15 +243,13 @@ def _listed(value: Any) -> Any:
 
 def _pack_list(items: Sequence[Any], signature: Signature | None) -> tuple[IO[bytes], str]:
     if not items:
-        raise InvalidArgument("the list is empty: give at least one query")
+        raise InvalidArgument("the list is empty: give at least one row")
     if any(_is_image(item) or isinstance(item, bytes) for item in items):
         return _pack_images(items)
     texts = signature is not None and _takes_text(signature) and all(isinstance(item, str) for item in items)
     if not texts and all(isinstance(item, (str, os.PathLike)) for item in items):
         if signature is not None and any(spec.name == TOKENS for spec in signature.inputs):
-            raise InvalidArgument(
-                "the model takes the numbers that its tokenizer makes of a text: give tokenizer(texts)"
-            )
+            raise InvalidArgument("the model takes token ids, not strings: give tokenizer(texts)")
         return pack_paths(items), "zip"
     if table_of(items[0]) is not None:
         raise InvalidArgument("the list holds tables: give one table, such as pandas.concat(tables)")
@@ -263,7 +261,7 @@ def _pack_list(items: Sequence[Any], signature: Signature | None) -> tuple[IO[by
     is_column = signature is not None and _values_wanted(signature) == 1
     if is_column or any(_is_nested(row) for row in rows):
         return _packed(lambda file: _write_lines(file, rows)), "jsonl"
-    # Single values may be one row, or one query each. The reader of JSON decides that by the model.
+    # Single values may be one row, or one row each. The reader of JSON decides that by the model.
     return _packed(lambda file: write_line(file, rows)), "json"
 
 
@@ -276,7 +274,7 @@ def _by_name(row: Any) -> Any:
         names = getattr(getattr(row, "dtype", None), "names", None)
         return dict(zip(names, row.item(), strict=True)) if names and not row.ndim else row
     if hasattr(row, "keys"):
-        return {name: row[name] for name in row.keys()}  # noqa: SIM118 - it is no dict
+        return {name: row[name] for name in row.keys()}  # noqa: SIM118 - it is not a dict
     fields = ("_fields", "__fields__", "__struct_fields__", "__dataclass_fields__")
     names = next(filter(None, (getattr(row, field, ()) for field in fields)), ())
     return {name: getattr(row, name) for name in names} if names else row
@@ -300,7 +298,7 @@ def _numbers(rows: Sequence[Any]) -> Any | None:
     """The rows as one array; None if they are not numbers, or not of the same shape."""
     import numpy
 
-    # numpy gives each text the room of the longest one, which may be all memory.
+    # numpy gives each string the size of the longest one, which may be all memory.
     if any(
         isinstance(row, str) or (isinstance(row, (list, tuple)) and any(isinstance(one, str) for one in row))
         for row in rows
@@ -338,11 +336,11 @@ def _takes_text(signature: Signature) -> bool:
 
 
 def _values_wanted(signature: Signature) -> int | None:
-    """How many values a query has; None if that is open."""
+    """How many values a row has; None if that is not fixed."""
     sizes = [row_size(spec) for spec in signature.inputs]
     return None if None in sizes else sum(size for size in sizes if size is not None)
 
 
 def _takes_places(signature: Signature, width: int) -> bool:
-    """Whether the model tells columns apart only by their places, and takes so many."""
+    """Whether the model identifies columns only by position, and takes `width` of them."""
     return len(signature.inputs) == 1 and not signature.inputs[0].columns and _values_wanted(signature) == width

@@ -1,5 +1,5 @@
-# Tells what a model takes and gives. The first worker that loads a
-# version of a model writes that down in SDFS (idunno/models/signature.py).
+# Reads model signatures. The first worker that loads a version writes its signature to SDFS
+# (idunno/models/signature.py).
 from __future__ import annotations
 
 import io
@@ -16,6 +16,7 @@ from idunno.client.files.transfer import sink_of
 from idunno.features.drift.api import QUALITY, Drift
 from idunno.models.signature import (
     DEFAULT,
+    IMAGE,
     Signature,
     batching_note,
     batching_reason,
@@ -35,7 +36,7 @@ HOW_TO_MERGE: Final = (
 
 
 class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_defaults=False):
-    """What a model takes and gives, and how its queries run."""
+    """A model's inputs, outputs, preprocessing and batching."""
 
     model: str
     version: int
@@ -46,21 +47,21 @@ class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_def
 
 class Signatures(Folders):
     async def signature(self, model: str) -> ModelSignature:
-        """Tell what a model takes and gives, and whether its queries run together.
+        """Return a model's signature: its inputs and outputs, and whether rows are batched.
 
         Raises NotFound, also while no worker has loaded the model yet.
 
-        >>> [port.shape for port in (await cluster.signature("digits")).inputs]
+        >>> [spec.shape for spec in (await cluster.signature("digits")).inputs]
         """
         deadline = self._deadline()
-        info = await self._ask(GET_MODEL, GetModel(model), deadline)
+        info = await self._call(GET_MODEL, GetModel(model), deadline)
         found = await self._stored_signature(info, deadline)
         if found is None:
             state = "is loading" if info.loading else "has not been loaded"
             raise NotFound(
                 f"{model} version {info.version} {state}, so its signature is not known yet: see `idunno explain {model}`"
             )
-        versions = (await self._ask(VERSIONS, ByModel(model), deadline)).versions
+        versions = (await self._call(VERSIONS, ByModel(model), deadline)).versions
         return ModelSignature(
             model=model,
             version=info.version,
@@ -71,13 +72,13 @@ class Signatures(Folders):
         )
 
     async def drift(self, model: str) -> Drift:
-        """Tell on which of the last days a model was asked or answered otherwise than before.
+        """Return the drift of a model's inputs and outputs for each recent day.
 
-        Raises NotFound, and PermissionDenied for others than its owner and admins.
+        Raises NotFound, and PermissionDenied unless you are its owner or an admin.
 
         >>> [(day.day, day.differences) for day in (await cluster.drift("digits")).days]
         """
-        return await self._ask(QUALITY, ByModel(model))
+        return await self._call(QUALITY, ByModel(model))
 
     contract, quality = signature, drift  # names of earlier releases
 
@@ -91,42 +92,38 @@ class Signatures(Folders):
         return decode(content.getvalue())
 
     async def _takes_files(self, info: ModelInfo, deadline: Deadline) -> bool:
-        """Whether a file of any kind is one query of the model."""
+        """Whether a file of any kind is one input of the model."""
         return not declares_tensors(info.runtime) and takes_files(await self._stored_signature(info, deadline))
 
 
 def could_merge(signature: Signature) -> bool:
-    """Whether the model has passed the batch-invariance check, and only its owner's word is
-    missing."""
+    """Whether the model has passed the batch-invariance check, and only needs `batch = true`."""
     return bool(signature.batched) and signature.merged is False and not (signature.batch or signature.missing_apart)
 
 
-def to_know(model: str, signature: Signature) -> Iterator[str]:
-    """What the user of a new model must know, in one line each."""
+def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
+    """One-line notices for the user who has deployed a model."""
     if signature.batched is False and signature.batch != 1:
         where = " in jobs, and each request whole" if signature.whole else ""
-        yield f"{model} answers one query at a time{where}{signature.why and f': {batching_reason(signature)}'}"
+        yield f"{model} runs one row at a time{where}{signature.why and f': {batching_reason(signature)}'}"
     if signature.missing_apart:
         yield f"{model}: {batching_note(signature)}"
     if could_merge(signature):
         yield f"{model} gets each request in a call of its own; {HOW_TO_MERGE}"
     if unknown := signature.sources.get("missing"):
         yield (
-            f"{unknown}, so which one is a missing text is not known: it stays empty, unless the model's .toml says "
+            f"{unknown}, so the value for a missing string is not known: it stays empty, unless the model's .toml sets "
             'missing = "nan"'
         )
     if signature.top_k and not any(fits_labels(spec, len(signature.labels)) for spec in signature.outputs):
-        yield (
-            f"how many values an output of {model} has is not known: only answers with {len(signature.labels)} values get "
-            "labels"
-        )
-    if takes_whole(signature) or not any(spec.meaning == "picture" for spec in signature.inputs):
+        yield (f"the output size of {model} is not known: only outputs with {len(signature.labels)} values get labels")
+    if takes_whole(signature) or not any(spec.meaning == IMAGE for spec in signature.inputs):
         return
-    source = signature.sources.get("picture", "")
+    source = signature.sources.get(IMAGE, "")
     if signature.image is None:
-        yield f"{model} takes arrays, but no pictures: {source}; a [picture] in its .toml file may say how to prepare them"
+        yield f"{model} takes arrays, but no images: {source}; set the preprocessing under [image] in its .toml file"
     elif source == DEFAULT and any(spec.type.startswith("float") for spec in signature.inputs):
         yield (
-            f"no file says how pictures for {model} are prepared, so they are only resized and scaled: models of "
-            f"torchvision want mean and deviation too, in a .toml file beside the model; see `idunno models {model} --toml`"
+            f"no image preprocessing is set for {model}, so images are only resized and scaled: torchvision "
+            f"models also need mean and std, in a .toml file beside the model; see `idunno models {model} --toml`"
         )

@@ -1,10 +1,8 @@
 # A stage of an application as a line of text, as the command and
 # the file take it (docs/applications.md).
 #
-#     digits@1=90,digits@2=10,digits@3=shadow     a split
-#     forest+boost                                a join
-#     cat:cats,dog:dogs,else:others               chosen by the stage before
-#     animals/label                               only this part of the answers goes on
+# digits@1=90,digits@2=10,digits@3=shadow a split forest+boost a join cat:cats,dog:dogs,else:others
+# chosen by the stage before animals/label only this field of the output is kept
 from __future__ import annotations
 
 import re
@@ -14,7 +12,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.scheduler.api.applications import Stage, Variant
 
 OTHERWISE: Final = "else"
-FORMS: Final = "write MODEL, MODEL@VERSION, a=90,b=10, a,b=shadow, a+b, or ANSWER:a,else:b"
+FORMS: Final = "write MODEL, MODEL@VERSION, a=90,b=10, a,b=shadow, a+b, or OUTPUT:a,else:b"
 _variant: Final = re.compile(
     r"\s*(?:(?P<when>[^:]*[^:\s])\s*:\s*)?(?P<model>[A-Za-z0-9][A-Za-z0-9._-]*)(?:@(?P<version>[1-9][0-9]{0,15}|current))?"
     r"(?:\s*=\s*(?P<weight>[0-9]{1,9}|shadow))?\s*"
@@ -24,7 +22,7 @@ _variant: Final = re.compile(
 def read_stage(text: str) -> Stage:
     """Raises InvalidArgument."""
     named, slash, output = text.rpartition("/")
-    if not slash or ":" in output:  # the slash belongs to an answer
+    if not slash or ":" in output:  # the slash belongs to a condition
         named, output = text, ""
     mode = "choose" if ":" in named else "join" if "+" in named else "split"
     variants = []
@@ -48,14 +46,16 @@ def read_stage(text: str) -> Stage:
     return Stage(variants, mode, output.strip())
 
 
-def _unquoted(answer: str) -> str:
-    """People copy a text from an answer with its quotes."""
-    return answer[1:-1] if len(answer) > 2 and answer[0] == answer[-1] and answer[0] in "\"'" else answer
+def _unquoted(condition: str) -> str:
+    """Users copy a string from an output with its quotes."""
+    return (
+        condition[1:-1] if len(condition) > 2 and condition[0] == condition[-1] and condition[0] in "\"'" else condition
+    )
 
 
 def stage_text(stage: Stage) -> str:
-    """For people. `read_stage` makes the same stage of it, unless an answer holds signs of the
-    notation, or a join has only one model."""
+    """The notation of a stage. `read_stage` parses it back, unless a condition has characters of
+    the notation, or a join has only one model."""
     has_weights = any(variant.weight != 1 for variant in stage.variants)
     parts = []
     for variant in stage.variants:

@@ -1,7 +1,7 @@
 # Tables that Python programs have in memory, those of pandas, polars and
 # pyarrow, as rows for a job.
 #
-# Rule 1: the libraries are known by their methods. None of them is imported here.
+# Rule 1: the libraries are recognized by their methods. None of them is imported here.
 # Rule 2: a cell becomes what it would be in a file: a missing one is null, a date is text.
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from idunno.base.errors import InvalidArgument
 ROWS_AT_ONCE: Final = 10_000
 """The rows that are held as Python objects at once, so that memory does not grow with the table."""
 EXACT_MAX: Final = 2**53
-"""Up to here a float says exactly which whole number it is."""
+"""A float represents integers exactly up to here."""
 _SIMPLE: Final = {int, float, str, bool, type(None)}
 
 
 @dataclass(frozen=True, slots=True)
 class MemoryTable:
-    names: list[str] | None  # None: the columns have only their places
+    names: list[str] | None  # None: the columns have only positions
     columns: list[Any]  # pandas' or polars' Series, pyarrow's or numpy's arrays
 
     def numbers(self) -> Any | None:
-        """All columns as one array with a row for each query; None if some are not numbers."""
+        """All columns as one array of rows; None if some are not numbers."""
         import numpy  # imported here, because a program that has tables has loaded it already
 
         arrays = [numpy.asarray(column) for column in self.columns]
@@ -83,7 +83,7 @@ def check_names(names: Sequence[str]) -> None:
 def write_line(file: IO[bytes], value: object) -> None:
     """Write `value` as one line of JSON. Raises InvalidArgument."""
     try:
-        line = msgspec.json.encode(value) if _is_simple(value) else _PATIENT.encode(value).encode()
+        line = msgspec.json.encode(value) if _is_simple(value) else _FALLBACK_ENCODER.encode(value).encode()
     except (TypeError, ValueError, RecursionError, OverflowError) as error:
         raise InvalidArgument(f"the input cannot be written as JSON: {error}") from None
     file.write(line)
@@ -132,4 +132,4 @@ def _plain(value: Any) -> object:
     raise TypeError(f"{type(value).__name__} is neither a number nor text")
 
 
-_PATIENT: Final = json.JSONEncoder(ensure_ascii=False, default=_plain)
+_FALLBACK_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, default=_plain)

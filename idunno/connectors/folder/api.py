@@ -1,5 +1,5 @@
-# What has become of each entry of a node's folder of models. The
-# process that watches the folder keeps it in the node's directory, and `idunno up` reads it there.
+# The state of each entry in a node's model folder. The watcher process writes it to the node's
+# directory, where `idunno up` reads it.
 from __future__ import annotations
 
 from pathlib import Path
@@ -8,6 +8,7 @@ from typing import Final, Literal
 import msgspec
 
 RECORD_FILE: Final = "model-folder.json"
+SKIPPED: Final = "passed by"  # the released value in the record, logs and JSON
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -19,7 +20,7 @@ class Entry(msgspec.Struct, frozen=True):
 class Record(msgspec.Struct):
     folder: str = ""
     entries: dict[str, Entry] = {}
-    """By the names of files and folders. "" tells of the folder itself."""
+    """By file or folder name. "" is the folder itself."""
     deployed: dict[str, str] = {}
     """By model: a digest of the names, sizes and times of the files that were deployed last."""
 

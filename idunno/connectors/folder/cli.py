@@ -1,5 +1,4 @@
-# `idunno up --models DIR`: gives a node the folder, and tells what
-# becomes of the models in it.
+# `idunno up --models DIR`: assigns the folder to a node, and reports the state of its models.
 from __future__ import annotations
 
 import time
@@ -13,16 +12,16 @@ from idunno.base.errors import DeadlineExceeded, InvalidArgument
 from idunno.cli.common import render
 from idunno.cli.common.running import note
 from idunno.client.connection.locate import expanded
-from idunno.connectors.folder.api import RECORD_FILE, Entry, Record, read_record
+from idunno.connectors.folder.api import RECORD_FILE, SKIPPED, Entry, Record, read_record
 from idunno.connectors.folder.service import name_folder
 from idunno.node.admin.up_directory import existing_nodes
 from idunno.node.directory.config import load_config
 from idunno.node.directory.holder import find_holder
 
 START_S: Final = 30.0
-"""The node looks at the folder within a second, and then twice a second."""
+"""The node scans the folder within a second, and then twice a second."""
 COPY_S: Final = 5.0
-"""So long `up` waits for an entry that is being written. The node deploys it later."""
+"""How long `up` waits for an entry that is being written. The node deploys it later."""
 
 
 def checked(given: str, cluster: Path) -> Path:
@@ -32,7 +31,7 @@ def checked(given: str, cluster: Path) -> Path:
         raise InvalidArgument(f"{given} is not a folder: make it, or deploy one model by `idunno deploy NAME {given}`")
     if cluster.resolve().is_relative_to(folder):
         raise InvalidArgument(
-            f"the cluster's own directory {cluster} lies in {given}: give the models a folder of their own"
+            f"the cluster's own directory {cluster} is inside {given}: give the models a folder of their own"
         )
     return folder
 
@@ -49,42 +48,43 @@ def deploy_folder(cluster: Path, folder: Path) -> list[dict[str, Any]]:
         busy = ("deploying", "waits") if time.monotonic() - began_s < COPY_S else ("deploying",)
         done = not any(entry.state in busy for entry in record.entries.values())
         with idunno.connect(node) as connected:
-            entries = as_they_are(record.entries, {info.model for info in connected.models()})
+            entries = current_entries(record.entries, {info.model for info in connected.models()})
         for name, entry in sorted(entries.items()):
             if shown.get(name) != entry and (done or entry.state != "waits"):
                 shown[name] = entry
-                note(render.printable(f"{folder / name}: {_said(entry)}"))
+                note(render.printable(f"{folder / name}: {_described(entry)}"))
         if done:
-            note(f"{node.name} deploys what is copied to {folder}; `idunno grep 'folder of models'` tells of it")
+            note(f"{node.name} deploys what is copied to {folder}; `idunno grep 'folder of models'` shows its log")
             return [{"path": str(folder / name), **msgspec.structs.asdict(one)} for name, one in entries.items()]
         record = _next_record(node, folder)
 
 
-def as_they_are(entries: dict[str, Entry], models: set[str]) -> dict[str, Entry]:
-    """The record tells what the node has deployed, and knows of no `undeploy` after that."""
+def current_entries(entries: dict[str, Entry], models: set[str]) -> dict[str, Entry]:
+    """Correct the entries of models that were undeployed later, which the record does not show."""
     why = "it was undeployed, and comes back by `idunno deploy` or when its files change"
     return {
-        name: Entry("passed by", one.model, why) if one.state == "deployed" and one.model not in models else one
+        name: Entry(SKIPPED, one.model, why) if one.state == "deployed" and one.model not in models else one
         for name, one in entries.items()
     }
 
 
-def _said(entry: Entry) -> str:
-    return f"{entry.state}: {entry.why}" if entry.why else f"{entry.state} as {entry.model}"
+def _described(entry: Entry) -> str:
+    state = "skipped" if entry.state == SKIPPED else entry.state
+    return f"{state}: {entry.why}" if entry.why else f"{state} as {entry.model}"
 
 
 def _next_record(node: Path, folder: Path) -> Record:
-    """That of a look that ends after this moment. Raises DeadlineExceeded."""
+    """The record of the next scan to finish. Raises DeadlineExceeded."""
 
-    def looked_ns() -> int:
+    def scanned_ns() -> int:
         return path.stat().st_mtime_ns if path.exists() else 0
 
     path, end_s = node / RECORD_FILE, time.monotonic() + START_S
-    before_ns = looked_ns()
+    before_ns = scanned_ns()
     while time.monotonic() < end_s:
         time.sleep(0.1)
-        if looked_ns() != before_ns and (record := read_record(node)).folder == str(folder):
+        if scanned_ns() != before_ns and (record := read_record(node)).folder == str(folder):
             return record
     raise DeadlineExceeded(
-        f"{node.name} has not looked at {folder} for {START_S:g} s: see `idunno grep 'folder of models'`"
+        f"{node.name} has not scanned {folder} for {START_S:g} s: see `idunno grep 'folder of models'`"
     )

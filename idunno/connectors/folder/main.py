@@ -1,12 +1,11 @@
-# Deploys what lies in a folder, and what is copied there later. A
-# node runs it as a process of its own (connectors/folder/service.py), and logs the lines that it
-# prints.
+# Watches a folder, and deploys the models in it. A node runs it as a process of its own
+# (connectors/folder/service.py), and logs the lines that it prints.
 #
 # Rule 1: a model is deployed when none of its files has changed for QUIET_S, and no process of this
-#         machine writes them. If a copy that stood still goes on, the model is deployed again.
-# Rule 2: only a change of its files deploys a model again. So neither a restart nor the next look
+#         machine writes them. If a stalled copy resumes, the model is deployed again.
+# Rule 2: only a change of its files deploys a model again. So neither a restart nor the next scan
 #         undoes a rollback or an undeploy. A model that failed is also tried at the next start.
-# Rule 3: a model whose files are removed goes on serving.
+# Rule 3: a model whose files are removed keeps serving.
 from __future__ import annotations
 
 import asyncio
@@ -28,34 +27,35 @@ from idunno.base.ids import check_label
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
 from idunno.client.api import connect_async
-from idunno.connectors.folder.api import RECORD_FILE, Entry, read_record
+from idunno.connectors.folder.api import RECORD_FILE, SKIPPED, Entry, read_record
 from idunno.models.kinds import find_model
 from idunno.models.kinds.files import FILES_MAX, walk
 
-LOOK_S: Final = 0.5
+SCAN_S: Final = 0.5
 QUIET_S: Final = 2.0
 AGAIN_S: Final = 10.0
-"""Until the next try, if the cluster could not be asked."""
+"""The retry delay if the cluster was unavailable."""
 AT_ONCE: Final = 4
-"""Deploys. One that installs packages for minutes holds up no other."""
+"""Concurrent deploys, so that one that installs packages for minutes does not block the others."""
 UNFINISHED: Final = (".part", ".partial", ".crdownload", ".download", ".tmp", ".filepart")
-"""So programs name a file until they have all of it."""
+"""The suffixes that programs give to incomplete downloads and copies."""
 
 Stamp: TypeAlias = tuple[tuple[str, int, int], ...]
 """The path, size and time of each file."""
 
 
 class ModelFolder:
-    """`deploy` gets a model's name and path. `say` hears of each entry whose state changes."""
+    """`deploy` gets a model's name and path. `report` is called for each entry whose state
+    changes."""
 
     def __init__(
         self,
         folder: Path,
         node: Path,
         deploy: Callable[[str, Path], Awaitable[None]],
-        say: Callable[[str, Entry], None],
+        report: Callable[[str, Entry], None],
     ) -> None:
-        self._folder, self._node, self._deploy, self._say = folder, node, deploy, say
+        self._folder, self._node, self._deploy, self._report = folder, node, deploy, report
         self.record = msgspec.structs.replace(read_record(node), folder=str(folder), entries={})
         self.deploys, self._room = Tasks(), asyncio.Semaphore(AT_ONCE)
         self._since: dict[str, tuple[Stamp, float]] = {}  # how each entry looks, and since when
@@ -64,13 +64,13 @@ class ModelFolder:
         self._busy: set[str] = set()
         self._written = b""
 
-    async def look(self, now_s: float) -> None:
+    async def scan(self, now_s: float) -> None:
         """Begin the deploys that are due."""
         try:
             stamps = await asyncio.to_thread(_stamps, self._folder)
         except OSError as error:
             self._examined = None
-            self._tell({"": Entry("passed by", why=f"the folder cannot be read: {reason(error)}")})
+            self._set_entries({"": Entry(SKIPPED, why=f"the folder cannot be read: {reason(error)}")})
             return self._write()
         since = {name: old[1] for name, old in self._since.items() if stamps.get(name) == old[0]}
         self._since = {name: (stamp, since.get(name, now_s)) for name, stamp in stamps.items()}
@@ -80,7 +80,7 @@ class ModelFolder:
             quiet = {name: stamp for name, stamp in quiet.items() if not _is_unfinished(name, stamp, written)}
             if (quiet, stamps.keys()) != self._examined:
                 self._examined = quiet, stamps.keys()
-                self._tell(await self._examine(quiet, stamps.keys() - quiet.keys()))
+                self._set_entries(await self._examine(quiet, stamps.keys() - quiet.keys()))
         return self._write()
 
     async def _examine(self, quiet: Mapping[str, Stamp], moving: set[str]) -> dict[str, Entry]:
@@ -90,7 +90,7 @@ class ModelFolder:
             try:
                 found[name] = await asyncio.to_thread(_files_of, self._folder / name)
             except (IdunnoError, OSError) as error:
-                entries[name] = Entry("passed by", why=str(error).replace(f"{self._folder}/", ""))
+                entries[name] = Entry(SKIPPED, why=str(error).replace(f"{self._folder}/", ""))
         parts = {name: self._entries_of(files) - {name} for name, files in found.items()}
         of_others = set[str]().union(*parts.values())
         models = {name: _model_of(self._folder / name) for name in sorted(found) if name not in of_others}
@@ -99,7 +99,7 @@ class ModelFolder:
             if any(other in parts[name] or other.startswith(f"{model}.") for other in moving):
                 entries[name] = Entry("waits", model, "a file that belongs to it is still being written")
             elif counts[model] > 1:
-                entries[name] = Entry("passed by", model, f"several entries would be the model {model}: keep one")
+                entries[name] = Entry(SKIPPED, model, f"several entries would be the model {model}: keep one")
             else:
                 entries[name] = self._begin(name, model, found[name])
         return {name: entry for name, entry in entries.items() if name not in of_others}
@@ -109,8 +109,8 @@ class ModelFolder:
 
     def _begin(self, name: str, model: str, files: Iterable[Path]) -> Entry:
         """Deploy the entry if it is due. Returns its state."""
-        said = [(os.path.relpath(path, self._folder), size, time_ns) for path, size, time_ns in _stamp(files)]
-        digest = hashlib.sha256(repr(said).encode()).hexdigest()
+        fields = [(os.path.relpath(path, self._folder), size, time_ns) for path, size, time_ns in _stamp(files)]
+        digest = hashlib.sha256(repr(fields).encode()).hexdigest()
         if model in self._busy:
             return Entry("deploying", model)
         if self.record.deployed.get(model) == digest:
@@ -124,12 +124,12 @@ class ModelFolder:
     async def _deployed(self, name: str, model: str, digest: str) -> None:
         try:
             async with self._room:
-                with suppress(DeadlineExceeded):  # it goes on, and `idunno explain` tells how
+                with suppress(DeadlineExceeded):  # the deploy continues; see `idunno explain`
                     await self._deploy(model, self._folder / name)
             self.record.deployed[model] = digest
         except (IdunnoError, OSError) as error:
             if isinstance(error, IdunnoError) and error.retryable:
-                self._tell(self.record.entries | {name: Entry("waits", model, str(error))})
+                self._set_entries(self.record.entries | {name: Entry("waits", model, str(error))})
                 await asyncio.sleep(AGAIN_S)
             else:
                 self._failed[model] = digest, Entry("failed", model, str(error))
@@ -137,14 +137,14 @@ class ModelFolder:
             self._busy.discard(model)
             self._examined = None
 
-    def _tell(self, entries: dict[str, Entry]) -> None:
+    def _set_entries(self, entries: dict[str, Entry]) -> None:
         for name, entry in sorted(entries.items()):
             if self.record.entries.get(name) != entry:
-                self._say(name, entry)
+                self._report(name, entry)
         self.record.entries = entries
 
     def _write(self) -> None:
-        """The file's time says when the folder was looked at last."""
+        """Write the record. Its modification time is that of the last scan."""
         path, content = self._node / RECORD_FILE, msgspec.json.encode(self.record)
         if content == self._written and path.exists():
             path.touch()
@@ -159,7 +159,7 @@ def _model_of(path: Path) -> str:
 
 
 def _files_of(path: Path) -> list[Path]:
-    """Those that make up the model. Raises InvalidArgument, OSError."""
+    """The files that make up the model. Raises InvalidArgument, OSError."""
     found = find_model(path)
     check_label("model", _model_of(path))
     files = [file.path for file in found.files if file.path is not None]
@@ -171,13 +171,13 @@ def _files_of(path: Path) -> list[Path]:
 
 
 def _stamps(folder: Path) -> dict[str, Stamp]:
-    """Of each entry that is not hidden. Raises OSError."""
+    """The stamp of each entry that is not hidden. Raises OSError."""
     stamps = {}
     for path in sorted(folder.iterdir()):
         if not path.name.startswith(".") and path.name != "__pycache__" and path.name.isprintable():
             try:
                 stamps[path.name] = _stamp(islice(walk(path), FILES_MAX + 1) if path.is_dir() else [path])
-            except OSError:  # a part of it has just gone, or cannot be read: `find_model` tells
+            except OSError:  # a part of it has just gone, or cannot be read: `find_model` reports it
                 stamps[path.name] = ()
     return stamps
 
@@ -185,7 +185,7 @@ def _stamps(folder: Path) -> dict[str, Stamp]:
 def _stamp(files: Iterable[Path]) -> Stamp:
     found = []
     for path in files:
-        with suppress(OSError):  # it has just gone, which the next look sees
+        with suppress(OSError):  # it has just gone, which the next scan sees
             status = path.stat()
             found.append((str(path), status.st_size, status.st_mtime_ns))
     return tuple(sorted(found))
@@ -209,20 +209,20 @@ def _open_for_writing(folder: Path) -> set[str]:
 
 
 async def _watch(folder: Path, node: Path) -> None:
-    """Until standard input ends, as it does with the node."""
+    """Watch until standard input closes, which happens when the node exits."""
 
     async def deploy(model: str, path: Path) -> None:
         async with await connect_async(node) as cluster:
             await cluster.deploy(model, path, told=lambda text: _print({"model": model, "state": "note", "why": text}))
 
-    def say(name: str, entry: Entry) -> None:
+    def report(name: str, entry: Entry) -> None:
         _print({"path": str(folder / name), **msgspec.structs.asdict(entry)})
 
     asyncio.get_running_loop().add_reader(0, os._exit, 0)  # threads may be reading gigabytes
-    watched = ModelFolder(folder, node, deploy, say)
+    watched = ModelFolder(folder, node, deploy, report)
     while True:
-        await watched.look(time.monotonic())
-        await asyncio.sleep(LOOK_S)
+        await watched.scan(time.monotonic())
+        await asyncio.sleep(SCAN_S)
 
 
 def _print(line: Mapping[str, str]) -> None:

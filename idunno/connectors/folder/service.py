@@ -1,5 +1,5 @@
-# Runs the process that deploys the models in the folder which
-# `models` in node.toml names (connectors/folder/main.py), and logs what it says.
+# Runs the process that deploys the models in the folder which `models` in node.toml names
+# (connectors/folder/main.py), and logs its output.
 #
 # Rule 1: `models` is read again whenever node.toml changes, so `idunno up --models` needs no
 #         restart.
@@ -16,37 +16,39 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import begin, end
+from idunno.base.toml_writer import toml_value
+from idunno.connectors.folder.api import SKIPPED
 from idunno.node.directory.config import CONFIG_FILE, load_config
 from idunno.node.system.disk import replace_file
 
 log = logging.getLogger("idunno.node")
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 AGAIN_S: Final = 10.0
-"""Until a process that has ended is started again."""
+"""The delay before restarting a process that has exited."""
 
 
 def name_folder(directory: Path, folder: Path) -> None:
     """Set `models` in a node's node.toml, and leave its other lines as they are."""
     path = directory / CONFIG_FILE
     others = re.sub(r"^[ \t]*models[ \t]*=.*\n?", "", path.read_text(encoding="utf-8"), flags=re.MULTILINE)
-    replace_file(str(path), f"{others.rstrip()}\nmodels = {json.dumps(str(folder), ensure_ascii=False)}\n".encode())
+    replace_file(str(path), f"{others.rstrip()}\nmodels = {toml_value(str(folder))}\n".encode())
 
 
 async def follow_folder(directory: Path) -> None:
-    """Until it is cancelled."""
+    """Keep a watcher running for the configured folder, until cancelled."""
     folder, read_ns = "", 0
     running: asyncio.Task[None] | None = None
     try:
         while True:
-            with suppress(OSError, InvalidArgument):  # somebody is editing it; the next start tells a mistake
+            with suppress(OSError, InvalidArgument):  # it is being edited; the next start reports errors
                 changed_ns = (await asyncio.to_thread((directory / CONFIG_FILE).stat)).st_mtime_ns
                 named = folder if changed_ns == read_ns else (await asyncio.to_thread(load_config, directory)).models
                 if named != folder:
                     await end(running)
                     running = begin(_run(directory, named), "folder of models") if named else None
                 folder, read_ns = named, changed_ns
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
     finally:
         await end(running)
 
@@ -75,8 +77,8 @@ async def _run(directory: Path, folder: str) -> None:
 
 def _log(line: bytes) -> None:
     try:
-        said = dict(json.loads(line))
+        fields = dict(json.loads(line))
     except (ValueError, TypeError):  # a line of a traceback
-        said = {"state": "failed", "why": line.decode(errors="replace").rstrip()}
-    level = logging.WARNING if said.get("state") in ("failed", "passed by") else logging.INFO
-    log.log(level, "folder of models", extra=said)
+        fields = {"state": "failed", "why": line.decode(errors="replace").rstrip()}
+    level = logging.WARNING if fields.get("state") in ("failed", SKIPPED) else logging.INFO
+    log.log(level, "folder of models", extra=fields)

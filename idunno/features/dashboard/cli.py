@@ -14,13 +14,13 @@ LINK_S: Final = 5.0
 
 
 @command("dashboard", section=Section.CLUSTER, brief="get a dashboard link", example="idunno dashboard")
-@click.option("--sign-out", is_flag=True, help="End all links, and sign everybody out. For admins.")
+@click.option("--sign-out", is_flag=True, help="Invalidate all links and sign out all users (admins only).")
 def dashboard(sign_out: bool) -> None:
-    """Print a link to the dashboard. It holds for an hour, and signs a browser in as you for a
+    """Print a link to the dashboard. It is valid for an hour, and signs a browser in as you for a
     week."""
     if sign_out:
         work(lambda cluster: cluster.end_sign_ins())
-        result({"signed_out": True}, lambda: click.echo("all links have ended, and everybody is signed out"))
+        result({"signed_out": True}, lambda: click.echo("all links are invalid, and all users are signed out"))
         return
     link = work(lambda cluster: cluster.dashboard_link())
 
@@ -32,7 +32,7 @@ def dashboard(sign_out: bool) -> None:
 
 
 def link_of(directory: Path) -> str:
-    """For the cluster that was just started there; "" if it gives none."""
+    """The dashboard link of the cluster just started in `directory`; "" if there is none."""
     import asyncio
 
     from idunno.base.errors import IdunnoError

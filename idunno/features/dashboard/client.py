@@ -8,17 +8,17 @@ from idunno.wire.calls import Empty
 
 class Dashboard(Base):
     async def dashboard_link(self) -> DashboardLink:
-        """Make a link to the dashboard that signs a browser in as you. It holds for an hour.
+        """Create a dashboard link that signs a browser in as you. It is valid for an hour.
 
-        Raises NotFound if the node that answers has no address for HTTP.
+        Raises NotFound if the connected node has no HTTP address.
 
         >>> (await cluster.dashboard_link()).url
         """
-        return await self._ask(LINK, Empty())
+        return await self._call(LINK, Empty())
 
     async def end_sign_ins(self) -> None:
-        """End all links to the dashboard, and sign everybody out of it. For admins.
+        """Invalidate all dashboard links and sign out all users (admins only).
 
         >>> await cluster.end_sign_ins()
         """
-        await self._ask(SIGN_OUT, Empty())
+        await self._call(SIGN_OUT, Empty())

@@ -1,6 +1,6 @@
 # `idunno doctor`.
 #
-# Rule: whatever cannot be asked is a finding, not an error, and the rest is still checked.
+# Rule: a failed request is a finding, not an error, and the rest is still checked.
 from __future__ import annotations
 
 import os
@@ -26,8 +26,8 @@ LEVELS: Final = ("ok", "warning", "problem")
 
 @command("doctor", section=Section.CLUSTER, brief="check the machines", example="idunno doctor")
 def doctor() -> None:
-    """Check ports, links, clocks, disks, file limits, versions and certificates, and say what to
-    do. Nodes of this machine are checked also when they do not run."""
+    """Check ports, links, clocks, disks, file limits, versions and certificates, and suggest a fix
+    for each problem. Nodes on this machine are checked even if they are stopped."""
     from idunno.features.doctor.api import Finding
 
     directory = _directory()
@@ -55,13 +55,13 @@ def doctor() -> None:
         from idunno.node.admin.stopped_nodes import check_directory
 
         here = check_directory(directory, cluster_answers=cluster_answers)
-        told = {(one.check, one.node) for one in here}  # its directory knows better why a node is silent
+        covered = {(one.check, one.node) for one in here}  # its directory knows better why a node is silent
         faulty = {one.check for one in here if one.level != "ok"}
         findings = [
             *(
                 one
                 for one in findings
-                if (one.check, one.node) not in told and (one.level != "ok" or one.check not in faulty)
+                if (one.check, one.node) not in covered and (one.level != "ok" or one.check not in faulty)
             ),
             *here,
         ]

@@ -1,4 +1,4 @@
-# Client methods that find out what is wrong, and where the time went.
+# The client method behind `idunno doctor`.
 from __future__ import annotations
 
 from idunno.client.connection.base import Base
@@ -8,8 +8,8 @@ from idunno.wire.calls import Empty
 
 class Doctor(Base):
     async def check(self) -> list[Finding]:
-        """Have all nodes test their machines and their links. Raises PermissionDenied.
+        """Run the checks of `idunno doctor` on all nodes. Raises PermissionDenied.
 
         >>> [row.next for row in await cluster.check() if row.level != "ok"]
         """
-        return (await self._ask(CHECK, Empty())).findings
+        return (await self._call(CHECK, Empty())).findings

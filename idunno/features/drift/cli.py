@@ -1,4 +1,4 @@
-# Shows in `idunno models NAME` whether a day differs from those before it.
+# The drift section of `idunno models NAME`.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -11,11 +11,11 @@ if TYPE_CHECKING:
     from idunno.features.drift.api import Drift
 
 DIFFERENCES_SHOWN: Final = 5
-"""Of a day. `--json` has more."""
+"""Per day. `--json` has more."""
 
 
 async def if_allowed(cluster: Cluster, model: str) -> Drift | None:
-    """None for those who may not see it, and from nodes of earlier releases."""
+    """None if the caller lacks permission, or the node runs an earlier release."""
     from idunno.base.errors import Incompatible, PermissionDenied
 
     try:
@@ -24,16 +24,19 @@ async def if_allowed(cluster: Cluster, model: str) -> Drift | None:
         return None
 
 
-def lines(quality: Drift | None) -> Iterator[str]:
-    if quality is None or not quality.days:
+def lines(drift: Drift | None) -> Iterator[str]:
+    if drift is None or not drift.days:
         return
-    without = f", without the rows of {', '.join(quality.unreachable)}" if quality.unreachable else ""
-    yield f"asked and answered (days in UTC{without})"
-    for day in quality.days:
-        verdict = "differs from the days before" if day.differences else "like the days before"
+    without = f", without the rows of {', '.join(drift.unreachable)}" if drift.unreachable else ""
+    yield f"drift of inputs and outputs (days in UTC{without})"
+    for day in drift.days:
+        verdict = "drift from the days before" if day.differences else "no drift"
         if not day.compared:
-            verdict = "the first day" if day.day == quality.days[-1].day else "too few different rows to compare"
+            verdict = "the first day" if day.day == drift.days[-1].day else "too few distinct rows to compare"
         yield f"  {day.day} version {day.version}, {render.counted(day.rows, 'row')}: {verdict}"
-        yield from (f"    {one.side} {one.column}: {one.how}" for one in day.differences[:DIFFERENCES_SHOWN])
+        yield from (
+            f"    {'input' if one.side == 'input' else 'output'} {one.column}: {one.how}"
+            for one in day.differences[:DIFFERENCES_SHOWN]
+        )
         if (more := len(day.differences) - DIFFERENCES_SHOWN) > 0:
             yield f"    and {render.counted(more, 'more column')}"

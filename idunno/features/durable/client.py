@@ -1,5 +1,5 @@
-# Stores a durable request, and reads its answer. The gateway
-# does that for those who ask over HTTP (docs/durable-requests.md).
+# Stores a durable request, and reads its response. The gateway does this for HTTP clients
+# (docs/durable-requests.md).
 #
 # Rule 1: each step may be repeated with the same id, also at the same time.
 from __future__ import annotations
@@ -11,7 +11,7 @@ import msgspec
 from blake3 import blake3
 
 from idunno.base.errors import Cancelled, Conflict, IdunnoError, InvalidArgument
-from idunno.client.connection.base import QUESTION_S
+from idunno.client.connection.base import REQUEST_S
 from idunno.client.serving.jobs import Jobs
 from idunno.coordinator.state_machine.schema.names import input_name
 from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest, StoredResponse
@@ -20,17 +20,17 @@ from idunno.sdfs.client.file_client import source_of
 
 
 async def submit_request(cluster: Jobs, job: str, name: str, content: bytes, kind: str) -> JobInfo:
-    """Make the job, or find it. Raises Conflict if it has another input."""
+    """Create the job, or find the existing one. Raises Conflict if it has another input."""
     digest = await asyncio.to_thread(lambda: blake3(content).hexdigest(16))
     files, version = cluster.file_client, 0
     try:
-        put = await files.put(source_of(content), input_name(job), size=len(content), system=True, timeout_s=QUESTION_S)
+        put = await files.put(source_of(content), input_name(job), size=len(content), system=True, timeout_s=REQUEST_S)
         version = put.version
     except Conflict:
         await cluster.job(job)  # it is submitted already, so its input is closed
     try:
         request = DurableRequest(job, name, version, kind, digest)
-        return await cluster.session.call(SUBMIT_REQUEST, request, timeout_s=QUESTION_S)
+        return await cluster.session.call(SUBMIT_REQUEST, request, timeout_s=REQUEST_S)
     except IdunnoError as error:
         if version:
             await cluster._discard(input_name(job), error)
@@ -38,10 +38,14 @@ async def submit_request(cluster: Jobs, job: str, name: str, content: bytes, kin
 
 
 async def stored_answer(cluster: Jobs, job: JobInfo) -> StoredResponse:
-    """Wait for it. Raises InvalidArgument for a job that is no durable request."""
+    """Wait for the response. Raises InvalidArgument if the job is not a durable request."""
     if not job.is_request:
-        raise InvalidArgument(f"job {job.job} is no durable request: see `idunno results {job.job}`")
+        raise InvalidArgument(f"job {job.job} is not a durable request: see `idunno results {job.job}`")
     async with aclosing(cluster.result_lines(job.job)) as lines:
-        answer = msgspec.json.decode(await anext(lines), type=StoredResponse)
+        response = msgspec.json.decode(await anext(lines), type=StoredResponse)
     # Only the line that stands for a cancelled job has neither.
-    return answer if answer.code or answer.output is not None else msgspec.structs.replace(answer, code=Cancelled.code)
+    return (
+        response
+        if response.code or response.output is not None
+        else msgspec.structs.replace(response, code=Cancelled.code)
+    )

@@ -1,4 +1,4 @@
-# `idunno trace`: draws spans as bars on one axis of time.
+# `idunno trace`: draws spans as bars on a timeline.
 from __future__ import annotations
 
 import heapq
@@ -36,21 +36,21 @@ NAME_WIDTH_MAX: Final = 28
 @click.argument("what", type=TEXT, metavar="JOB|REQUEST")
 @click.option("--all", "every", is_flag=True, help=f"Draw all spans, not only the {ROWS_MAX} failed or longest.")
 def trace(what: str, every: bool) -> None:
-    """Draw where the time of a job or request went. REQUEST is the header X-Request-Id of its
-    answer; the id of a W3C trace shows all that belongs to it."""
-    answer = work(lambda cluster: cluster.trace(what))
+    """Draw a timeline of a job or request. JOB is a job id, and REQUEST the X-Request-Id header of
+    a response. A W3C trace id shows everything in that trace."""
+    response = work(lambda cluster: cluster.trace(what))
 
     def show() -> None:
-        for line in drawn(answer, shutil.get_terminal_size((100, 24)).columns, every=every):
+        for line in drawn(response, shutil.get_terminal_size((100, 24)).columns, every=every):
             click.echo(render.printable(line))
-        for text in answer.notes:
+        for text in response.notes:
             note(text)
 
-    result(answer, show)
+    result(response, show)
 
 
 def drawn(trace: Trace, columns: int, *, every: bool = False) -> Iterator[str]:
-    """A row for each span that is no stage, and then the sum of each stage."""
+    """A row for each span that is not a stage, and then the sum of each stage."""
     stages = defaultdict[str, list["Span"]](list)
     for span in trace.spans:
         if span.name in MARKS:

@@ -26,9 +26,16 @@ if TYPE_CHECKING:
 @click.argument("name", type=MODEL)
 @click.argument("more", type=LOCAL, nargs=-1, metavar="")
 @click.option("--script", type=LOCAL, required=True, metavar="F", help="The Python file to run.")
-@click.option("--requirements", type=LOCAL, metavar="F", help="Its packages. [default: the worker's own]")
-@click.option("--data", type=LOCAL, multiple=True, metavar="F...", help="Files and folders to lie beside it.")
-@click.option("--time-limit", type=Duration(), metavar="T", help="End it after so long, as in 2h. [default: never]")
+@click.option(
+    "--requirements",
+    type=LOCAL,
+    metavar="F",
+    help="A requirements.txt for the script. [default: the worker's packages]",
+)
+@click.option("--data", type=LOCAL, multiple=True, metavar="F...", help="Files and folders to put next to the script.")
+@click.option(
+    "--time-limit", type=Duration(), metavar="T", help="Stop the training after this long, e.g. 2h. [default: no limit]"
+)
 @click.option("--no-wait", is_flag=True, help="Print the training's id and return.")
 def train(
     name: str,
@@ -41,8 +48,8 @@ def train(
 ) -> None:
     """Run a script on a worker, in the sandbox, and deploy the model that it writes as NAME.
 
-    The script writes a file or folder that is called NAME, with any suffix. The training goes on
-    when this command is interrupted.
+    The script must write a file or folder called NAME, with any suffix. The training keeps running
+    if this command is interrupted.
     """
     if more and not data:
         raise usage(f"{more[0]} belongs to no option: write --data before it")
@@ -69,7 +76,7 @@ def train(
 @command("trainings", section=Section.MODELS, brief="list your trainings", example="idunno trainings")
 @click.argument("training", type=TEXT, required=False)
 def trainings(training: str | None) -> None:
-    """List your trainings. With TRAINING: show what that one prints, until it ends."""
+    """List your trainings. With the id TRAINING, follow that training's output until it ends."""
     if training is not None:
         _say(work(lambda cluster: cluster.follow_training(training, lines=_show)))
         return
@@ -80,7 +87,7 @@ def trainings(training: str | None) -> None:
 
 
 async def trainings_as_jobs(cluster: Cluster, *, everybody: bool) -> list[JobInfo]:
-    """They have no queries, and only the states that jobs have."""
+    """Trainings in the form of jobs: without rows, and with their states mapped to job states."""
     from idunno.scheduler.api.calls import JobInfo, TaskCounts
 
     try:

@@ -36,7 +36,7 @@ from idunno.scheduler.api.calls import JOB_ID_CHARS
 
 LINE_BYTES_MAX: Final = 10_000
 PATIENCE_S: Final = 300.0
-"""For which the cluster may be silent while somebody follows a training."""
+"""How long the cluster may be silent while a client follows a training."""
 
 log = logging.getLogger("idunno.client")
 
@@ -56,10 +56,11 @@ class Trainings(ModelFiles):
     ) -> TrainingInfo:
         """Run the local Python `script` on a worker, and deploy what it writes as `model`.
 
-        The files and folders of `data` lie beside the script under their own names. It writes a
-        file or folder that is called as the model is. `sent(done, total)` is called with the bytes
-        that were sent. With `wait`, this goes on as `follow_training` does. Raises InvalidArgument,
-        OSError.
+        The files and folders of `data` are put next to the script under their own names. The script
+        must write a file or folder called `model`. `requirements` is the path of its
+        requirements.txt, and `time_limit_s` stops it after that long (0: no limit). `sent(done,
+        total)` is called with the bytes uploaded. With `wait`, this then calls `follow_training`
+        with `lines`. Raises InvalidArgument, OSError.
 
         >>> await cluster.train("iris", "train.py", requirements="needs.txt", data="iris.csv")
         """
@@ -70,7 +71,7 @@ class Trainings(ModelFiles):
         training = PREFIX + new_request()
         files = await self._put_model(model, training, FoundModel("", given), deadline, sent)
         try:
-            info = await self._ask(TRAIN, Train(training, model, given[0].name, files, time_limit_s), deadline)
+            info = await self._call(TRAIN, Train(training, model, given[0].name, files, time_limit_s), deadline)
         except IdunnoError as error:
             await self._discard_model(files, error)
             raise
@@ -80,22 +81,22 @@ class Trainings(ModelFiles):
         """Wait until the model of a training is deployed.
 
         `lines` is called with each line that the script prints; by default they go to the log.
-        Raises ModelFailed (with the script's last lines), Cancelled, NotFound, DeadlineExceeded (it
-        goes on).
+        Raises ModelFailed (with the script's last lines), Cancelled, NotFound, DeadlineExceeded
+        (the training keeps running).
 
         >>> (await cluster.follow_training("train-3f0c2a9e", lines=print)).version
         """
         training = await self._whole_training(training)
         deadline, reader = self._deadline(PATIENCE_S), _Lines(lines or log.info)
         while True:
-            answer = await self._poll(
+            response = await self._poll(
                 GET_TRAINING, lambda wait_s: GetTraining(training, reader.attempt, reader.offset, wait_s), deadline
             )
-            if answer is None:
-                raise DeadlineExceeded(f"the training goes on: follow it with `idunno trainings {training}`")
+            if response is None:
+                raise DeadlineExceeded(f"the training keeps running: follow it with `idunno trainings {training}`")
             deadline.renew_default()
-            info = answer.info
-            reader.heard(info, answer.printed)
+            info = response.info
+            reader.update(info, response.printed)
             if info.state == "success":
                 return info
             if info.state in ENDED:
@@ -104,25 +105,25 @@ class Trainings(ModelFiles):
                 )
 
     async def training(self, training: str) -> TrainingInfo:
-        """Tell the state of a training. Raises NotFound.
+        """Return the state of a training. Raises NotFound.
 
         >>> (await cluster.training("train-3f0c2a9e")).state
         """
-        return (await self._ask(GET_TRAINING, GetTraining(await self._whole_training(training)))).info
+        return (await self._call(GET_TRAINING, GetTraining(await self._whole_training(training)))).info
 
     async def trainings(self, *, own: bool = False) -> list[TrainingInfo]:
         """List your trainings, the oldest first. Admins and readers see all, unless `own`.
 
         >>> [row.model for row in await cluster.trainings() if row.state == "running"]
         """
-        return (await self._ask(TRAININGS, ListTrainings(own))).trainings
+        return (await self._call(TRAININGS, ListTrainings(own))).trainings
 
     async def cancel_training(self, training: str) -> TrainingInfo:
         """Stop a training. Raises NotFound, Conflict (its model is being deployed).
 
         >>> await cluster.cancel_training("train-3f0c2a9e")
         """
-        return await self._ask(CANCEL_TRAINING, CancelTraining(await self._whole_training(training)))
+        return await self._call(CANCEL_TRAINING, CancelTraining(await self._whole_training(training)))
 
     async def _whole_training(self, training: str) -> str:
         """The id that begins with `training`, because `idunno jobs` shortens ids on a terminal."""
@@ -134,36 +135,36 @@ class Trainings(ModelFiles):
 
 
 class _Lines:
-    """Makes lines of the parts that a training has printed."""
+    """Splits the chunks of a training's output into lines."""
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
+    def __init__(self, report: Callable[[str], None]) -> None:
         self.attempt = self.offset = 0
-        self._tell, self._begun, self._waits = tell, b"", 0
+        self._report, self._begun, self._waits = report, b"", 0
 
-    def heard(self, info: TrainingInfo, printed: Printed) -> None:
+    def update(self, info: TrainingInfo, printed: Printed) -> None:
         self._waits = self._waits + 1 if info.state == "waiting" else 0
         if self._waits == 10:  # some seconds
-            self._tell(f"idunno: {info.reason}")
+            self._report(f"idunno: {info.reason}")
         if printed.attempt > self.attempt:
             self.attempt, self.offset, self._begun = printed.attempt, 0, b""
             if self.attempt > 1:
-                self._tell(f"idunno: the training was begun again (attempt {self.attempt})")
+                self._report(f"idunno: the training was restarted (attempt {self.attempt})")
         if printed.attempt == self.attempt:
             if printed.offset > self.offset:
-                self._tell(f"idunno: {printed.offset - self.offset:,} bytes are left out")
+                self._report(f"idunno: {printed.offset - self.offset:,} bytes are left out")
             self.offset = printed.offset + len(printed.text)
             self._begun += printed.text
         *whole, begun = self._begun.split(b"\n")
         self._begun = begun[-LINE_BYTES_MAX:]
         for line in [*whole, *([begun] if begun and info.state in ENDED else [])]:
-            # Of a progress bar only the last state is told.
-            self._tell(line.rstrip(b"\r").rpartition(b"\r")[2].decode("utf-8", "replace"))
+            # Show only the last state of a progress bar.
+            self._report(line.rstrip(b"\r").rpartition(b"\r")[2].decode("utf-8", "replace"))
 
 
 def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[ModelFile]:
-    """The script first. Raises InvalidArgument, OSError."""
+    """The files of a training, the script first. Raises InvalidArgument, OSError."""
     if script.is_dir() or script.suffix == ".ipynb":
-        raise InvalidArgument(f"{script} is no Python script: give a .py file")
+        raise InvalidArgument(f"{script} is not a Python script: give a .py file")
     files = [model_file(script, script.name)]
     if requirements is not None:
         requirements_txt.read_requirements(requirements.read_bytes())
@@ -179,5 +180,5 @@ def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[Mo
     if count > 1:
         raise InvalidArgument(f"{count} files are called {name}: rename one, or give the folders that they are in")
     if len(files) > FILES_MAX:
-        raise InvalidArgument(f"a training has {FILES_MAX} files at most, not {len(files)}: pack the data into a zip")
+        raise InvalidArgument(f"a training has {FILES_MAX} files at most, not {len(files)}: put the data into a zip")
     return files

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.serving.signatures import to_know
+from idunno.client.serving.signatures import deploy_notices
 from idunno.gateway.protocols.mlbuffet.routes import WHOLE_PIXELS
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
@@ -69,5 +69,5 @@ def test_the_digits_example_specifies_its_default_preprocessing():
     (toml,) = (file.path.read_text() for file in files if file.name == "model.toml")
     specified, default = (signature(text, ("N", 1, 8, 8)) for text in (toml, ""))
     assert rules_of(specified) == rules_of(default)
-    assert list(to_know("digits", default))
-    assert not list(to_know("digits", specified))
+    assert list(deploy_notices("digits", default))
+    assert not list(deploy_notices("digits", specified))

@@ -93,7 +93,7 @@ def test_who_removes_a_dead_scheduler_waits_until_the_next_one_knows_what_is_los
     idunno.fake.world.lost_files, idunno.fake.world.recovering = ["results/a"], 1
     assert "no present node has all blocks of 1 file" in idunno("remove", "n2").error
     idunno.fake.world.recovering = 1
-    monkeypatch.setattr("idunno.cli.commands.members.TOLD_S", 0.0)
+    monkeypatch.setattr("idunno.cli.commands.members.REPORTED_S", 0.0)
     assert "not all nodes have reported" in idunno("remove", "n2").error
     assert not idunno.fake.world.asked("node.remove")
 

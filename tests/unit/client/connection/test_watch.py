@@ -18,8 +18,8 @@ from tests.support.fake_cluster import FakeCluster
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
     """A client that looks often, and waits long where it has to."""
-    monkeypatch.setattr(watch, "LOOK_S", 0.02)
-    monkeypatch.setattr(watch, "ANSWER_S", 0.02)
+    monkeypatch.setattr(watch, "CHECK_S", 0.02)
+    monkeypatch.setattr(watch, "RESPONSE_S", 0.02)
     monkeypatch.setattr(session, "ATTEMPT_S", 30.0)
     return monkeypatch
 
@@ -53,7 +53,7 @@ async def test_a_question_goes_on_elsewhere_when_its_node_is_called_failed(quick
 
 
 async def test_a_slow_node_is_kept_and_nobody_else_is_asked_about_it(quick: pytest.MonkeyPatch) -> None:
-    quick.setattr(watch, "ANSWER_S", 5.0)
+    quick.setattr(watch, "RESPONSE_S", 5.0)
 
     fake = FakeCluster(2)
 

@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed, NoQuorum
 from idunno.connectors.folder import main as model_folder
-from idunno.connectors.folder.cli import as_they_are
+from idunno.connectors.folder.cli import current_entries
 from idunno.connectors.folder.main import QUIET_S, ModelFolder
 from tests.support.python_models import write
 
@@ -29,12 +29,12 @@ class Watched:
         if self.errors:
             raise self.errors.pop()
 
-    async def look(self, times=3):
+    async def scan(self, times=3):
         """Returns the models that were deployed meanwhile."""
         self.deployed = []
         for _ in range(times):
             self.now_s += QUIET_S
-            await self.watcher.look(self.now_s)
+            await self.watcher.scan(self.now_s)
             await self.watcher.deploys.ended()
         return sorted(self.deployed)
 
@@ -50,23 +50,23 @@ def watched(tmp_path):
 async def test_models_are_deployed_once_and_others_are_passed_by_with_the_reason(watched):
     files = {"a.py": f"open('w.pkl')\n{CODE}", "w.pkl": "x", "a.toml": "", "b/model.py": CODE, ".c.py": CODE}
     write(watched.folder, files | {"notes.ckpt": "x", "my model.py": CODE, "d.py": CODE, "d/model.py": CODE})
-    assert await watched.look() == ["a", "b"]
+    assert await watched.scan() == ["a", "b"]
     said = watched.said()
     assert sorted(said) == ["a.py", "b", "d", "d.py", "my model.py", "notes.ckpt"]
     assert said["notes.ckpt"].startswith("passed by: notes.ckpt is not a model of a known kind: it holds weights")
     assert "cannot name a model" in said["my model.py"]
     assert said["d"] == "passed by: several entries would be the model d: keep one"
     watched.start()
-    assert await watched.look() == []
+    assert await watched.scan() == []
     write(watched.folder, {"w.pkl": "new weights"})
     (watched.folder / "d.py").unlink()
-    assert await watched.look() == ["a", "d"]
+    assert await watched.scan() == ["a", "d"]
 
 
 async def test_a_model_that_was_undeployed_by_hand_is_not_called_deployed(watched):
     write(watched.folder, {"a.py": CODE, "b.py": CODE})
-    await watched.look()
-    said = as_they_are(watched.watcher.record.entries, {"a"})
+    await watched.scan()
+    said = current_entries(watched.watcher.record.entries, {"a"})
     assert (said["a.py"].state, said["b.py"].state) == ("deployed", "passed by")
     assert said["b.py"].why.startswith("it was undeployed")
 
@@ -75,9 +75,9 @@ async def test_what_is_still_being_copied_waits_and_holds_up_no_other(watched):
     write(watched.folder, {"b.py": CODE, "c/model.py": CODE, "c/weights.part": "x"})
     for size in range(1, 4):
         write(watched.folder, {"a.py": CODE, "a.npy": "x" * size})
-        assert await watched.look(1) == (["b"] if size == 2 else [])
+        assert await watched.scan(1) == (["b"] if size == 2 else [])
     (watched.folder / "c" / "weights.part").rename(watched.folder / "c" / "weights")
-    assert await watched.look() == ["a", "c"]
+    assert await watched.scan() == ["a", "c"]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="open files are seen in /proc")
@@ -85,24 +85,24 @@ async def test_a_copy_that_stands_still_is_not_deployed(watched):
     with open(watched.folder / "a.py", "w") as file:  # noqa: ASYNC230
         file.write(CODE)
         file.flush()
-        assert await watched.look() == []
+        assert await watched.scan() == []
         assert watched.said() == {"a.py": "waits: it is still being written"}
-    assert await watched.look() == ["a"]
+    assert await watched.scan() == ["a"]
 
 
 async def test_a_model_that_fails_is_tried_again_only_when_it_changes(watched, monkeypatch):
     monkeypatch.setattr(model_folder, "AGAIN_S", 0)
     write(watched.folder, {"a.py": CODE})
     watched.errors = [ModelFailed("no weights"), NoQuorum("no leader")]
-    assert await watched.look(6) == ["a", "a"]
+    assert await watched.scan(6) == ["a", "a"]
     assert watched.said() == {"a.py": "failed: no weights"}
     write(watched.folder, {"a.npy": "x"})
-    assert await watched.look() == ["a"]
+    assert await watched.scan() == ["a"]
 
 
 async def test_a_folder_that_is_gone_is_told_and_watched_on(watched):
     watched.folder.rmdir()
-    await watched.look()
+    await watched.scan()
     assert watched.said()[""].startswith("passed by: the folder cannot be read")
     write(watched.folder, {"a.py": CODE})
-    assert await watched.look() == ["a"]
+    assert await watched.scan() == ["a"]

@@ -10,7 +10,7 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.serving.signatures import to_know
+from idunno.client.serving.signatures import deploy_notices
 from idunno.inputs.common.rows import Budget, Chunk, Table
 from idunno.inputs.formats import open_source
 from idunno.runner.interface.model import Model, RowOutput
@@ -50,7 +50,7 @@ def test_model_toml_names_a_gap_for_one_input_or_for_all(tmp_path: Path) -> None
 def test_where_two_categories_may_be_a_gap_the_user_is_told(tmp_path: Path) -> None:
     signature = encoder(tmp_path, port=["", "S", "nan"]).signature
     assert signature.inputs[0].missing is None
-    assert any("port knows the categories '', 'nan'" in line for line in to_know("m", signature))
+    assert any("port knows the categories '', 'nan'" in line for line in deploy_notices("m", signature))
 
 
 @pytest.mark.parametrize("words", [["1", "2", ""], ["1.0", "2.0", "nan"]])
