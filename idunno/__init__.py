@@ -2,10 +2,12 @@
 
     import idunno
 
-with idunno.connect() as cluster: cluster.put("cats.zip", "images/cats.zip") # store a file
-cluster.deploy("digits", "digits.onnx") # serve a model job = cluster.infer("digits", "digits.zip")
-# classify each image for row in job.results(): print(row["query"], row.get("output"),
-row.get("error"))
+    with idunno.connect() as cluster:
+        cluster.put("cats.zip", "images/cats.zip")     # store a file
+        cluster.deploy("digits", "digits.onnx")        # serve a model
+        job = cluster.infer("digits", "digits.zip")    # classify each image
+        for row in job.results():
+            print(row["query"], row.get("output"), row.get("error"))
 
 `connect()` finds the cluster that `idunno up` started on this machine, or the one
 of `idunno login`. `help(idunno.Cluster)` describes every method. Programs with

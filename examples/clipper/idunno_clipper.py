@@ -123,10 +123,10 @@ class IdunnoContainerManager(ContainerManager):
 
     def _ask(self, route, files=None, **given):
         data = {"request": json.dumps(given)} if files else json.dumps(given)
-        answer = requests.post(f"http://{self._admin}/admin/{route}", data=data, files=files, timeout=DEPLOY_S)
-        if not answer.ok:
-            raise ClipperException(f"Received error status code: {answer.status_code} and message: {answer.text}")
-        return answer
+        response = requests.post(f"http://{self._admin}/admin/{route}", data=data, files=files, timeout=DEPLOY_S)
+        if not response.ok:
+            raise ClipperException(f"Received error status code: {response.status_code} and message: {response.text}")
+        return response
 
 
 class ClipperConnection(clipper_admin.ClipperConnection):

@@ -23,7 +23,7 @@ def left_by() -> Failure | None:
     write.
 
     An `__exit__` may itself open a file and close it, for example to report the exception. That
-    exception is no reason to lose the file. So the caller compares the result with the one from
+    exception must not discard the file. So the caller compares the result with the one from
     when the file was opened.
     """
     frame = sys._getframe(1)

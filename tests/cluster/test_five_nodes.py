@@ -145,7 +145,7 @@ def test_wrong_shapes_are_told_row_by_row(cluster: Cluster, tmp_path: Path) -> N
     np.save(tmp_path / "wrong.npy", np.zeros((3, 7), dtype=np.float32))
     out = tmp_path / "out.jsonl"
     error = fails(cluster, "infer", "digits", str(tmp_path / "wrong.npy"), "--output", str(out))
-    assert "3 of 3 queries failed: 3x has shape [7]" in error
+    assert "3 of 3 rows failed: 3x has shape [7]" in error
     assert [json.loads(line)["query"] for line in out.read_text().splitlines()] == [0, 1, 2]
 
 

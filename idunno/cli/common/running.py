@@ -220,7 +220,7 @@ def can_ask() -> bool:
 
 
 def agree(prompt: str) -> None:
-    """Ask the user. Raises Exit if the answer is no."""
+    """Ask the user. Raises Exit if the user declines."""
     if not click.confirm(prompt, err=True):
         decline()
 

@@ -133,11 +133,11 @@ class Declarations(Applications):
         deployed = {info.model: info.state for info in await self.models()}
         listed = await self.applications()
         there = {one.name: one for one in listed if not one.trial}
-        trials = {one.name for one in listed if one.trial}
+        rollouts = {one.name for one in listed if one.trial}
         named = {variant.model for one in file.applications.values() for variant in one.variants()}
         steps = []
         for name, entry in file.models.items():
-            step = await self._model_step(name, entry, folder, deployed.get(name, ""), on_trial=name in trials)
+            step = await self._model_step(name, entry, folder, deployed.get(name, ""), in_rollout=name in rollouts)
             steps += [step] if step is not None else []
         renewed = {step.change.name for step in steps}
         for name, application in file.applications.items():
@@ -163,7 +163,7 @@ class Declarations(Applications):
         return steps
 
     async def _model_step(
-        self, name: str, entry: ModelEntry, folder: Path, state: str, *, on_trial: bool
+        self, name: str, entry: ModelEntry, folder: Path, state: str, *, in_rollout: bool
     ) -> _Step | None:
         """`state` is the model's state; "" if it is not deployed."""
         if not state and not entry.path:
@@ -182,7 +182,7 @@ class Declarations(Applications):
             return _Step(Change("add", "model", name, entry.path), deploy)
         stored = await self._call(STORED_MODEL, ByVersion(name))
         if found is not None and (state == "failed" or not await asyncio.to_thread(_is_stored, found, stored)):
-            what = f"a new version from {entry.path}" + (", which ends the rollout" if on_trial else "")
+            what = f"a new version from {entry.path}" + (", which ends the rollout" if in_rollout else "")
             return _Step(Change("change", "model", name, what), deploy)
         wanted = ModelSettings(name, stored.settings.version, **settings)
         what = _differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))

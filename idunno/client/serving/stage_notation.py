@@ -1,8 +1,10 @@
 # A stage of an application as a line of text, as the command and
 # the file take it (docs/applications.md).
 #
-# digits@1=90,digits@2=10,digits@3=shadow a split forest+boost a join cat:cats,dog:dogs,else:others
-# chosen by the stage before animals/label only this field of the output is kept
+#     digits@1=90,digits@2=10,digits@3=shadow     a split
+#     forest+boost                                a join
+#     cat:cats,dog:dogs,else:others               chosen by the stage before
+#     animals/label                               only this field of the output is kept
 from __future__ import annotations
 
 import re

@@ -37,7 +37,7 @@ async def submit_request(cluster: Jobs, job: str, name: str, content: bytes, kin
         raise
 
 
-async def stored_answer(cluster: Jobs, job: JobInfo) -> StoredResponse:
+async def stored_response(cluster: Jobs, job: JobInfo) -> StoredResponse:
     """Wait for the response. Raises InvalidArgument if the job is not a durable request."""
     if not job.is_request:
         raise InvalidArgument(f"job {job.job} is not a durable request: see `idunno results {job.job}`")

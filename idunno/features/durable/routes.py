@@ -52,7 +52,7 @@ class Durable:
         self._begin(prediction.request, prediction=prediction)
 
     async def _predict(self, request: Request, prediction: HttpPrediction) -> None:
-        from idunno.features.durable.client import stored_answer, submit_request
+        from idunno.features.durable.client import stored_response, submit_request
 
         body, person = prediction.content, await self._people.access.person(request)
         assert isinstance(body, Body)
@@ -65,7 +65,7 @@ class Durable:
                 return request.answer(msgspec.json.encode(_state(info)), 202, headers=headers)
             try:
                 async with asyncio.timeout(prediction.endpoint.deadline_s):
-                    found = await stored_answer(cluster, info)
+                    found = await stored_response(cluster, info)
             except (TimeoutError, IdunnoError) as error:
                 why = f" ({error})" if str(error) else ""
                 raise DeadlineExceeded(f"there is no answer yet{why}; it goes on: see /jobs/{info.job}") from error
@@ -79,14 +79,14 @@ class Durable:
         return prediction.done(answer)
 
     async def _show(self, request: Request, job: str) -> None:
-        from idunno.features.durable.client import stored_answer
+        from idunno.features.durable.client import stored_response
 
         async with self._people.cluster(request) as cluster:
             info = await cluster.job(job)
             shown = _state(info)
             if info.finished is None or not info.is_request:
                 shown["reason"] = info.reason
-            elif (found := await stored_answer(cluster, info)).output is None:
+            elif (found := await stored_response(cluster, info)).output is None:
                 shown |= {"error": found.error, "code": found.code}
             else:
                 shown |= {"version": found.version, "outputs": found.output, "variants": found.variants}

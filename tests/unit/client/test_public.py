@@ -1,4 +1,4 @@
-# What `idunno` offers by name: to people who press Tab, to programs, and to type checkers.
+# What `idunno` offers by name: to users who press Tab, to programs, and to type checkers.
 from __future__ import annotations
 
 import inspect

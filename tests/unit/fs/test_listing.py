@@ -1,4 +1,4 @@
-# Directories over flat names: what is listed, and with how few questions.
+# Directories over flat names: what is listed, and with how few requests.
 from __future__ import annotations
 
 from datetime import UTC, datetime
@@ -44,7 +44,7 @@ def test_an_empty_cluster_is_an_empty_directory(fake: FakeCluster, fs: IdunnoFil
     assert (fs.ls(""), fs.find(""), fs.glob("**"), fs.du(""), fs.isdir("")) == ([], [], [], 0, True)
 
 
-def test_one_question_tells_what_a_name_is(fake: FakeCluster, fs: IdunnoFileSystem) -> None:
+def test_one_request_tells_what_a_name_is(fake: FakeCluster, fs: IdunnoFileSystem) -> None:
     fill(fake, "a", "dir/x", "dir2-x", "dir2/x")
     for name, count in (("a", 1), ("dir", 1), ("gone", 1), ("dir2", 2)):
         fs.exists(name)

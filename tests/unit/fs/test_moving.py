@@ -59,7 +59,7 @@ def test_only_what_was_copied_is_deleted(
     assert names(fake) == ["d/e/late", "f/e/y", "shallow/x", "shallow/z"]
 
 
-def test_a_file_that_was_stored_anew_meanwhile_stays(
+def test_a_file_that_was_stored_again_meanwhile_stays(
     fake: FakeCluster, fs: IdunnoFileSystem, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fake.world.put("a", b"old")

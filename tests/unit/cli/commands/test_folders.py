@@ -55,7 +55,7 @@ def test_what_is_refused_or_comes_while_a_folder_is_deleted_is_said(idunno: Term
 
 
 @pytest.mark.parametrize(("answer", "left"), [("n", 3), ("y", 0)])
-def test_only_a_person_is_asked_before_many_files_go(
+def test_only_a_user_is_asked_before_many_files_go(
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch, answer: str, left: int
 ) -> None:
     asked: list[str] = []

@@ -29,7 +29,7 @@ def test_infer_waits_and_writes_the_results(idunno: Terminal, images: Path, tmp_
     assert counts == {"queries": 3, "tasks": 1, "succeeded": 2, "failed": 1, "output": str(output)}
     assert [json.loads(line)["query"] for line in output.read_text().splitlines()] == [0, 1, 2]
     assert document["failures"] == [{"queries": 1, "error": "is no image"}]
-    assert "1 of 3 queries failed: 1x is no image" in outcome.err
+    assert "1 of 3 rows failed: 1x is no image" in outcome.err
 
 
 def test_why_queries_failed_is_one_line_that_no_terminal_obeys(idunno: Terminal, images: Path, tmp_path: Path) -> None:
@@ -47,7 +47,7 @@ def test_a_job_that_failed_still_leaves_what_it_has_and_ends_with_1(
     outcome = idunno("infer", "digits", str(images), "--output", str(tmp_path / "o"), "--json")
     assert outcome.status == 1
     assert (outcome.json["succeeded"], outcome.json["failed"], outcome.json["tasks"]) == (3, 2, 2)
-    assert "1 task failed, 3 of 5 queries answered): task 1 failed 3 times: n1: out of memory" in outcome.error
+    assert "1 task failed, 3 of 5 rows processed): task 1 failed 3 times: n1: out of memory" in outcome.error
     assert len((tmp_path / "o").read_text().splitlines()) == 5
 
 
@@ -81,7 +81,7 @@ def test_results_go_to_standard_output_on_request(idunno: Terminal, images: Path
     finishing(idunno, "success", 2, 2)
     outcome = idunno.ok("infer", "digits", str(images), "--output", "-")
     assert [json.loads(line)["output"] for line in outcome.out.splitlines()] == [0, 10]
-    assert ": 2 of 2 queries succeeded" in outcome.err
+    assert ": 2 of 2 rows succeeded" in outcome.err
     refused = idunno("infer", "digits", str(images), "--output", "-", "--json")
     assert (refused.status, "both write to standard output" in refused.error) == (2, True)
 
@@ -102,8 +102,8 @@ def test_several_images_are_one_job(idunno: Terminal, images: Path) -> None:
 def test_a_job_that_answered_nothing_failed_whatever_its_state_says(idunno: Terminal, images: Path) -> None:
     finishing(idunno, "success", 5, 5, errors=5)
     outcome = idunno("infer", "digits", str(images))
-    assert (outcome.status, "0 of 5 queries succeeded" in outcome.out) == (1, True)
-    assert outcome.error.endswith(": 5 of 5 queries failed: 5x is no image")
+    assert (outcome.status, "0 of 5 rows succeeded" in outcome.out) == (1, True)
+    assert outcome.error.endswith(": 5 of 5 rows failed: 5x is no image")
 
 
 def test_how_an_input_was_read_is_said_once(idunno: Terminal, images: Path, tmp_path: Path) -> None:
@@ -117,7 +117,7 @@ def test_how_an_input_was_read_is_said_once(idunno: Terminal, images: Path, tmp_
 def test_an_input_without_queries_is_said_to_be_empty(idunno: Terminal, images: Path) -> None:
     finishing(idunno, "success", 0, 0)
     outcome = idunno("infer", "digits", str(images))
-    assert (outcome.status, "no queries" in outcome.err) == (0, True)
+    assert (outcome.status, "no rows" in outcome.err) == (0, True)
 
 
 def test_results_say_what_failed_and_end_with_1_where_nothing_succeeded(idunno: Terminal, tmp_path: Path) -> None:
@@ -128,7 +128,7 @@ def test_results_say_what_failed_and_end_with_1_where_nothing_succeeded(idunno: 
         for more in ([], ["--json"], ["--output", str(tmp_path / "o")]):
             outcome = idunno("results", job, *more)
             assert outcome.status == status
-            assert f"job {job}: {errors} of 2 queries failed: {errors}x is no image" in outcome.err
+            assert f"job {job}: {errors} of 2 rows failed: {errors}x is no image" in outcome.err
         assert len((tmp_path / "o").read_text().splitlines()) == 2
 
 
@@ -137,7 +137,7 @@ def test_results_of_a_cancelled_job_are_what_there_is(idunno: Terminal, done: in
     idunno.fake.world.jobs["j"] = job_info("j", "cancelled", 4, done, reason="cancelled by ann")
     outcome = idunno("results", "j")
     assert (outcome.status, len(outcome.out.splitlines())) == (status, 4)
-    assert f"job j cancelled ({done} of 4 queries answered): cancelled by ann" in outcome.err
+    assert f"job j cancelled ({done} of 4 rows processed): cancelled by ann" in outcome.err
 
 
 def test_a_job_whose_results_could_not_be_written_is_not_begun(idunno: Terminal, images: Path, tmp_path: Path) -> None:

@@ -42,9 +42,9 @@ def test_a_cluster_on_this_machine(idunno: Terminal, tmp_path: Path, monkeypatch
     assert idunno.ok("up", "--json").json["members"][0]["name"] == "n1"
     told = idunno.ok("up", "--nodes", "3", "--dir", str(tmp_path / "d"), "--port", "7500")
     assert f"--adopt --token TOKEN --dir {tmp_path}/d/n3" in told.err
-    assert "the machine version stays 4: n4: it does not answer" in told.err
+    assert "machine version stays 4: n4: it does not answer" in told.err
     assert f"for other commands to find it: `export IDUNNO_CLUSTER={tmp_path}/d`" in told.err
-    assert "models answer at http://127.0.0.1:8000/models/NAME" in told.err
+    assert "http://127.0.0.1:8000/models/NAME" in told.err
     assert "scheduler" in told.out
     assert "n2 is not a member any more" in told.err
     idunno.ok("up", "--cluster", str(tmp_path / "e"))

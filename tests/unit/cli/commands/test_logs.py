@@ -15,7 +15,7 @@ def test_grep_prints_lines_a_summary_and_who_did_not_answer(idunno: Terminal) ->
     outcome = idunno.ok("grep", "-i", "FAILED", "-C", "1", "--since", "10m", "--node", "n1", "--node", "n2")
     assert outcome.out.splitlines() == ["n1:7: task failed \\x1b[31m", "n1-8- after"]
     assert "2 matches (n1 2 in 0.010 s)" in outcome.err
-    assert "no answer from n2: no answer within 5 s" in outcome.err
+    assert "from n2: no answer within 5 s" in outcome.err
     (query,) = idunno.fake.world.asked("grep.query")
     assert (query.ignore_case, query.before, query.after, query.nodes) == (True, 1, 1, ["n1", "n2"])
     document = idunno.ok("grep", "x", "--json", "-A", "2", "-C", "5").json

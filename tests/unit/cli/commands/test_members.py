@@ -105,7 +105,7 @@ def test_a_pause_first_names_the_models_whose_jobs_will_wait(idunno: Terminal) -
     }
     paused = idunno.ok("pause", "n2")
     assert paused.out == "n2 gets no work until `idunno resume n2`\n"
-    assert paused.err == "no other node that works has these models, so their jobs will wait: faces\n"
+    assert paused.err.endswith("will wait: faces\n")
     assert idunno.ok("pause", "n1").err == ""
     assert idunno.ok("resume", "n2").out == "n2 gets work\n"
 

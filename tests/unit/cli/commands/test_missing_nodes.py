@@ -29,7 +29,7 @@ def lost(idunno, monkeypatch):
 
 
 @pytest.mark.parametrize("words", ["explain digits", "models", "models digits"])
-def test_a_person_does_not_wait_for_a_quorum(idunno, lost, words):
+def test_a_user_does_not_wait_for_a_quorum(idunno, lost, words):
     outcome = idunno(*words.split())
     assert outcome.status == 1
     assert "no quorum, as n1 sees it: 1 of 3 voters answer." in outcome.error

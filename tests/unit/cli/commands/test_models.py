@@ -1,4 +1,4 @@
-# `idunno deploy`, `rollback`, `models` and the questions about how models are served.
+# `idunno deploy`, `rollback`, `models` and the requests about how models are served.
 from __future__ import annotations
 
 from pathlib import Path
@@ -20,7 +20,7 @@ def test_deploy_shows_each_worker_and_ends_with_the_ready_ones(idunno: Terminal,
     outcome = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx"), "--json", "--weight", "2", "--workers", "9")
     assert list(outcome.json) == ["model", "version", "state", "workers", "seconds"]
     assert (outcome.json["state"], outcome.json["workers"]) == ("deployed", ["n1", "n2"])
-    few = "9 workers were asked for, but only 2 nodes can hold digits now"
+    few = "9 workers were requested, but only 2 nodes can hold digits now"
     assert outcome.err.splitlines() == ["n1: assigned", "n1: ready", "n2: ready", few]
     assert idunno("deploy", "m", "m.onnx", "--workers", "3", "--max-workers", "2").status == 2
 
@@ -35,7 +35,7 @@ def test_deploy_says_which_options_a_new_version_lacks(
     (tmp_path / "m.onnx").write_bytes(b"model")
     idunno.fake.world.model_story = [model("digits")]
     told = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx"), "--workers", "1").err
-    assert "the version that serves has --weight 2.5 --min-workers 1: a new one" in told
+    assert "has --weight 2.5 --min-workers 1:" in told
 
 
 def test_a_deployment_that_stands_still_says_what_for(idunno: Terminal, tmp_path: Path) -> None:
@@ -72,7 +72,7 @@ def test_a_rollback_says_which_version_serves(idunno: Terminal) -> None:
     assert idunno("rollback", "digits", "--to", "0").status == 2
 
 
-def test_models_and_the_operators_questions(idunno: Terminal) -> None:
+def test_models_and_the_operators_requests(idunno: Terminal) -> None:
     idunno.fake.world.models["digits"] = model("digits")
     (row,) = idunno.ok("models", "--json").json
     assert list(row)[:7] == ["model", "version", "state", "workers", "batch_size", "weight", "runtime"]

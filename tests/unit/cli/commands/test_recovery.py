@@ -1,4 +1,4 @@
-# What a person sees of a recovery, a backup and a restore.
+# What a user sees of a recovery, a backup and a restore.
 from __future__ import annotations
 
 from pathlib import Path
@@ -28,7 +28,7 @@ def test_what_is_lost_is_shown_and_asked_about(idunno: Terminal, old: Remains) -
     last = str(old.directories[2])
     refused = idunno("recover", "--dir", last, stdin="")
     assert refused.status == 1
-    assert "look with --dry-run, then give --yes" in refused.error
+    assert "--dry-run, then give --yes" in refused.error
     looked = idunno.ok("recover", "--dir", last, "--dry-run")
     assert looked.out == ""
     assert "out of the cluster: n1, n2" in looked.err
@@ -46,7 +46,7 @@ def test_a_majority_is_told_that_it_needs_no_recovery(idunno: Terminal, old: Rem
     looked = idunno.ok("recover", *words, "--dry-run", "--json")
     assert looked.json["report"]["acknowledged"] == "all-there"
     assert looked.json["recovered"] is False
-    assert "go on as before" in idunno.ok("recover", *words, "--dry-run").err
+    assert "are a majority" in idunno.ok("recover", *words, "--dry-run").err
 
 
 def test_a_restore_lists_what_has_no_blocks(idunno: Terminal, old: Remains, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-# `idunno models NAME`: what a model takes and gives, for people, programs, and as a model.toml.
+# `idunno models NAME`: what a model takes and gives, for users, programs, and as a model.toml.
 from __future__ import annotations
 
 from pathlib import Path
@@ -31,44 +31,44 @@ def with_signature(idunno: Terminal, signature: Signature) -> None:
     idunno.fake.world.put(signature_name("dog", 1), encode(signature))
 
 
-def test_the_page_says_what_is_done_to_queries_and_who_says_so(idunno: Terminal) -> None:
+def test_the_page_says_what_is_done_to_inputs_and_who_says_so(idunno: Terminal) -> None:
     with_signature(idunno, SIGNATURE)
     assert idunno.ok("models", "dog").out.splitlines() == [
         "dog version 1 (onnx) is deployed",
-        "takes (from the model)",
-        "  x float32[N, 3, 224, 224]: picture",
-        "gives",
+        "inputs (from the model)",
+        "  x float32[N, 3, 224, 224]: image",
+        "outputs",
         "  y float32[N, 12]",
-        "pictures (from preprocessor_config.json)",
+        "image preprocessing (from preprocessor_config.json)",
         "  as RGB",
         "  resized so that the shorter edge has 256 pixels (bilinear)",
-        "  cut to the height 224, width 224 in the middle",
+        "  centre-cropped to height 224, width 224",
         "  values 0 to 255 divided by 255",
-        "  less the mean 0.5, 0.5, 0.5",
-        "  divided by the deviation 0.25, 0.25, 0.25",
+        "  minus the mean 0.5, 0.5, 0.5",
+        "  divided by the std 0.25, 0.25, 0.25",
         "labels",
         "  12: dog 0, dog 1, dog 2, dog 3, dog 4, dog 5, dog 6, dog 7 and 4 more",
-        "queries",
-        "  run one at a time: answers differ when queries run together",
+        "batching",
+        "  rows run one at a time: answers differ when queries run together",
         "  a call may take 60 s",
-        "`idunno models dog --toml` prints this as a model.toml, in which you may change it",
+        "`idunno models dog --toml` prints this as a model.toml, which you can edit",
     ]
 
 
-def test_deploy_says_if_the_model_failed_on_all_made_up_queries(idunno: Terminal, tmp_path: Path) -> None:
+def test_deploy_says_if_the_model_failed_on_all_synthetic_inputs(idunno: Terminal, tmp_path: Path) -> None:
     (tmp_path / "dog.onnx").write_bytes(b"model")
     for why, told in (
         (
             f"{UNTRIED}: {BatchRejected(1, 'KeyError: w8')}",
-            "usual for a model of categories or ids (KeyError: w8). Try",
+            "usual for a model of categories or ids (KeyError: w8)",
         ),
-        (f"{UNTRIED}: its process died", "gave no answer (its process died). Try one with `idunno predict dog`"),
+        (f"{UNTRIED}: its process died", "(its process died). Test it with `idunno predict dog`"),
         (SIGNATURE.why, ""),
     ):
         with_signature(idunno, msgspec.structs.replace(SIGNATURE, why=why))
         idunno.fake.world.model_story = [model("dog")]
         said = idunno.ok("deploy", "dog", str(tmp_path / "dog.onnx")).err
-        assert (told in said, "no query has tried" in said) == (True, bool(told))
+        assert (told in said, "is untested" in said) == (True, bool(told))
 
 
 def test_json_has_every_field_also_those_with_usual_values(idunno: Terminal) -> None:

@@ -1,4 +1,4 @@
-# `idunno trash`, `retain` and `repair`: what the store keeps, deletes and mends.
+# `idunno trash`, `retain` and `repair`: what the store keeps, deletes and fixes.
 from __future__ import annotations
 
 import click

@@ -76,9 +76,9 @@ def test_why_work_stands_still_is_below_the_bar_as_long_as_it_does(monkeypatch: 
 
         why = WaitReason(shown)
         for _ in range(3):
-            why.heard(504, "n2 is \x1b[31maway")
+            why.update(504, "n2 is \x1b[31maway")
         assert lines() == ["no progress: n2 is \\x1b[31maway"]
-        why.heard(505, "n2 is away")
+        why.update(505, "n2 is away")
         assert lines() == []
 
 
@@ -86,5 +86,5 @@ def test_without_a_terminal_a_reason_is_a_line_once(capfd: pytest.CaptureFixture
     why = WaitReason()
     heard = [(1, "busy"), (1, "busy"), (1, "busy"), (2, "busy"), (2, "busy"), (2, ""), (2, "n2 is away"), (2, "busy")]
     for progress, reason in heard:
-        why.heard(progress, reason)
+        why.update(progress, reason)
     assert capfd.readouterr().err.splitlines() == ["no progress: busy", "no progress: n2 is away", "no progress: busy"]

@@ -1,4 +1,4 @@
-# Tables: what a person has to read and copy is whole, whatever the width.
+# Tables: what a user has to read and copy is whole, whatever the width.
 from __future__ import annotations
 
 import io

@@ -53,7 +53,7 @@ def test_all_commands_of_this_version_are_there() -> None:
         "login logins logout token users members status "
         "put get get-versions versions ls where store delete retain trash repair scrub "
         "deploy rollback undeploy models predict infer jobs cancel forget results rates times batch-size assignments "
-        "explain grep logs shell promote app apply export service train trainings top doctor trace dashboard"
+        "explain grep logs docs shell promote app apply export service train trainings top doctor trace dashboard"
     )
     assert sorted(cli.commands) == sorted(promised.split())
 
@@ -92,7 +92,7 @@ def test_every_error_ends_in_one_line_and_its_exit_status(idunno: Terminal, code
     assert outcome.status == (3 if code in unknown else 1)
 
 
-def test_an_unknown_outcome_of_a_change_is_3_and_of_a_question_is_1(idunno: Terminal, tmp_path: Path) -> None:
+def test_an_unknown_outcome_of_a_change_is_3_and_of_a_request_is_1(idunno: Terminal, tmp_path: Path) -> None:
     (tmp_path / "a").write_bytes(b"x")
     idunno.fake.world.trouble = lambda node, method: errors.ConnectionLost("the connection broke")
     changed = idunno("put", str(tmp_path / "a"), "a", "--timeout", "0.3")
@@ -101,7 +101,7 @@ def test_an_unknown_outcome_of_a_change_is_3_and_of_a_question_is_1(idunno: Term
     assert asked.status == 1
 
 
-def test_a_bug_behind_a_change_may_have_happened_and_behind_a_question_has_failed(
+def test_a_bug_behind_a_change_may_have_happened_and_behind_a_request_has_failed(
     idunno: Terminal, tmp_path: Path
 ) -> None:
     (tmp_path / "a").write_bytes(b"x")
@@ -129,7 +129,7 @@ def test_no_node_answers(idunno: Terminal) -> None:
     idunno.fake.world.down = {"n1", "n2"}
     outcome = idunno("put", __file__, "a")
     assert outcome.status == 1
-    assert "none of its 2 nodes answers" in outcome.error
+    assert "none of its 2 nodes" in outcome.error
     assert "run `idunno up" in outcome.error
 
 

@@ -31,7 +31,7 @@ from idunno.wire.tokens import make_token
 
 
 class Endpoint:
-    """One node's TCP door: Hello, Enroll, and something that only a known user may ask."""
+    """One node's TCP endpoint: Hello, Enroll, and something that only a known user may ask."""
 
     def __init__(self, folder: Path) -> None:
         self.ca_pem, self.ca_key = make_ca()
@@ -134,7 +134,7 @@ def test_a_revoked_key_is_not_used_again(tmp_path: Path) -> None:
     play(tmp_path, body)
 
 
-def test_a_damaged_login_is_mended_by_another(tmp_path: Path) -> None:
+def test_a_damaged_login_is_fixed_by_another(tmp_path: Path) -> None:
     async def body(endpoint: Endpoint, address: str, home: Path) -> None:
         await login(address, endpoint.token, "alice", home, 10)
         (home / "logins" / address.replace(":", "_") / "cluster.json").write_text("{")

@@ -1,4 +1,4 @@
-# From WHERE, as a user writes it, to doors.
+# From WHERE, as a user writes it, to endpoints.
 from __future__ import annotations
 
 from pathlib import Path

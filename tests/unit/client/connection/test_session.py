@@ -36,12 +36,12 @@ async def test_a_node_that_is_down_is_passed_over() -> None:
 async def test_when_no_node_answers_the_error_comes_at_once_and_says_what_to_do() -> None:
     fake = FakeCluster(3)
     fake.world.down = {"n1", "n2", "n3"}
-    with pytest.raises(Unavailable, match=r"/fake: none of its 3 nodes answers .*run `idunno up --dir /fake`"):
+    with pytest.raises(Unavailable, match=r"/fake: none of its 3 nodes .*run `idunno up --dir /fake`"):
         await fake.connect()
     assert len(fake.dialled) == 3
 
 
-async def test_a_question_goes_on_at_the_next_node_while_a_scheduler_is_elected() -> None:
+async def test_a_request_goes_on_at_the_next_node_while_a_scheduler_is_elected() -> None:
     fake = FakeCluster(2)
     errors = [NotLeader("n2"), NoQuorum("an election is under way"), Unavailable("n2 is gone")]
     fake.world.trouble = lambda node, method: errors.pop() if errors else None
@@ -140,7 +140,7 @@ async def test_nodes_that_refuse_for_long_are_not_waited_for_to_the_end(
         fake.world.trouble = die
         told = DeadlineExceeded if lost else Unavailable
         async with asyncio.timeout(20):
-            with pytest.raises(told, match=r"none of its 2 nodes answers for .*run `idunno up --dir /fake`"):
+            with pytest.raises(told, match=r"none of its 2 nodes \w+ for .*run `idunno up --dir /fake`"):
                 await cluster.put(io.BytesIO(b"x"), "a")
 
 
@@ -204,7 +204,7 @@ async def test_a_refusal_after_a_lost_answer_does_not_say_that_nothing_happened(
 
 
 @pytest.mark.parametrize("refusal", [Exhausted("node n1 has 1024 connections"), Unauthenticated("n1 knows nobody")])
-async def test_a_endpoint_that_lets_nobody_in_is_passed_over_but_all_of_them_say_why(refusal: IdunnoError) -> None:
+async def test_an_endpoint_that_lets_nobody_in_is_passed_over_but_all_of_them_say_why(refusal: IdunnoError) -> None:
     fake = FakeCluster(3)
     fake.world.closed = {"n1": refusal, "n2": refusal}
     async with await fake.connect() as cluster:

@@ -35,7 +35,7 @@ def freeze(link: session.Link) -> None:
     link._link.far.send = lambda *frame: None  # type: ignore[method-assign]
 
 
-async def test_a_question_goes_on_elsewhere_when_its_node_is_called_failed(quick: pytest.MonkeyPatch) -> None:
+async def test_a_request_goes_on_elsewhere_when_its_node_is_called_failed(quick: pytest.MonkeyPatch) -> None:
     quick.setattr(fake_cluster, "MEMBERS", all_are("suspicious"))
 
     fake, asked_often = FakeCluster(2), asyncio.Event()

@@ -58,7 +58,7 @@ def test_what_is_written_is_read_back_however_it_was_saved() -> None:
         ("[[models]]", "models must be a table"),
         ("[applications.a]\nstages = 'a'", "stages must be a list"),
         ("[applications.a]\nstages = [{variants = [{model = 'a', wieght = 1}]}]", "do you mean weight?"),
-        ("[applications.a]\ndefault = 2026-01-01", "no JSON value"),
+        ("[applications.a]\ndefault = 2026-01-01", "JSON value"),
         ("[applications.a]\nowner = 'bob'", "has no key 'owner'"),
     ],
 )

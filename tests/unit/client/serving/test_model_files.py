@@ -181,5 +181,5 @@ def test_a_deploy_tells_what_the_user_must_know(folder: Path, caplog: pytest.Log
     fake.world.put(signature_name("dog", 1), encode(SIGNATURE))
     fake.world.model_story = [model("dog")]
     play(fake, lambda cluster: cluster.deploy("dog", folder))
-    assert "dog answers one query at a time: the answers of two queries differ" in caplog.text
-    assert "no file says how pictures for dog are prepared" in caplog.text
+    assert "one row at a time: the answers of two queries differ" in caplog.text
+    assert "no image preprocessing is set for dog" in caplog.text

@@ -154,7 +154,7 @@ def test_a_row_of_a_table_is_one_query() -> None:
 
 
 def test_a_column_is_no_row_though_it_is_as_long_as_one() -> None:
-    with pytest.raises(InvalidArgument, match="the column 'width' has one value for each query, the model wants 2"):
+    with pytest.raises(InvalidArgument, match="the column 'width' has one value for each row, the model wants 2"):
         open_value(pd.DataFrame(COLUMNS)["width"], NAMED)
     assert sent(pd.DataFrame([[1.5, 3.0]]).iloc[0], NAMED) == ("npy", [1.5, 3.0])
 
@@ -320,7 +320,7 @@ def test_tensors_are_arrays_wherever_they_lie() -> None:
     assert sent({"x": Tensor()}, FOUR) == ("npz", {"x": [1.0, 2.0]})
 
 
-# -- pictures --------------------------------------------------------------------------------------
+# -- images --------------------------------------------------------------------------------------
 
 
 def test_an_image_keeps_its_pixels_and_its_orientation() -> None:
@@ -350,7 +350,7 @@ def test_images_of_a_list_are_named_by_their_place() -> None:
     assert sent(file.getvalue(), IMAGE) == ("image", file.getvalue())
     kind, members = sent([Image.new("RGB", (3, 2)), file.getvalue()], IMAGE)
     assert (kind, list(members), members["1"]) == ("zip", ["0", "1"], file.getvalue())
-    with pytest.raises(InvalidArgument, match="item 1 of the list is of type str, but others are pictures"):
+    with pytest.raises(InvalidArgument, match="item 1 of the list is of type str, but others are images"):
         open_value([file.getvalue(), "a.png"], IMAGE)
 
 
@@ -374,7 +374,7 @@ class Lazy:
         ({1, 2}, "it has no order; give a list"),
         (io.BytesIO(b"x"), "give the path of the file"),
         (Lazy(), r"give its collect\(\)"),
-        (b"hello", "5 bytes are not a picture"),
+        (b"hello", "5 bytes are not an image"),
         ([], "the list is empty"),
         ({}, "the dict is empty"),
         (endless(), "more than 1,000,000 items"),

@@ -1,4 +1,4 @@
-# A folder of models that people copy to: what is deployed, when, and what is said of the rest.
+# A folder of models that users copy to: what is deployed, when, and what is said of the rest.
 from __future__ import annotations
 
 import sys

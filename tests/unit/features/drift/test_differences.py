@@ -97,10 +97,10 @@ def test_answers_are_compared_within_a_version_and_the_command_names_the_column(
     first = profile(drawn(rng, 200), 1, answer=lambda row: {"label": "no"})
     second, other = (profile(drawn(rng, 200), 2, version=v, answer=lambda row: {"label": "yes"}) for v in (1, 2))
     assert list(lines(report("m", by_day([first, second, other]), ["n3"], "day {}".format))) == [
-        "asked and answered (days in UTC, without the rows of n3)",
-        "  day 2 version 2, 200 rows: like the days before",
-        "  day 2 version 1, 200 rows: differs from the days before",
-        "    answer label: 'yes' in 100 %, before in 0 %",
+        "drift of inputs and outputs (days in UTC, without the rows of n3)",
+        "  day 2 version 2, 200 rows: no drift",
+        "  day 2 version 1, 200 rows: drift from the days before",
+        "    output label: 'yes' in 100 %, before in 0 %",
         "  day 1 version 1, 200 rows: the first day",
     ]
 

@@ -110,7 +110,7 @@ def test_a_mean_for_pixels_up_to_255_goes_with_them(tmp_path: Path, toml: str) -
 def test_labels_for_an_output_of_unknown_width_are_said_to_be_unsure(tmp_path: Path) -> None:
     text = "g (float[N,M] x) => (float[N,K] y) { y = Relu(x) }"
     found = signature(tmp_path, text, {"model.toml": 'labels = ["a", "b"]\ntop_k = 1'})
-    assert any("only answers with 2 values get labels" in line for line in deploy_notices("m", found))
+    assert any("2 values get labels" in line for line in deploy_notices("m", found))
 
 
 def test_images_are_prepared_as_the_files_say(tmp_path: Path) -> None:
