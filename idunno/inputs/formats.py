@@ -1,6 +1,6 @@
-# Opens a job's input by its content and the rules of its job.
+# Selects the reader for a job's input, by its content and the job's parsing rules.
 #
-# Rule 1: the kind that the client names is a hint. The first bytes decide: people rename files.
+# Rule 1: the client's `kind` is only a hint, because users rename files. The first bytes decide.
 from __future__ import annotations
 
 import errno
@@ -8,7 +8,7 @@ import io
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from gzip import GzipFile
-from typing import IO, Final, cast
+from typing import IO, Final, NamedTuple, cast
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.arrays import numpy_files
@@ -21,11 +21,11 @@ from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only
 from idunno.inputs.legacy import readers
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
-from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, is_meant
+from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
 from idunno.inputs.tables.records import Records, head_of_text
-from idunno.models.signature import JSON, Signature, takes_files
+from idunno.models.signature import IMAGE, JSON, Signature, takes_files
 
-_FIRST_RULES: Final[dict[str, Callable[[str], Reader]]] = {
+_LEGACY_READERS: Final[dict[str, Callable[[str], Reader]]] = {
     "image": OneImage,
     "zip": ZipArchive,
     "tar": TarArchive,
@@ -33,29 +33,37 @@ _FIRST_RULES: Final[dict[str, Callable[[str], Reader]]] = {
     "jsonl": readers.JsonLines,
     "csv": readers.Csv,
 }
-KINDS: Final = tuple(_FIRST_RULES)
+KINDS: Final = tuple(_LEGACY_READERS)
 
-_PACKED: Final = {
+_UNSUPPORTED_COMPRESSION: Final = {
     b"BZh": "bzip2",
     b"\xfd7zXZ": "xz",
     b"\x28\xb5\x2f\xfd": "zstd",
     b"7z\xbc\xaf": "7-Zip",
     b"Rar!": "RAR",
 }
-PACKINGS_MAX: Final = 3
+NESTING_MAX: Final = 3
 """An archive can hold itself."""
-IMAGES_WANTED: Final = "the model takes pictures: give the pictures, or a folder or .zip of them"
+IMAGES_WANTED: Final = "the model takes images: send the images, or a folder or .zip of them"
+
+
+class _Input(NamedTuple):
+    path: str | None  # None: it is inside a compressed file
+    file: IO[bytes]
+    kind: str  # the client's hint
+    signature: Signature
+    depth: int = 0  # layers of compression around `file`
 
 
 def open_source(path: str, kind: str, *, rules: str = "", signature: Signature | None = None) -> Reader:
-    """`rules`: those that the job's plan names. "" are the first release's, which need no contract.
+    """`rules`: from the job's plan. "" selects the first release's, which need no signature.
 
     Raises InvalidArgument for a file that cannot be read, and for one that the model cannot use.
     """
     try:
         if rules and signature is not None:
             return _by_content(path, kind, signature)
-        make = _FIRST_RULES.get(kind)
+        make = _LEGACY_READERS.get(kind)
         if make is None:
             raise InvalidArgument(f"unknown input kind {kind[:40]!r}: known are {', '.join(KINDS)}")
         return make(path)
@@ -66,13 +74,13 @@ def open_source(path: str, kind: str, *, rules: str = "", signature: Signature |
 def _by_content(path: str, kind: str, signature: Signature) -> Reader:
     file: IO[bytes] = open(path, "rb")  # noqa: SIM115 - closed by the source
     try:
-        return _opened(path, file, kind, signature)
+        return _opened(_Input(path, file, kind, signature))
     except decompression.DAMAGED as error:
         file.close()
-        raise InvalidArgument(f"the input is cut off or damaged: {error}") from error
+        raise InvalidArgument(f"the input is truncated or damaged: {error}") from error
     except OSError as error:
         file.close()
-        if error.errno == errno.EINVAL:  # a forged archive says that a member begins before the file
+        if error.errno == errno.EINVAL:  # a forged archive claims that a member begins before the file
             raise InvalidArgument("the input is damaged") from error
         raise
     except BaseException:
@@ -80,65 +88,73 @@ def _by_content(path: str, kind: str, signature: Signature) -> Reader:
         raise
 
 
-def _opened(path: str | None, file: IO[bytes], kind: str, signature: Signature, packings: int = 0) -> Reader:
-    """`path`: None for what lies packed in another file. `packings`: around `file`."""
-    if packings > PACKINGS_MAX:
-        raise InvalidArgument(f"the input is packed more than {PACKINGS_MAX} times: unpack it")
-    if takes_files(signature) and kind not in ("json", "jsonl"):
-        file.close()
-        return _FIRST_RULES[kind if kind in ("zip", "tar") else "image"](_unpacked(path))  # they pass nothing by
-    head = file.read(HEAD_BYTES)
-    file.seek(0)
-    found = kind_of_bytes(head)
-    if found == "tar":
-        return TarArchive(_unpacked(path), meant=True)
+def _opened(source: _Input) -> Reader:
+    if source.depth > NESTING_MAX:
+        raise InvalidArgument(f"the input is compressed more than {NESTING_MAX} times: decompress it")
+    if takes_files(source.signature) and source.kind not in ("json", "jsonl"):
+        source.file.close()
+        kind = source.kind if source.kind in ("zip", "tar") else "image"
+        return _LEGACY_READERS[kind](_path_of(source))  # these skip no files
+    head = source.file.read(HEAD_BYTES)
+    source.file.seek(0)
+    return READERS[_format_of(head, source.kind)](source)
+
+
+def _format_of(head: bytes, hint: str) -> str:
+    """A key of READERS. Raises InvalidArgument."""
+    if found := kind_of_bytes(head):
+        return found
     if head.startswith(b"\x1f\x8b"):
-        inner = cast(IO[bytes], GzipFile(fileobj=file, mode="rb"))
-        if kind_of_bytes(inner.read(HEAD_BYTES)) == "tar":
-            return TarArchive(_unpacked(path), meant=True)
-        inner.seek(0)
-        return _opened(None, inner, kind, signature, packings + 1)
-    if found == "zip":
-        return _zipped(path, file, signature, packings)
-    if found == "sheet":
-        return _sheet(file, signature)
-    if found == "npy":
-        return numpy_files.npy(path, file, signature)
-    if found in ("parquet", "arrow"):
-        return Columnar(file if path else io.BytesIO(decompression.whole(file, "file", "store it unpacked")), signature)
+        return "gzip"
     if not is_text(head):
         _check_known(head)
-    if "image" in (kind, found) or (head[:1], head[4:8]) == (b"\0", b"ftyp"):  # its reader tells a video
-        return OneImage(_unpacked(path))
-    if kind == "tar":
-        return TarArchive(_unpacked(path), meant=True)
-    return _text(decompression.text(file), kind, signature)
+    if (head[:1], head[4:8]) == (b"\0", b"ftyp"):  # the image reader reports a video
+        return "image"
+    return hint if hint in ("image", "tar") else "text"
 
 
 def _check_known(head: bytes) -> None:
-    """Raises InvalidArgument for binary files of known kinds that are not read."""
+    """Raises InvalidArgument for known binary formats that are not supported."""
     if head.startswith(b"FEA1"):
-        raise InvalidArgument("the input is in the first version of Feather, which pyarrow gives up: save it anew")
-    for magic, name in _PACKED.items():
+        raise InvalidArgument("the input is Feather version 1, which pyarrow has deprecated: save it again")
+    for magic, name in _UNSUPPORTED_COMPRESSION.items():
         if head.startswith(magic):
-            raise InvalidArgument(f"the input is packed by {name}, which is not read: use gzip")
+            raise InvalidArgument(f"the input is compressed by {name}, which is not supported: use gzip")
 
 
-def _unpacked(path: str | None) -> str:
-    if path is None:
-        raise InvalidArgument("the input is packed twice: unpack it once")
-    return path
+def _path_of(source: _Input) -> str:
+    if source.path is None:
+        raise InvalidArgument("the input is compressed twice: decompress it once")
+    return source.path
 
 
-def _text(file: IO[bytes], kind: str, signature: Signature) -> Reader:
+def _tar(source: _Input) -> Reader:
+    return TarArchive(_path_of(source), filtered=True)
+
+
+def _gzip(source: _Input) -> Reader:
+    inner = cast(IO[bytes], GzipFile(fileobj=source.file, mode="rb"))
+    if kind_of_bytes(inner.read(HEAD_BYTES)) == "tar":
+        return _tar(source)
+    inner.seek(0)
+    return _opened(source._replace(path=None, file=inner, depth=source.depth + 1))
+
+
+def _columnar(source: _Input) -> Reader:
+    file = source.file if source.path else io.BytesIO(decompression.whole(source.file, "file", "store it uncompressed"))
+    return Columnar(file, source.signature)
+
+
+def _text(source: _Input) -> Reader:
+    file, kind, signature = decompression.text(source.file), source.kind, source.signature
     start = file.tell()
     sample = file.read(HEAD_BYTES).lstrip()
     head = sample[:1]
     file.seek(start)
     if b"\0" in sample:
-        raise InvalidArgument("the input is no text, and no other file that is read: save it as .csv or .jsonl")
+        raise InvalidArgument("the input is neither text nor another supported format: save it as .csv or .jsonl")
     if sample.lower().startswith((b"<!doctype html", b"<html")):
-        raise InvalidArgument("the input is a web page, not a table: look what was downloaded")
+        raise InvalidArgument("the input is a web page, not a table: check what was downloaded")
     check_top(sample)
     if kind in ("json", "jsonl"):
         return JsonLines(file, signature) if is_lines(file, broken=True) else JsonDocument(file, signature)
@@ -148,7 +164,7 @@ def _text(file: IO[bytes], kind: str, signature: Signature) -> Reader:
         try:
             return JsonDocument(file, signature)
         except NotJson:
-            if is_meant(sample):
+            if looks_like_json(sample):
                 raise
             file.seek(start)
     if signature.inputs[0].type == JSON:
@@ -157,9 +173,10 @@ def _text(file: IO[bytes], kind: str, signature: Signature) -> Reader:
         return Delimited(file, wanted(signature))
 
 
-def _sheet(file: IO[bytes], signature: Signature) -> Reader:
+def _sheet(source: _Input) -> Reader:
     from idunno.inputs.tables.sheets import Sheet, head_of_workbook
 
+    file, signature = source.file, source.signature
     if signature.inputs[0].type == JSON:
         return Records(head_of_workbook(file), signature, lambda want: Sheet(file, want))
     with _no_images(signature):
@@ -168,29 +185,45 @@ def _sheet(file: IO[bytes], signature: Signature) -> Reader:
 
 @contextmanager
 def _no_images(signature: Signature) -> Iterator[None]:
-    """A table that a model of pictures cannot use mostly has their names or labels."""
+    """A table that an image model cannot use usually holds the images' names or labels."""
     try:
         yield
     except InvalidArgument as error:
-        if all(spec.meaning != "picture" for spec in signature.inputs):
+        if all(spec.meaning != IMAGE for spec in signature.inputs):
             raise
         raise InvalidArgument(f"the input is a table, {IMAGES_WANTED} (as a table: {error})") from error
 
 
-def _zipped(path: str | None, file: IO[bytes], signature: Signature, packings: int) -> Reader:
-    """A workbook, arrays, one packed table, or an archive of pictures."""
+def _zip(source: _Input) -> Reader:
+    """A workbook, arrays, one compressed table, or an archive of images."""
+    file = source.file
     archive = open_zip(file)
     names = [name for name in archive.namelist() if not name.endswith("/") and wanted_member(name)]
     if "xl/workbook.xml" in names or "xl/workbook.bin" in names or ("mimetype" in names and "content.xml" in names):
         file.seek(0)
-        return _sheet(file, signature)
+        return _sheet(source)
     if names and all(name.endswith(".npy") for name in names):
         file.seek(0)
-        return numpy_files.npz(file, signature)
+        return numpy_files.npz(file, source.signature)
     if any(name.endswith("/data.pkl") for name in names):
-        raise InvalidArgument("the input is a file of torch.save, which is not read: use numpy.save")
+        raise InvalidArgument("the input is a file of torch.save, which is not supported: use numpy.save")
     if (table := only_table(archive)) is not None:
         kind = "json" if ".json" in str(table.name).lower() else ""
-        return _opened(None, table, kind, signature, packings + 1)
+        return _opened(source._replace(path=None, file=table, kind=kind, depth=source.depth + 1))
     file.close()
-    return ZipArchive(_unpacked(path), meant=True)
+    return ZipArchive(_path_of(source), filtered=True)
+
+
+READERS: Final[dict[str, Callable[[_Input], Reader]]] = {
+    "arrow": _columnar,
+    "gzip": _gzip,
+    "image": lambda source: OneImage(_path_of(source)),
+    "npy": lambda source: numpy_files.npy(source.path, source.file, source.signature),
+    "parquet": _columnar,
+    "sheet": _sheet,
+    "tar": _tar,
+    "text": _text,
+    "zip": _zip,
+}
+"""By detected format. A new format needs a line here, and its magic bytes in
+common/detection.py."""

@@ -32,7 +32,7 @@ from idunno.base.latency import TimingTotal
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
 from idunno.features.drift.runner import Sampler
-from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, QueryId, Reader
+from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Reader, RowId
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc import control
@@ -84,12 +84,12 @@ _OUTPUT: Final = attrgetter("output")
 
 
 class _Line(msgspec.Struct, frozen=True, gc=False):
-    query: QueryId
+    query: RowId
     output: object
 
 
 class _Failed(msgspec.Struct, frozen=True, gc=False):
-    query: QueryId
+    query: RowId
     error: str
 
 

@@ -20,7 +20,7 @@ from typing import IO, Any, Final
 from idunno.base.errors import InvalidArgument
 from idunno.client.files.local_files import unchanged_check
 from idunno.inputs.common.archive_names import PATHS_IN_COMMENTS, wanted
-from idunno.inputs.common.detection import HEAD_BYTES, PACKED, SUFFIXES, kind_of_bytes, kind_of_name
+from idunno.inputs.common.detection import GZIP_SUFFIX, HEAD_BYTES, SUFFIXES, kind_of_bytes, kind_of_name
 
 STORED: Final = ("sdfs:", "idunno://")
 
@@ -59,7 +59,7 @@ def kind_of_stored(name: str) -> str:
 
 
 def _known() -> str:
-    return f"{', '.join(SUFFIXES)}, a table also with {PACKED}"
+    return f"{', '.join(SUFFIXES)}, a table also with {GZIP_SUFFIX}"
 
 
 def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:

@@ -1,4 +1,4 @@
-# Numpy's .npy and .npz.
+# Reads numpy's .npy and .npz files.
 #
 # Rule 1: objects are never unpickled: that would run the sender's code.
 from __future__ import annotations
@@ -20,17 +20,17 @@ from idunno.inputs.common.shapes import fitted, is_one
 from idunno.inputs.common.wanted_columns import plain
 from idunno.inputs.tables.objects import Objects
 from idunno.models.columns import listed
-from idunno.models.signature import Signature, TensorSpec
+from idunno.models.signature import IMAGE, Signature, TensorSpec
 
 _ERRORS: Final = (
     *(ValueError, OSError, EOFError, SyntaxError, TypeError, OverflowError, RecursionError, KeyError, MemoryError),
     *(TokenError, zipfile.BadZipFile, zlib.error, NotImplementedError),
 )
-"""What numpy raises for files that are cut off or forged."""
+"""What numpy raises for files that are truncated or forged."""
 
 
 class Arrays:
-    """Queries along the first axis of one array, or of one for each input."""
+    """Rows along the first axis of one array, or of one for each input."""
 
     def __init__(self, arrays: dict[str, Array], signature: Signature) -> None:
         self.note = ""
@@ -38,7 +38,7 @@ class Arrays:
         for name, array in arrays.items():
             _check(name, array)
         if len(signature.inputs) == len(arrays) > 1:
-            arrays = _queries_first(arrays, signature.inputs)
+            arrays = _batch_axis_first(arrays, signature.inputs)
         elif len(signature.inputs) == 1:
             spec = signature.inputs[0]
             (array,) = arrays.values()
@@ -47,18 +47,18 @@ class Arrays:
             elif not array.ndim:
                 raise InvalidArgument(f"the array has a single value, the model's input is {spec}")
             else:
-                arrays = _queries_first(arrays, signature.inputs)
+                arrays = _batch_axis_first(arrays, signature.inputs)
                 if spec.batch_axis and arrays[""] is array and is_one(array.shape, spec.shape):
-                    self.note = f"the first axis of the array was taken for the queries, the model's input is {spec}"
-            # Rows of a table are told one by one that they do not fit, as for any other model.
-            are_images = spec.meaning == "picture" and array.ndim > 2
+                    self.note = f"the first axis of the array was read as the batch axis, the model's input is {spec}"
+            # Table rows that do not fit get row errors, as for any other model.
+            are_images = spec.meaning == IMAGE and array.ndim > 2
             if are_images and fitted(arrays[""].shape[1:], spec.row_shape) is None:
                 raise InvalidArgument(
-                    f"the array has shape {list(array.shape)}, the model's input is {spec}: arrays are taken as they are, so "
-                    "give the pictures themselves"
+                    f"the array has shape {list(array.shape)}, the model's input is {spec}: arrays are not preprocessed, so "
+                    "send the images themselves"
                 )
-            if array.dtype.kind in "iu" and spec.type.startswith("float") and spec.meaning == "picture":
-                self.note = "the array's whole numbers were given to the model as they are, not divided by 255"
+            if array.dtype.kind in "iu" and spec.type.startswith("float") and spec.meaning == IMAGE:
+                self.note = "the array's integers were given to the model as they are, not divided by 255"
         lengths = _lengths(arrays)
         if len(set(lengths.values())) > 1:
             raise InvalidArgument(f"the arrays have different numbers of rows: {lengths}")
@@ -80,7 +80,7 @@ class Arrays:
             raise InvalidArgument("the array holds characters that do not exist: it is damaged")
         if self._objects is not None:
             (part,) = parts.values()
-            return Chunk(ids, [self._objects.query(record) for record in _records(part)])
+            return Chunk(ids, [self._objects.to_row(record) for record in _records(part)])
         if len(parts) == 1:
             return Chunk(ids, next(iter(parts.values())))
         return Chunk(ids, [dict(zip(parts, row, strict=True)) for row in zip(*parts.values(), strict=True)])
@@ -93,9 +93,9 @@ def _lengths(arrays: Mapping[str, Array]) -> dict[str, int]:
     return {name: len(array) if array.ndim else 0 for name, array in arrays.items()}
 
 
-def _queries_first(arrays: dict[str, Array], specs: Sequence[TensorSpec]) -> dict[str, Array]:
-    """The arrays with the queries on their first axis. A model may have them on another one, and
-    programs save what they give to it. Raises InvalidArgument if it could be either."""
+def _batch_axis_first(arrays: dict[str, Array], specs: Sequence[TensorSpec]) -> dict[str, Array]:
+    """The arrays with the batch axis first. A model may have another batch axis, and programs save
+    what they pass to it. Raises InvalidArgument if that is ambiguous."""
     moved = dict(arrays)
     for spec, (name, array) in zip(specs, arrays.items(), strict=True):
         if spec.batch_axis and array.ndim == len(spec.shape):
@@ -111,8 +111,8 @@ def _queries_first(arrays: dict[str, Array], specs: Sequence[TensorSpec]) -> dic
         return moved
     if len(specs) > 1:
         raise InvalidArgument(
-            f"the queries may be on the first axis of each array, or where the model has them: "
-            f"{', '.join(map(str, specs))}. Write one object a query, as .jsonl"
+            f"the rows may be on the first axis of each array, or where the model has them: "
+            f"{', '.join(map(str, specs))}. Write one object per row, as .jsonl"
         )
     return arrays
 
@@ -125,7 +125,7 @@ def _check(name: str, array: Array) -> None:
 
 
 def _is_text(array: Array) -> bool:
-    """Whether an array of text has only characters that exist: Python ends at others."""
+    """Whether a string array has only valid code points: others crash Python."""
     if not array.size or not array.dtype.itemsize:
         return True
     codes = np.ascontiguousarray(array).view(np.dtype("u4").newbyteorder(array.dtype.byteorder))
@@ -139,14 +139,14 @@ def _records(array: Array) -> list[object]:
 
 
 def npy(path: str | None, file: IO[bytes], signature: Signature) -> Arrays:
-    """`path`: the array lies in a file of its own, and only what is read gets into memory."""
+    """`path`: the array is a file of its own, and is memory-mapped."""
     try:
         if path is None:
-            array = np.load(io.BytesIO(whole(file, "array", "store it unpacked")), allow_pickle=False)
+            array = np.load(io.BytesIO(whole(file, "array", "store it uncompressed")), allow_pickle=False)
         else:
             array = np.load(path, mmap_mode="r", allow_pickle=False)
     except _ERRORS as error:
-        raise InvalidArgument(f"the input is no .npy array that can be read: {_reason(error)}") from error
+        raise InvalidArgument(f"the input is not a readable .npy array: {_reason(error)}") from error
     finally:
         file.close()
     return Arrays({"": array}, signature)
@@ -161,12 +161,12 @@ def npz(file: IO[bytes], signature: Signature) -> Arrays:
         with np.load(file, allow_pickle=False) as content:
             found = {name: content[name] for name in content.files}
         if not all(isinstance(array, np.ndarray) for array in found.values()):
-            raise InvalidArgument("the .npz file holds something else than arrays")
+            raise InvalidArgument("the .npz file holds something other than arrays")
         return Arrays(_chosen(found, signature), signature)
     except _ERRORS as error:
         if isinstance(error, InvalidArgument):
             raise
-        raise InvalidArgument(f"the input is no .npz file that can be read: {_reason(error)}") from error
+        raise InvalidArgument(f"the input is not a readable .npz file: {_reason(error)}") from error
     finally:
         file.close()
 

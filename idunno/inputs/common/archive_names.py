@@ -1,20 +1,18 @@
-# What clients and workers agree on about archives of pictures: clients
-# pack them, and workers read them.
+# Conventions for the image archives that clients write and workers read. All releases share them.
 from __future__ import annotations
 
 from typing import Final
 
 PATHS_IN_COMMENTS: Final = b"idunno: a member's comment is the path that the user gave"
-"""The comment of a zip archive. A path that cannot name a member stands in the member's own
-comment, and names its query."""
+"""A zip archive's comment. A path that is not a valid member name is stored in the member's
+comment, and is its row's id."""
 
 
 NUMBERED: Final = b"idunno: a member's name is the number of its query"
-"""The comment of a zip archive of pictures that a program had in memory, where they have no
-names."""
+"""The comment of a zip archive of in-memory images, which have no names."""
 
 
 def wanted(name: str) -> bool:
-    """Whether an archive's member is a query: it is not a dot-file, and not in a dot-folder or in
+    """Whether an archive's member is a row: it is not a dot-file, and not in a dot-folder or in
     __MACOSX."""
     return not any(part.startswith(".") or part == "__MACOSX" for part in name.split("/") if part not in ("", "."))

@@ -1,4 +1,4 @@
-# How a cell's text shows a number, a gap, or neither.
+# Parses a cell as a number or a missing value.
 from __future__ import annotations
 
 import math
@@ -7,21 +7,20 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-GAPS: Final = frozenset(("", "na", "n/a", "nan", "null", "none", "#n/a", "#nv", "<na>", "nat", "\\n"))
+MISSING: Final = frozenset(("", "na", "n/a", "nan", "null", "none", "#n/a", "#nv", "<na>", "nat", "\\n"))
 """Cells without a value, as pandas, R, databases and spreadsheets in English and German write
 them."""
 TRUTH: Final = {"true": 1, "false": 0, "wahr": 1, "falsch": 0}
 
 
 _SIGNS: Final = str.maketrans("−－＋．０１２３４５６７８９", "--+.0123456789")
-"""The minus of typesetters, and the wide characters of East Asian keyboards."""
+"""The typographic minus, and the full-width characters of East Asian keyboards."""
 _GROUPED: Final = re.compile(r"[+-]?\d{1,3}([\u00a0\u2009\u202f'\u2019]\d{3})+([.,]\d*)?")
 
 
-def usual(cell: str) -> str:
-    """A number with the signs and digits of programs, and without what French and Swiss
-    spreadsheets put between thousands: narrow blanks and apostrophes. Other texts are only
-    stripped."""
+def normalized(cell: str) -> str:
+    """A number with ASCII signs and digits, and without French and Swiss thousands separators
+    (narrow spaces and apostrophes). Other strings are only stripped."""
     cell = cell.strip()
     if cell.isascii() and "'" not in cell:
         return cell
@@ -30,9 +29,9 @@ def usual(cell: str) -> str:
 
 
 def number(text: str) -> int | float | None:
-    """The number that a cell shows: NaN for a gap, None if it shows none."""
-    word = usual(text).lower()
-    if word in GAPS:
+    """The number that a cell shows: NaN for a missing value, None if it shows none."""
+    word = normalized(text).lower()
+    if word in MISSING:
         return math.nan
     if word in TRUTH:
         return TRUTH[word]
@@ -46,8 +45,8 @@ def number(text: str) -> int | float | None:
     return None
 
 
-def is_gap(cell: object) -> bool:
-    return cell is None or (isinstance(cell, str) and cell.strip().lower() in GAPS)
+def is_missing(cell: object) -> bool:
+    return cell is None or (isinstance(cell, str) and cell.strip().lower() in MISSING)
 
 
 def is_empty(cell: object) -> bool:
@@ -55,15 +54,15 @@ def is_empty(cell: object) -> bool:
 
 
 def is_number(cell: object) -> bool:
-    """Whether a cell shows a number in any way of writing it. Gaps are none."""
+    """Whether a cell is a number in any notation. A missing value is not."""
     if isinstance(cell, str):
         try:
             found: float | None = float(cell)
         except ValueError:
             found = number(cell)
         if found is None or "_" in cell:
-            return _COMMAS.fullmatch(usual(cell)) is not None
-        return found == found  # NaN is a gap
+            return _COMMAS.fullmatch(normalized(cell)) is not None
+        return found == found  # NaN is a missing value
     return isinstance(cell, int | float) and cell == cell
 
 
@@ -74,7 +73,7 @@ _COMMAS: Final = re.compile(
 )
 _DECIMAL: Final = re.compile(r"[+-]?(\d*,(\d{1,2}|\d{4,})|0*,\d+|\d{4,},\d+|\d{1,3}(\.\d{3})+,\d+|\d*,\d+[eE].+)")
 _THOUSANDS: Final = re.compile(r"[+-]?\d{1,3}((,\d{3})+\.\d*|(,\d{2,3})+,\d{3}(\.\d*)?)")
-"""In India the marks stand after two digits: 12,34,567."""
+"""Indian notation groups by two digits: 12,34,567."""
 _GERMAN: Final = re.compile(r"[+-]?\d{1,3}(\.\d{3})+,\d+")
 
 _POINTS: Final = re.compile(r"[+-]?[1-9]\d{0,2}(\.\d{3})+")
@@ -82,16 +81,15 @@ _POINTS: Final = re.compile(r"[+-]?[1-9]\d{0,2}(\.\d{3})+")
 
 @dataclass(frozen=True, slots=True)
 class Marks:
-    """How numbers are written: the mark before the decimals, and that between thousands ("": there
-    is none)."""
+    """A number format: the decimal separator, and the thousands separator ("" if none)."""
 
     decimal: str = "."
     thousands: str = ""
-    unsure: bool = False  # a point may stand before decimals or between thousands
+    unsure: bool = False  # a point may be either separator
 
     def plain(self, cell: str) -> str | None:
-        """The cell as programs write numbers; None if it is written otherwise than the others."""
-        text = usual(cell)
+        """The cell in plain notation; None if its format differs from the others'."""
+        text = normalized(cell)
         if self.unsure and is_thousand(text):
             return None
         other = "." if self.decimal == "," else ","
@@ -104,14 +102,14 @@ class Marks:
 
 
 def is_thousand(cell: str) -> bool:
-    """Whether a number with points may be a whole one with points between its thousands."""
+    """Whether a number with points may be an integer with thousands separators."""
     return _POINTS.fullmatch(cell.strip()) is not None
 
 
 def marks(cells: Iterable[str], others: Iterable[str] = ()) -> Marks | None:
-    """The marks that these cells of numbers prove; None if they could mean either. `others`:
-    numbers without commas, whose points may decide."""
-    found = [usual(cell) for cell in cells if "," in cell]
+    """The format that these numeric cells prove; None if it is ambiguous. `others`: numbers without
+    commas, whose points may decide."""
+    found = [normalized(cell) for cell in cells if "," in cell]
     decimal = any(_DECIMAL.fullmatch(cell) for cell in found)
     thousands = any(_THOUSANDS.fullmatch(cell) for cell in found)
     if not decimal and not thousands:

@@ -1,7 +1,6 @@
-# Files that are packed, or in another encoding, as UTF-8.
+# Reads compressed files, and converts other encodings to UTF-8.
 #
-# Rule 1: what has to be converted is converted while it is read. To go back in it, it is read from
-#         its start again.
+# Rule 1: a file is converted while it is read. Seeking backwards restarts from its beginning.
 from __future__ import annotations
 
 import codecs
@@ -18,17 +17,17 @@ DOCUMENT_BYTES_MAX: Final = 256 * 1024 * 1024
 """For a file that must be in memory as a whole."""
 _BOMS: Final = (
     (codecs.BOM_UTF8, ""),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # it begins as that of UTF-16
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # its prefix is the BOM of UTF-16
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 DAMAGED: Final = (BadGzipFile, zlib.error, EOFError, zipfile.BadZipFile, NotImplementedError)
-"""What packed files raise that are cut off or damaged, also in their middle."""
+"""Raised for truncated or damaged compressed files, also in mid-stream."""
 _SAMPLE: Final = 64 * 1024
 
 Converter: TypeAlias = Callable[[bytes, bool], bytes]
-"""Converts a piece; the flag says that it is the last one."""
+"""Converts a chunk; the flag marks the last one."""
 
 
 def whole(file: IO[bytes], what: str, instead: str) -> bytes:
@@ -65,7 +64,7 @@ def _recoded(file: IO[bytes], encoding: str) -> IO[bytes]:
             try:
                 return decoder.decode(piece, last).encode()
             except UnicodeError as error:
-                raise InvalidArgument(f"the input is no text in {encoding.upper()}: {error}") from error
+                raise InvalidArgument(f"the input is not valid {encoding.upper()}: {error}") from error
 
         return convert
 

@@ -1,5 +1,5 @@
-# The kind of a job's input, by its name or by its first bytes. Clients
-# name the kind, and workers look again.
+# Detects the format of a job's input by its name or its first bytes. Clients name the format, and
+# workers check it.
 from __future__ import annotations
 
 import re
@@ -17,7 +17,7 @@ SUFFIXES: Final = {
     ".json": "json",
     ".csv": "csv",
     ".tsv": "csv",
-    ".txt": "csv",  # a table, or a text a line
+    ".txt": "csv",  # a table, or one string per line
     ".xlsx": "sheet",
     ".xls": "sheet",
     ".ods": "sheet",
@@ -26,12 +26,12 @@ SUFFIXES: Final = {
     ".arrow": "arrow",
     **dict.fromkeys((".png", ".jpg", ".jpeg", ".bmp", ".gif", ".webp", ".tif", ".tiff", ".heic", ".avif"), "image"),
 }
-PACKED: Final = ".gz"
+GZIP_SUFFIX: Final = ".gz"
 """May follow the suffix of a table."""
 HEAD_BYTES: Final = 512
-"""So many first bytes tell the kind: a tar archive says what it is at byte 257."""
+"""The bytes that determine the format: a tar archive's magic is at byte 257."""
 ARROW_STREAM: Final = b"\xff\xff\xff\xff"
-"""So streams of Arrow begin, which have no index. Hugging Face's datasets are stored so."""
+"""The start of an Arrow stream, which has no index. Hugging Face's datasets use this format."""
 
 _MAGIC: Final = (
     (b"PK\x03\x04", "zip"),
@@ -49,25 +49,25 @@ _MAGIC: Final = (
     (b"MM\0*", "image"),
 )
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
-"""Bytes that no text has. The logs of terminals have escapes."""
+"""Bytes that text never has. Terminal logs do have escapes."""
 
 
 def kind_of_name(name: str) -> str | None:
     """The kind that the suffix of `name` stands for; None if it is not known."""
     lower = name.lower()
-    plain = lower.removesuffix(PACKED)
+    plain = lower.removesuffix(GZIP_SUFFIX)
     kind = next((kind for suffix, kind in SUFFIXES.items() if plain.endswith(suffix)), None)
     return None if kind == "image" and plain != lower else kind
 
 
 def is_text(head: bytes) -> bool:
-    """Whether a file with these first bytes is text. Many formats are known by a few letters,
-    which texts have too: a table may begin with BMI or PAR1."""
+    """Whether a file with these first bytes is text. Many magic numbers are plain letters, and a
+    table may begin with BMI or PAR1."""
     return head[:1].isascii() and _CONTROL.search(head) is None
 
 
 def kind_of_bytes(head: bytes) -> str | None:
-    """The kind of a file that begins with these HEAD_BYTES; None if they do not tell."""
+    """The kind of a file that begins with these HEAD_BYTES; None if they are inconclusive."""
     if is_text(head):
         return None
     if head[257:263] == b"ustar\0" or head[257:265] == b"ustar  \0":

@@ -1,6 +1,6 @@
-# Text files with one record after the other, of any size.
+# Text files of consecutive records, of any size.
 #
-# Rule 1: memory holds the records of one chunk, and the offset of one in so many others.
+# Rule 1: memory holds the records of one chunk, and a sparse index of offsets.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from idunno.inputs.common.decompression import DAMAGED
 from idunno.inputs.common.rows import MEMBER_BYTES_MAX, ROWS_MAX
 
 INDEX_EVERY: Final = 1024
-"""The offset of one in so many records is kept: 8 MB for ROWS_MAX."""
+"""The interval of records whose offsets are kept: 8 MB for ROWS_MAX."""
 
 
 class RecordFile:
@@ -27,7 +27,7 @@ class RecordFile:
         self._count: int | None = None
 
     def _records(self, lines: Iterator[bytes]) -> Iterator[bool]:
-        """Pass by one record after the other, and say whether it holds anything."""
+        """Skip each record, and yield whether it holds anything."""
         raise NotImplementedError
 
     def _lines(self, at: int) -> Iterator[bytes]:
@@ -42,7 +42,7 @@ class RecordFile:
                 self._at += len(line)
                 yield line
         except DAMAGED as error:
-            raise InvalidArgument(f"the input is cut off or damaged: {error}") from error
+            raise InvalidArgument(f"the input is truncated or damaged: {error}") from error
 
     def _from(self, number: int) -> Iterator[bytes]:
         """The lines from record `number` on."""
@@ -51,12 +51,12 @@ class RecordFile:
             entry = min(number // INDEX_EVERY, len(self._index) - 1)
             at = self._index[entry]
             if entry * INDEX_EVERY < number:
-                self._pass_by(entry, number - entry * INDEX_EVERY)
+                self._skip(entry, number - entry * INDEX_EVERY)
                 at = self._at
         return self._lines(at)
 
-    def _pass_by(self, entry: int, records: int | None = None) -> int:
-        """Pass by so many records, or all, from an entry of the index on, and extend the index.
+    def _skip(self, entry: int, records: int | None = None) -> int:
+        """Skip this many records, or all, starting at an index entry, and extend the index.
 
         Returns the number of records up to the last one that holds anything.
         """
@@ -74,7 +74,7 @@ class RecordFile:
     def count(self) -> int:
         """Records up to the last one that holds anything."""
         if self._count is None:
-            self._count = self._pass_by(0)
+            self._count = self._skip(0)
         return self._count
 
     def close(self) -> None:

@@ -1,11 +1,10 @@
-# What every reader of a job's input gives: queries with their ids.
+# The interface of all input readers: rows with their ids.
 #
-# Rule 1: queries are numbered in input order. A query's id is the member's name in an archive, and
-#         the row number, from 0, in everything else.
+# Rule 1: rows are numbered in input order. A row's id is the member's name in an archive, and
+#         otherwise the row number, from 0.
 # Rule 2: every input may be hostile. Each length is checked before anything is read, and nothing is
 #         unpickled.
-# Rule 3: a mistake in the whole input is one InvalidArgument. A mistake in one row is a Bad in its
-#         place.
+# Rule 3: an error in the whole input is one InvalidArgument. An invalid row becomes a Bad.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -19,15 +18,15 @@ from idunno.base.errors import InvalidArgument
 MEMBER_BYTES_MAX: Final = 64 * 1024 * 1024
 """For one member after decompression, .jsonl line or .csv record; a 24 Mpx photo as PNG fits."""
 EXPANSION_BYTES_MAX: Final = 1024**3
-"""What decompression may add in one task. Pictures are compressed already and add nothing."""
+"""What decompression may add in one task. Images are compressed already and add nothing."""
 ROWS_MAX: Final = 1_000_000_000
 CELLS_AT_ONCE: Final = 2_000_000
 """Of a table: each is a Python value of about 60 bytes, where the model gets 4."""
 HEAD_ROWS: Final = 1000
-"""So many rows settle how the whole input is read."""
+"""The format of the whole input is detected from this many rows."""
 
 Array: TypeAlias = npt.NDArray[Any]
-QueryId: TypeAlias = str | int
+RowId: TypeAlias = str | int
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,13 +54,13 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """Some queries in order.
+    """Some rows in order.
 
-    `rows` is an array whose first axis is the queries, a table, or an iterable with one value
-    (Picture, Bad, or a JSON value) for each id. The iterable can be read only once.
+    `rows` is an array whose first axis is the rows, a table, or an iterable with one value
+    (EncodedImage, Bad, or a JSON value) for each id. The iterable can be read only once.
     """
 
-    ids: list[QueryId]
+    ids: list[RowId]
     rows: Array | Table | Iterable[object]
 
 
@@ -72,7 +71,7 @@ class Budget:
         self._left, self._max = bytes_max, bytes_max
 
     def spend(self, size: int) -> None:
-        """Raises InvalidArgument when the bound is passed."""
+        """Raises InvalidArgument when the limit is exceeded."""
         self._left -= max(0, size)
         if self._left < 0:
             raise InvalidArgument(
@@ -82,16 +81,16 @@ class Budget:
 
 
 class Reader(Protocol):
-    """An open input. `note` says what the user must know of how it is read."""
+    """An open input. `note` is a warning for the user about how it is read."""
 
     note: str
 
     def count(self) -> int:
-        """How many queries it has. Raises InvalidArgument when it is not what its kind says."""
+        """The number of rows. Raises InvalidArgument if the content does not match its format."""
         ...
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        """Queries from `first` on: at least one, and those up to `last` if they are not too large
+        """Rows from `first` on: at least one, and those up to `last` if they are not too large
         together."""
         ...
 

@@ -1,5 +1,4 @@
-# Which shapes an input takes, and whether a value is one query or
-# several.
+# Which shapes an input accepts, and whether a value is one row or several.
 from __future__ import annotations
 
 import math
@@ -7,13 +6,13 @@ from typing import TypeAlias
 
 Shape: TypeAlias = tuple[int, ...]
 Open: TypeAlias = tuple[int | None, ...]
-"""The shape of one query's part of an input. None: any length."""
+"""The shape of one row of an input. None: any length."""
 
 
 def fitted(shape: Shape, wanted: Open) -> Shape | None:
     """The shape in which a value goes into an input; None if it does not fit.
 
-    Axes of length 1 may be missing or too many, and a flat row takes any shape of its size. Nothing
+    Axes of length 1 may be missing or extra, and a flat row takes any shape of its size. Nothing
     else is rearranged, because that would be a guess.
     """
     if _equal(shape, wanted):
@@ -28,7 +27,7 @@ def fitted(shape: Shape, wanted: Open) -> Shape | None:
 
 
 def is_one(shape: Shape, wanted: Open) -> bool:
-    """Whether a value is one query: it is as deep as one, and not one level deeper."""
+    """Whether a value is one row: it is as deep as one, and not one level deeper."""
     if _equal(shape, wanted):
         return True
     return len(shape) != len(wanted) + 1 and fitted(shape, wanted) is not None

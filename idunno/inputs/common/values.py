@@ -1,9 +1,9 @@
-# Numbers and text in the type and shape of a model's input.
+# Converts numbers and strings to the type and shape of a model's input.
 #
-# Rule 1: the input's type decides how a value is read: "007" is text for an input of text, and 7
-#         for one of numbers.
+# Rule 1: the input's type decides how a value is read: "007" is a string for a string input, and 7
+#         for a numeric one.
 # Rule 2: numbers are cast, never scaled. A value that the type cannot hold is refused.
-# Rule 3: many rows are read at once. Only if that fails each value is looked at.
+# Rule 3: many rows are converted at once. Values are inspected one by one only if that fails.
 from __future__ import annotations
 
 import math
@@ -17,10 +17,10 @@ import numpy as np
 from idunno.inputs.common.cells import number
 from idunno.inputs.common.rows import Array
 from idunno.inputs.common.shapes import fitted
-from idunno.models.signature import BYTES, JSON, TEXT, TensorSpec
+from idunno.models.signature import BYTES, IMAGE, JSON, TEXT, TensorSpec
 
 _EXACT: Final = 2**53
-"""Above it a float no longer tells one whole number from the next."""
+"""Above it a float cannot distinguish consecutive integers."""
 
 
 class RowError(Exception):
@@ -33,7 +33,7 @@ def type_of(spec: TensorSpec) -> np.dtype[Any]:
 
 
 def fit(shape: tuple[int, ...], spec: TensorSpec) -> tuple[int, ...]:
-    """The shape that a query's part of `shape` takes in the input. Raises RowError."""
+    """The shape that a row of `shape` takes in the input. Raises RowError."""
     found = fitted(shape, spec.row_shape)
     if found is None and spec.loose:
         return shape
@@ -43,7 +43,7 @@ def fit(shape: tuple[int, ...], spec: TensorSpec) -> tuple[int, ...]:
 
 
 def row(value: object, spec: TensorSpec) -> Array:
-    """One query's part of an input. Raises RowError."""
+    """One row of an input. Raises RowError."""
     array = read(value, spec)
     return array.reshape(fit(array.shape, spec))
 
@@ -88,7 +88,7 @@ def cast(array: Array, target: np.dtype[Any]) -> Array | None:
 
 
 def table(rows: Sequence[Sequence[object]], spec: TensorSpec, *, written: bool) -> Array | None:
-    """Rows of one length as an array of two axes; None if it takes a look at each value.
+    """Rows of one length as an array of two axes; None if each value must be inspected.
 
     `written`: all cells are text.
     """
@@ -145,7 +145,7 @@ def _numbers(items: list[object], spec: TensorSpec) -> Array:
 
 
 def _exactly(numbers: list[int | float], target: np.dtype[Any]) -> Array | None:
-    """As `cast`. A list with one float and large whole numbers must not become floats."""
+    """As `cast`. A list with one float and large integers must not become floats."""
     whole = all(isinstance(number, int) for number in numbers)
     if whole and numbers and target.kind in "iu":  # numpy makes floats of a list of 0 and 2**63
         low, high = np.iinfo(target).min, np.iinfo(target).max
@@ -161,8 +161,8 @@ def _number(item: object, spec: TensorSpec) -> int | float:
     found = number(item) if isinstance(item, str) else math.nan if item is None else item
     if isinstance(found, int | float):
         return found
-    if spec.meaning == "picture" and isinstance(item, str):
-        raise RowError(f"holds {_what(item)}, the model takes pictures: give the pictures, not their names")
+    if spec.meaning == IMAGE and isinstance(item, str):
+        raise RowError(f"holds {_what(item)}, the model takes images: send the images, not their names")
     raise RowError(f"holds {_what(item)}, the model's input is {spec}")
 
 

@@ -1,4 +1,4 @@
-# Which columns a model wants of a table.
+# Matches a table's columns to a model's inputs.
 from __future__ import annotations
 
 import re
@@ -13,29 +13,29 @@ from idunno.inputs.common.cells import is_number
 from idunno.models.columns import by_position, listed
 from idunno.models.signature import TEXT, TOKENS, Signature, row_size
 
-USUAL: Final = frozenset(
+TEXT_NAMES: Final = frozenset(
     (
         *("text", "texts", "sentence", "sentences", "review", "reviews", "comment", "comments", "message", "messages"),
         *("content", "title", "question", "tweet", "query", "prompt", "body", "headline", "document", "abstract"),
         *("summary", "description", "input", "utterance", "feedback", "selftext", "fulltext"),
     )
 )
-"""Usual names of a column of text."""
+"""Common names of a string column."""
 _COUNTS: Final = frozenset(("num", "number", "no", "nr", "n", "count", "total"))
-"""Before such a name they say that it is none: num_comments."""
+"""Prefixes that make such a name a count: num_comments."""
 _BRACKETS: Final = re.compile(r"\s*[(\[][^)\]]*[)\]]\s*$")
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The cells of one query, in the order of the model's inputs."""
+    """The cells of one row, in the order of the model's inputs."""
 
     model: str  # the inputs, for errors
     inputs: tuple[str, ...]
     width: int | None  # how many; None: any number
-    texts: tuple[bool, ...]  # whether each is text; a single one holds for all
-    names: tuple[str, ...] = ()  # (): the columns count by their place
-    unclear: bool = False  # cells in a line do not say where they belong, as with sequences of rows
+    texts: tuple[bool, ...]  # whether each is text; a single entry applies to all
+    names: tuple[str, ...] = ()  # (): columns are matched by position
+    unclear: bool = False  # a flat line cannot be mapped to the inputs, as with sequences of rows
 
     @property
     def one_text(self) -> bool:
@@ -63,7 +63,7 @@ def wanted(signature: Signature) -> Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Which columns are read, in the order of the model's inputs, and what the user must hear."""
+    """The columns to read, in the order of the model's inputs, and a warning for the user."""
 
     places: tuple[int, ...]
     note: str = ""
@@ -73,43 +73,41 @@ def find(header: Sequence[str], want: Wanted) -> Found:
     """The wanted columns among those of a table with names. Raises InvalidArgument."""
     if want.unclear:
         check_tokens(header, want.inputs)
-        raise InvalidArgument(
-            f"a table does not say how its cells lie in the model's input: use .jsonl for {want.model}"
-        )
+        raise InvalidArgument(f"a table's cells cannot be mapped to the model's input: use .jsonl for {want.model}")
     if want.names:
         return Found(_by_name(header, want))
     if want.width == len(want.inputs) == 1 and len(header) > 1:
         named = _places(header, spelled).get(spelled(want.inputs[0]), [])
         if len(named) == 1:
             others = any(name for name in header if name != header[named[0]])
-            return Found((named[0],), f"the model wants one column: {header[named[0]]} was taken" if others else "")
+            return Found((named[0],), f"the model expects one column: {header[named[0]]} was taken" if others else "")
     if want.one_text and len(header) > 1:
         return _text_column(header)
     if len(header) == want.width and len(header) > 1 and is_index(header[0]) and all(header[1:]):
         raise InvalidArgument(
             f"the first column has no name, as an index has none, and the input has {len(header) - 1} others "
-            f"({listed(header[1:])}); the model wants {want.width}: {want.model}. Name that column if the model wants it"
+            f"({listed(header[1:])}); the model expects {want.width}: {want.model}. Name that column if the model needs it"
         )
     places = tuple(range(len(header)))
     while len(places) > (want.width or 1) and is_index(header[places[0]]):
         places = places[1:]
         if want.width is None:
-            note = "the first column has no name and was passed by"
+            note = "the first column has no name and was skipped"
             return Found(places, "; ".join(filter(None, (note, by_position(header[1:])))))
     if want.width not in (None, len(places)):
         raise InvalidArgument(
-            f"the input has {len(places)} columns ({listed(header)}), the model wants {want.width}: {want.model}. "
-            "Leave the others out, or name the wanted ones in the model's .toml: columns = [...]"
+            f"the input has {len(places)} columns ({listed(header)}), the model expects {want.width}: {want.model}. "
+            "Omit the others, or name the required ones in the model's .toml: columns = [...]"
         )
     return Found(places, by_position([header[place] for place in places]) if len(places) > 1 else "")
 
 
 def check_tokens(names: Sequence[str], inputs: Sequence[str]) -> None:
-    """Raises InvalidArgument for texts where the model takes what its tokenizer makes of them."""
+    """Raises InvalidArgument for strings where the model takes its tokenizer's output."""
     if TOKENS in inputs and TOKENS not in names:
         has = f"the input has {listed(names)}; " if any(names) else ""
         raise InvalidArgument(
-            f"{has}the model takes {listed(inputs)}, the numbers that its tokenizer makes of a text: tokenize the texts "
+            f"{has}the model takes {listed(inputs)}, the numbers that its tokenizer makes of a string: tokenize the strings "
             "first, and give what the tokenizer returns, as .jsonl"
         )
 
@@ -125,7 +123,7 @@ def plain(name: str) -> str:
 
 
 def spelled(name: str) -> str:
-    """A name with all that it says, however its words are set apart."""
+    """A name in lower case, without the separators between its words."""
     return re.sub(r"[\s_.()\[\]-]", "", _composed(name))
 
 
@@ -135,12 +133,12 @@ def _exported(name: str) -> str:
 
 
 def _composed(name: str) -> str:
-    """In small letters, each of one character: macOS writes an umlaut as a vowel and two points."""
+    """In lower case and NFC: macOS writes an umlaut as a vowel and a combining mark."""
     return name.casefold() if name.isascii() else normalize("NFC", name.casefold())
 
 
 def _by_name(header: Sequence[str], want: Wanted) -> tuple[int, ...]:
-    """Exactly, or by all that the names say, or without the unit that only one side has."""
+    """Match exactly, then ignoring case and separators, then without a unit that one side lacks."""
     exact, exported, whole, bare = (_places(header, key) for key in (str, _exported, spelled, plain))
     asked, asked_bare = (Counter(map(key, want.names)) for key in (spelled, plain))
     places: list[int] = []
@@ -160,13 +158,13 @@ def _by_name(header: Sequence[str], want: Wanted) -> tuple[int, ...]:
             places.append(found[0])
     if lacking:
         raise InvalidArgument(
-            f"the input has no column {listed(lacking)}: it has {listed(header)}; the model wants {listed(want.names, 9)}"
+            f"the input has no column {listed(lacking)}: it has {listed(header)}; the model expects {listed(want.names, 9)}"
         )
     return tuple(places)
 
 
 def _places(header: Sequence[str], key: Callable[[str], str]) -> dict[str, list[int]]:
-    """The columns by what `key` makes of their names."""
+    """The columns' positions by `key` of their names."""
     found: dict[str, list[int]] = {}
     for place, name in enumerate(header):
         if key(name):
@@ -175,32 +173,31 @@ def _places(header: Sequence[str], key: Callable[[str], str]) -> dict[str, list[
 
 
 def names_some(names: Sequence[str], want: Wanted) -> bool:
-    """Whether a record has names that the model wants, so that it is a header."""
+    """Whether a record has names that the model expects, so that it is a header."""
     wanted = set(map(plain, want.names))
     return any(plain(name) in wanted and not is_number(name) for name in names if plain(name))
 
 
-def is_usual(name: str) -> bool:
-    """Whether a column of this name is one of text."""
+def is_text_name(name: str) -> bool:
+    """Whether this is a common name of a string column."""
     words = re.sub(r"(?<=[a-z])(?=[A-Z])|[_.-]", " ", name.strip()).casefold().split()
-    return 0 < len(words) < 3 and words[-1] in USUAL and words[0] not in _COUNTS
+    return 0 < len(words) < 3 and words[-1] in TEXT_NAMES and words[0] not in _COUNTS
 
 
 def names_text(word: str, want: Wanted) -> bool:
-    """Whether the first line of texts is the name of their column. "Great content" may be a
-    text."""
+    """Whether the first line is the name of the text column. "Great content" may be data."""
     word = word.strip()
-    return word in want.inputs or (is_usual(word) and len(word.split()) == 1 and word[-1].isalnum())
+    return word in want.inputs or (is_text_name(word) and len(word.split()) == 1 and word[-1].isalnum())
 
 
 def _text_column(header: Sequence[str]) -> Found:
     usual = [place for place, name in enumerate(header) if plain(name) == "text"] or [
-        place for place, name in enumerate(header) if is_usual(name)
+        place for place, name in enumerate(header) if is_text_name(name)
     ]
     if len(usual) != 1:
         which = "none of them has" if not usual else f"{listed([header[place] for place in usual])} have"
         raise InvalidArgument(
-            f"the model wants one text, the input has the columns {listed(header)}, and {which} a usual name for it: "
+            f"the model expects one string, the input has the columns {listed(header)}, and {which} a common name for it: "
             "name that column text"
         )
-    return Found((usual[0],), f"the model wants one text: it was taken from the column {header[usual[0]]!r}")
+    return Found((usual[0],), f"the model expects one string: it was taken from the column {header[usual[0]]!r}")

@@ -1,8 +1,8 @@
-# A single picture, and archives of pictures.
+# Readers for a single image, and for archives of images.
 #
-# Rule 1: pictures come one at a time: memory holds one member, not the archive.
-# Rule 2: jobs of the first release's rules have a query for every member that is not hidden. Others
-#         have one for what was meant as a query (`meant`), with a name that people can read.
+# Rule 1: images are read one at a time: memory holds one member, not the archive.
+# Rule 2: under the first release's rules, every member that is not hidden is a row. With
+#         `filtered`, only likely inputs are (members.py), and their names are decoded for users.
 from __future__ import annotations
 
 import struct
@@ -16,11 +16,11 @@ from typing import IO, Final, cast
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.archive_names import NUMBERED, PATHS_IN_COMMENTS, wanted
-from idunno.inputs.common.rows import MEMBER_BYTES_MAX, Bad, Budget, Chunk, EncodedImage, QueryId
-from idunno.inputs.images.members import choose, from_tar, from_zip, is_meant, is_table, valid
+from idunno.inputs.common.rows import MEMBER_BYTES_MAX, Bad, Budget, Chunk, EncodedImage, RowId
+from idunno.inputs.images.members import choose, from_tar, from_zip, is_table, is_user_file, valid
 
 MEMBERS_MAX: Final = 1_000_000
-"""In an archive: their index takes about 150 MB in the child."""
+"""In one archive: their index takes about 150 MB in the model process."""
 TAR_GZ_BYTES_MAX: Final = 8 * 1024**3
 """A .tar.gz after decompression: it has no index and is read from its start."""
 INDEX_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -31,7 +31,7 @@ _METHODS: Final = {9: "deflate64", 12: "bzip2", 14: "LZMA", 93: "zstd", 95: "XZ"
 
 
 class OneImage:
-    """kind "image": one file, one query."""
+    """kind "image": one file, one row."""
 
     note = ""
 
@@ -55,7 +55,7 @@ class OneImage:
 class _BoundedReader:
     """A file for zipfile and tarfile, with a limit on each read.
 
-    Both read a header or an index at once, however long the archive says that it is.
+    Both read a header or an index at once, whatever length the archive declares.
     """
 
     def __init__(self, file: IO[bytes] | GzipFile, what: str) -> None:
@@ -92,16 +92,16 @@ def open_zip(file: IO[bytes]) -> zipfile.ZipFile:
     except InvalidArgument:
         raise
     except (zipfile.BadZipFile, NotImplementedError, ValueError, OSError, struct.error) as error:
-        raise InvalidArgument(f"the input is no zip archive, or it is cut off: {error}") from error
+        raise InvalidArgument(f"the input is not a zip archive, or it is truncated: {error}") from error
     if len(archive.infolist()) > MEMBERS_MAX:
         raise InvalidArgument(f"the zip archive has more than {MEMBERS_MAX} members: split it")
     return archive
 
 
 def only_table(archive: zipfile.ZipFile) -> IO[bytes] | None:
-    """The content of the archive's only file, if that is a table or a text. Raises InvalidArgument
-    if it cannot be unpacked."""
-    files = [member for member in archive.infolist() if is_meant(_readable(member))]
+    """The content of the archive's only file, if that is a table or text. Raises InvalidArgument if
+    it cannot be extracted."""
+    files = [member for member in archive.infolist() if is_user_file(_readable(member))]
     if len(files) != 1 or not is_table(files[0].filename):
         return None
     if why := _obstacle(files[0]):
@@ -114,9 +114,9 @@ def _readable(member: zipfile.ZipInfo) -> str:
 
 
 def _obstacle(member: zipfile.ZipInfo) -> str:
-    """Why the member cannot be unpacked; "": it can."""
+    """Why the member cannot be extracted; "" if it can."""
     if member.flag_bits & 0x1:
-        return "is encrypted: pack it without a password"
+        return "is encrypted: archive it without a password"
     if member.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
         how = _METHODS.get(member.compress_type, f"method {member.compress_type}")
         return f"is compressed by {how}, which is not supported: use deflate or none"
@@ -124,29 +124,29 @@ def _obstacle(member: zipfile.ZipInfo) -> str:
 
 
 class ZipArchive:
-    """kind "zip": members stored or deflated. `note` says what was passed by."""
+    """kind "zip": members stored or deflated. `note` names the skipped files."""
 
     note = ""
 
-    def __init__(self, path: str, *, meant: bool = False) -> None:
+    def __init__(self, path: str, *, filtered: bool = False) -> None:
         self._file = open(path, "rb")  # noqa: SIM115 - closed by close()
         try:
             self._zip = open_zip(self._file)
             members = [member for member in self._zip.infolist() if not member.is_dir()]
             listed = self._zip.comment == PATHS_IN_COMMENTS  # a list of paths: the user named each of them
-            if not meant:
+            if not filtered:
                 members = [member for member in members if wanted(member.filename)]
-            names = [_readable(member) if meant else valid(member.filename) for member in members]
+            names = [_readable(member) if filtered else valid(member.filename) for member in members]
             if listed:
                 paths = (member.comment.decode(errors="replace") for member in members)
                 names = [path or name for path, name in zip(paths, names, strict=True)]
             places: Sequence[int] = range(len(members))
-            if meant and not listed:
+            if filtered and not listed:
                 places, self.note = choose(names)
         except InvalidArgument:
             self._file.close()
             raise
-        ids: Sequence[QueryId] = range(len(names)) if meant and self._zip.comment == NUMBERED else names
+        ids: Sequence[RowId] = range(len(names)) if filtered and self._zip.comment == NUMBERED else names
         self._members = [(ids[place], members[place]) for place in places]
 
     def count(self) -> int:
@@ -164,7 +164,7 @@ class ZipArchive:
         budget.spend(member.file_size - member.compress_size)
         try:
             with self._zip.open(member) as content:
-                # Read no more than the index says, even if the compressed bytes give more.
+                # Read no more than the index declares, even if the compressed bytes give more.
                 return EncodedImage(content.read(member.file_size))
         except (zipfile.BadZipFile, zlib.error, EOFError, OSError, NotImplementedError, ValueError) as error:
             return Bad(f"cannot be read from the archive: {error}")
@@ -182,28 +182,28 @@ class _TarMember:
 
 
 class TarArchive:
-    """kind "tar": plain or gzip. `note` says what was passed by.
+    """kind "tar": plain or gzip. `note` names the skipped files.
 
-    A .tar.gz is unpacked while it is read. To go back in it, it is unpacked from its start again.
+    A .tar.gz is decompressed while it is read. Seeking backwards restarts from its beginning.
     """
 
     note = ""
 
-    def __init__(self, path: str, *, meant: bool = False) -> None:
+    def __init__(self, path: str, *, filtered: bool = False) -> None:
         self._raw = open(path, "rb")  # noqa: SIM115 - closed by close()
         try:
-            packed = self._raw.read(2) == b"\x1f\x8b"
+            compressed = self._raw.read(2) == b"\x1f\x8b"
             self._raw.seek(0)
-            self._file: IO[bytes] | GzipFile = GzipFile(fileobj=self._raw) if packed else self._raw
-            self._packed = packed
-            self._members = self._index(meant)
+            self._file: IO[bytes] | GzipFile = GzipFile(fileobj=self._raw) if compressed else self._raw
+            self._compressed = compressed
+            self._members = self._index(filtered)
         except (tarfile.TarError, BadGzipFile, zlib.error, EOFError, OSError, ValueError, OverflowError) as error:
             self._raw.close()
             if isinstance(error, InvalidArgument):
                 raise
-            raise InvalidArgument(f"the input is no tar archive, or it is cut off: {error}") from error
+            raise InvalidArgument(f"the input is not a tar archive, or it is truncated: {error}") from error
 
-    def _index(self, meant: bool) -> list[_TarMember]:
+    def _index(self, filtered: bool) -> list[_TarMember]:
         members: list[_TarMember] = []
         with tarfile.open(fileobj=_bounded(self._file, "tar archive"), mode="r:") as archive:
             seen = 0
@@ -214,13 +214,13 @@ class TarArchive:
                     raise InvalidArgument("the tar archive has a member of negative size")
                 if seen > MEMBERS_MAX:
                     raise InvalidArgument(f"the archive has more than {MEMBERS_MAX} members: split it")
-                if info.isreg() and (meant or wanted(info.name)):
+                if info.isreg() and (filtered or wanted(info.name)):
                     # The bytes of a sparse member are not contiguous, so it is reported as too
                     # large.
                     size = MEMBER_BYTES_MAX + 1 if info.issparse() else info.size
-                    name = from_tar(info.name) if meant else valid(info.name)
+                    name = from_tar(info.name) if filtered else valid(info.name)
                     members.append(_TarMember(name, info.offset_data, size))
-        if meant:
+        if filtered:
             places, self.note = choose([member.name for member in members])
             members = [members[place] for place in places]
         return members
@@ -235,14 +235,14 @@ class TarArchive:
     def _one(self, member: _TarMember, budget: Budget) -> EncodedImage | Bad:
         if member.size > MEMBER_BYTES_MAX:
             return Bad(f"has {member.size} bytes or is sparse: at most {MEMBER_BYTES_MAX} are read")
-        if self._packed:
+        if self._compressed:
             budget.spend(member.size)
         try:
             self._file.seek(member.offset)
             content = self._file.read(member.size)
         except (BadGzipFile, zlib.error, EOFError, OSError) as error:
             return Bad(f"cannot be read from the archive: {error}")
-        return EncodedImage(content) if len(content) == member.size else Bad("is cut off")
+        return EncodedImage(content) if len(content) == member.size else Bad("is truncated")
 
     def close(self) -> None:
         self._file.close()

@@ -1,9 +1,9 @@
-# A picture file's bytes -> its pixels, upright, in 8 bits.
+# Decodes an image file to upright 8-bit pixels.
 #
-# Rule 1: a picture is decoded as viewers show it: turned as its camera says, on white where it is
-#         transparent, the first frame of an animation, the first page of a TIFF.
+# Rule 1: an image is decoded as viewers show it: rotated by its EXIF orientation, on white where it
+#         is transparent, the first frame of an animation, the first page of a TIFF.
 # Rule 2: every file may be hostile. Its size is checked before anything is decoded.
-# Rule 3: what 8 bits cannot say (floating-point values, 32-bit numbers) is refused, not guessed.
+# Rule 3: what 8 bits cannot represent (floating-point or 32-bit values) is refused, not guessed.
 from __future__ import annotations
 
 import io
@@ -17,19 +17,19 @@ from PIL import Image, JpegImagePlugin, TiffImagePlugin, UnidentifiedImageError,
 from idunno.inputs.common.values import RowError
 
 PIXELS_MAX: Final = 64 * 1024 * 1024
-"""Of a decoded picture: 192 MB as RGB."""
+"""Of a decoded image: 192 MB as RGB."""
 JPEG_PIXELS_MAX: Final = 8 * PIXELS_MAX
 """Of a JPEG that can be decoded at a reduced size: photos of phones have up to 200 million."""
 FORMATS: Final = ("PNG", "JPEG", "WEBP", "GIF", "BMP", "TIFF")
 """The formats that are tried. Pillow knows forty more, and each is one more decoder to attack."""
 SHARP: Final = 3
-"""A reduced JPEG has at least so many times the pixels an edge that are needed: nobody sees the
-difference."""
+"""A reduced JPEG keeps at least this many times the needed pixels per edge, so that the difference
+is invisible."""
 STRIP: Final = 4 * 1024 * 1024
 """Pixels that are converted at once where a conversion needs several copies."""
 
 Resize: TypeAlias = Callable[[int, int], tuple[int, int]]
-"""The (width, height) that a picture of (width, height) gets."""
+"""The (width, height) that an image of (width, height) gets."""
 
 _ORIENTATION: Final = 0x0112  # EXIF's tags
 _SUBFILE: Final = 0x00FE
@@ -59,7 +59,7 @@ _BROKEN: Final = (
     RuntimeError,
     struct.error,
 )
-"""What Pillow's decoders raise for files that are cut off or forged."""
+"""What Pillow's decoders raise for files that are truncated or forged."""
 _OTHERS: Final = (
     (b"%PDF", "is a PDF: save its pages as PNG"),
     (b"8BPS", "is a Photoshop document: save it as PNG"),
@@ -69,15 +69,15 @@ _OTHERS: Final = (
     (b"II*\0", "is a kind of TIFF that cannot be read: save it as PNG, with 8 or 16 bits"),
     (b"II+\0", "is a kind of TIFF that cannot be read: save it as PNG, with 8 or 16 bits"),
     (b"MM\0*", "is a kind of TIFF that cannot be read: save it as PNG, with 8 or 16 bits"),
-    (b"PK\3\4", "is an archive or a document, not a picture"),
+    (b"PK\3\4", "is an archive or a document, not an image"),
     (b"<svg", "is SVG, a drawing without pixels: save it as PNG"),
     (b"<?xml", "is XML, perhaps SVG, a drawing without pixels: save it as PNG"),
 )
-"""How files begin that people take for pictures, and what helps."""
+"""The magic bytes of files that users mistake for images, and a workaround for each."""
 
 
 def decode(content: bytes, mode: str, resize: Resize | None = None) -> Image.Image:
-    """The picture in `mode`, which is L (grey) or RGB.
+    """The image in `mode`, which is L (grey) or RGB.
 
     One with more than PIXELS_MAX pixels is decoded at a reduced size, if `resize` makes it much
     smaller anyway. Raises RowError.
@@ -94,7 +94,7 @@ def decode(content: bytes, mode: str, resize: Resize | None = None) -> Image.Ima
     except Image.DecompressionBombError:
         raise RowError(f"has more than {PIXELS_MAX} pixels: make it smaller") from None
     except _BROKEN as error:
-        raise RowError(f"is a picture that cannot be decoded: {error}") from None
+        raise RowError(f"is an image that cannot be decoded: {error}") from None
 
 
 def _open(content: bytes) -> Image.Image:
@@ -115,7 +115,7 @@ def _open_boxes(content: bytes) -> Image.Image:
             raise RowError("is AVIF: convert it to JPEG, or install a newer Pillow on the workers")
         return Image.open(io.BytesIO(content), formats=("AVIF",))
     if not any(brand in brands for brand in (b"hei", b"hev", b"mif1", b"msf1")):
-        raise RowError("is a video, not a picture")
+        raise RowError("is a video, not an image")
     try:
         import pillow_heif
     except ImportError:
@@ -144,13 +144,13 @@ def _one_scan(image: JpegImagePlugin.JpegImageFile, content: bytes) -> bool:
     """Whether a JPEG can be decoded line by line. In others (progressive ones, or with a scan for
     each colour) the decoder holds 6 bytes for each pixel, however small the result is."""
     assert image.fp is not None
-    end = image.fp.tell()  # of the first scan's head, which begins with its number of colours
+    end = image.fp.tell()  # of the first scan's header, which begins with its number of colours
     colours = content[end - 4 - 2 * image.layers]
     return colours == image.layers and not image.info.get("progressive")
 
 
 def _turn(image: Image.Image) -> Image.Transpose | None:
-    """What turns the picture upright."""
+    """What turns the image upright."""
     content = image.info.get("exif")
     if not content:
         return None
@@ -158,7 +158,7 @@ def _turn(image: Image.Image) -> Image.Transpose | None:
     try:
         exif.load(content)
         return _UPRIGHT.get(exif.get(_ORIENTATION, 1))
-    except _BROKEN:  # as viewers do, a picture is taken as it lies if its EXIF is broken
+    except _BROKEN:  # as in viewers, broken EXIF is ignored
         return None
 
 
@@ -177,15 +177,15 @@ def _eight_bits(image: Image.Image, mode: str) -> Image.Image:
         if image.format == "BMP" and image.getextrema()[-1] == (0, 0):
             return image.convert("RGB").convert(mode)  # screenshots: the fourth byte is unused
         return _by_strips(image, _on_white).convert(mode)
-    if image.mode == "LAB":  # becomes nothing but RGB
+    if image.mode == "LAB":  # converts only to RGB
         image = image.convert("RGB")
-    return image if image.mode == mode else image.convert(mode)  # which copies it even if it is in that mode
+    return image if image.mode == mode else image.convert(mode)  # convert would copy it even then
 
 
 def _check_tiff(tags: TiffImagePlugin.ImageFileDirectory_v2) -> None:
     """Raises RowError for a kind of TIFF that Pillow reads as something else."""
     if tags.get(_SUBFILE, 0) & 1:
-        raise RowError("begins with a preview, as cameras' raw pictures do: convert it to JPEG")
+        raise RowError("begins with a preview, as cameras' raw images do: convert it to JPEG")
     if tags.get(_PLANES) == 2 and max(tags.get(_BITS, (8,))) > 8 and len(tags.get(_BITS, ())) > 1:
         raise RowError("has 16 bits and a plane for each channel: save it as PNG")
 
@@ -198,7 +198,7 @@ def _by_strips(image: Image.Image, convert: Callable[[Image.Image], Image.Image]
         part = convert(image.crop((0, top, image.width, min(top + high, image.height))))
         made = made or Image.new(part.mode, image.size)
         made.paste(part, (0, top))
-    assert made is not None, "a picture has at least one line"
+    assert made is not None, "an image has at least one line"
     return made
 
 
@@ -222,7 +222,7 @@ def _high_byte(image: Image.Image) -> Callable[[Image.Image], Image.Image]:
 
 
 def _on_white(part: Image.Image) -> Image.Image:
-    if part.mode == "La":  # becomes nothing but LA
+    if part.mode == "La":  # converts only to LA
         part = part.convert("LA")
     part = part.convert("RGBA")
     white = Image.new("RGB", part.size, "white")
@@ -235,4 +235,4 @@ def _unreadable(content: bytes) -> str:
     for magic, text in _OTHERS:
         if begin.startswith(magic):
             return text
-    return f"is no picture that can be read ({', '.join(FORMATS)}, HEIC)"
+    return f"is not a readable image ({', '.join(FORMATS)}, HEIC)"

@@ -1,12 +1,10 @@
-# A picture -> the row of a model's input, by the contract's
-# ImagePreprocessing.
+# Converts an image to a row of a model's input, by the signature's ImagePreprocessing.
 #
-# Rule 1: the steps are those of the usual image processors (torchvision, Hugging Face), with the
-#         same rounding: a model sees what it was trained on.
-# Rule 2: without a word about pictures the input's shape decides: they are stretched to a fixed
-#         height and width, divided by 255 for floating-point inputs, and left as they are for
-#         integer ones.
-# Rule 3: a rule that cannot fit the input is refused when it is settled, not picture by picture.
+# Rule 1: the steps and their rounding are those of torchvision and Hugging Face, so that a model
+#         sees what it was trained on.
+# Rule 2: by default, preprocessing is inferred from the input: images are stretched to its fixed
+#         height and width, and divided by 255 for floating-point types but not for integer ones.
+# Rule 3: preprocessing that cannot fit the input is refused at load, not image by image.
 from __future__ import annotations
 
 import math
@@ -25,35 +23,34 @@ from idunno.models.signature import RESAMPLES, ImagePreprocessing, TensorSpec
 
 CHANNELS: Final = {"RGB": 3, "BGR": 3, "L": 1}
 SIDE_MIN: Final = 8
-"""Of a picture in an input without an axis for channels: [N, 4] takes four numbers, not 2 x 2
-pixels."""
+"""Of an image in an input without a channel axis: [N, 4] takes four numbers, not 2 x 2 pixels."""
 SIDE_MAX: Final = 16_384
-"""Of a prepared picture."""
+"""Of a preprocessed image."""
 
 _Shape: TypeAlias = tuple[str, int | None, int | None, int | None]
-"""How a picture lies in an input: layout, channels, height and width. None: any number."""
+"""An image input's layout, channels, height and width. None: any number."""
 
 
 def default_rule(spec: TensorSpec) -> ImagePreprocessing | None:
-    """How pictures are prepared for `port` if nothing else is said. None: it takes none."""
+    """The default preprocessing for an input. None: it takes no images."""
     if _shape(spec) is None or spec.type == "int8":  # 255 does not fit into int8: only a user knows how
         return None
     return settle(ImagePreprocessing(scale=1 / 255 if spec.type.startswith("float") else 1.0), spec)
 
 
 def settle(rule: ImagePreprocessing, spec: TensorSpec) -> ImagePreprocessing:
-    """`rule` with what it leaves open said by the input's shape.
+    """`rule`, with its unset fields inferred from the input's shape.
 
-    Raises InvalidArgument if pictures that are prepared so cannot fit the input.
+    Raises InvalidArgument if the preprocessed images cannot fit the input.
     """
     shape = _shape(spec, rule.layout)
     if shape is None:
-        raise InvalidArgument(f"pictures do not fit the model's input {spec}")
+        raise InvalidArgument(f"images do not fit the model's input {spec}")
     layout, count, height, width = shape
     channels = rule.channels or ("L" if count == 1 else "RGB")
     _check_values(rule, channels)
     if count not in (None, CHANNELS[channels]):
-        raise InvalidArgument(f"pictures have the channels {channels}, the model's input is {spec}")
+        raise InvalidArgument(f"images have the channels {channels}, the model's input is {spec}")
     size = rule.size
     if (rule.shortest_edge or rule.longest_edge or size or rule.letterbox or rule.crop) is None and (height or width):
         size = (height or 0, width or 0)
@@ -64,40 +61,42 @@ def settle(rule: ImagePreprocessing, spec: TensorSpec) -> ImagePreprocessing:
 
 
 def _check_values(rule: ImagePreprocessing, channels: str) -> None:
-    """Raises InvalidArgument for a rule that makes no sense for any input."""
+    """Raises InvalidArgument for preprocessing that is invalid for any input."""
     if channels not in CHANNELS or rule.resample not in RESAMPLES:
         known = f"channels are {', '.join(CHANNELS)}, and resample is {', '.join(RESAMPLES)}"
-        raise InvalidArgument(f"a picture's {known}; not {channels[:20]!r} and {rule.resample[:20]!r}")
-    for name, values in (("mean", rule.mean), ("deviation", rule.deviation)):
-        if len(values) not in (0, 1, CHANNELS[channels]) or (name == "deviation" and 0 in values):
-            raise InvalidArgument(f"a picture's {name} has a value other than 0 for each channel, not {list(values)}")
+        raise InvalidArgument(f"an image's {known}; not {channels[:20]!r} and {rule.resample[:20]!r}")
+    for name, values in (("mean", rule.mean), ("std", rule.std)):
+        if len(values) not in (0, 1, CHANNELS[channels]) or (name == "std" and 0 in values):
+            raise InvalidArgument(f"an image's {name} has a value other than 0 for each channel, not {list(values)}")
     edges = rule.shortest_edge or rule.longest_edge
     if (edges, rule.size, rule.letterbox).count(None) < 2:
-        raise InvalidArgument("pictures are resized in one way: say shortest_edge and longest_edge, size, or letterbox")
+        raise InvalidArgument(
+            "images are resized in one way: specify shortest_edge and longest_edge, size, or letterbox"
+        )
     sides = [rule.shortest_edge, rule.longest_edge, *(rule.letterbox or ()), *(rule.crop or ())]
     sides += [side or None for side in rule.size or ()] if any(rule.size or (1,)) else [0]
     if any(side is not None and not 0 < side <= SIDE_MAX for side in sides):
-        raise InvalidArgument(f"a picture's sides are 1 to {SIDE_MAX} pixels long, not {rule}")
+        raise InvalidArgument(f"an image's sides are 1 to {SIDE_MAX} pixels long, not {rule}")
 
 
 def _check_size(rule: ImagePreprocessing, height: int | None, width: int | None, spec: TensorSpec) -> None:
-    """Raises InvalidArgument if no picture, or only one of a certain shape, has the input's
+    """Raises InvalidArgument if no image, or only one of a certain shape, has the input's
     size."""
-    made = rule.crop or rule.letterbox or rule.size or (0, 0)  # 0: it depends on the picture
+    made = rule.crop or rule.letterbox or rule.size or (0, 0)  # 0: it depends on the image
     if any(wanted not in (None, side) for wanted, side in zip((height, width), made, strict=True)):
         sides = " x ".join(str(side) if side else "any" for side in made)
         raise InvalidArgument(
-            f"pictures become {sides} pixels (height x width), the model's input is {spec}: "
-            f"say size or crop in [picture] of its model.toml"
+            f"images become {sides} pixels (height x width), the model's input is {spec}: "
+            f"set size or crop in [image] of its model.toml"
         )
 
 
 def _shape(spec: TensorSpec, layout: str = "") -> _Shape | None:
-    """How a picture lies in the input, which is `layout` if one is given; None: it does not fit."""
+    """The image's axes in the input, using `layout` if one is given. None: it does not fit."""
     if not spec.type.startswith(("float", "int", "uint")):
         return None
     shape = spec.row_shape
-    while len(shape) > 3 and shape[0] == 1:  # a batch of one that is a single query
+    while len(shape) > 3 and shape[0] == 1:  # a batch of one that is a single row
         shape = shape[1:]
     match shape:
         case (1 | 3 | None as channels, height, width) if layout == "CHW":
@@ -127,7 +126,7 @@ def _side(pixels: int) -> int:
 
 
 def preprocess(content: bytes, spec: TensorSpec, rule: ImagePreprocessing) -> Array:
-    """The picture file `content` as one row of `port`.
+    """The image file `content` as one row of `spec`.
 
     Raises RowError, and InvalidArgument for a rule that cannot fit the input.
     """
@@ -135,7 +134,7 @@ def preprocess(content: bytes, spec: TensorSpec, rule: ImagePreprocessing) -> Ar
     image = decode(content, "L" if rule.channels == "L" else "RGB", partial(_resized, rule))
     size = _resized(rule, image.width, image.height)
     if size[0] * size[1] > PIXELS_MAX:
-        raise RowError(f"has {image.width} x {image.height} pixels and would become {size[0]} x {size[1]}: cut it")
+        raise RowError(f"has {image.width} x {image.height} pixels and would become {size[0]} x {size[1]}: crop it")
     if image.size != size:
         image = image.resize(size, Image.Resampling(RESAMPLES.index(rule.resample)))
     if rule.letterbox is not None:
@@ -146,7 +145,7 @@ def preprocess(content: bytes, spec: TensorSpec, rule: ImagePreprocessing) -> Ar
 
 
 def _resized(rule: ImagePreprocessing, width: int, height: int) -> tuple[int, int]:
-    """The (width, height) of a picture after the rule's first step."""
+    """The (width, height) of an image after the rule's first step."""
     if rule.size is not None:
         high, wide = rule.size
         return wide or max(1, round(width * high / height)), high or max(1, round(height * wide / width))
@@ -167,7 +166,7 @@ def _resized(rule: ImagePreprocessing, width: int, height: int) -> tuple[int, in
 
 
 def _middle(image: Image.Image, size: tuple[int, int], fill: int, *, down: bool = False) -> Image.Image:
-    """The middle of the picture, (height, width) large, with `fill` where the picture ends."""
+    """A center crop to (height, width), padded with `fill` where the image is smaller."""
     height, width = size
     left, top = _start(image.width - width, down=down), _start(image.height - height, down=down)
     if image.width >= width and image.height >= height:
@@ -178,8 +177,8 @@ def _middle(image: Image.Image, size: tuple[int, int], fill: int, *, down: bool 
 
 
 def _start(rest: int, *, down: bool) -> int:
-    """Where the middle begins if `rest` pixels are too many; negative: too few. An odd rest is
-    halved as Hugging Face does it (`down`), or as torchvision does."""
+    """The offset of a center crop for a margin of `rest` pixels, negative for padding. An odd
+    margin is rounded as Hugging Face does (`down`), or as torchvision does."""
     if down:
         return rest // 2
     return round(rest / 2) if rest >= 0 else -(-rest // 2)
@@ -202,7 +201,7 @@ def _row(pixels: Array, spec: TensorSpec, rule: ImagePreprocessing) -> Array:
     row = row.reshape(-1) if rule.layout == "flat" else row[0] if rule.layout == "HW" else row
     row = row.reshape((1,) * (len(wanted) - row.ndim) + row.shape)
     if any(n not in (None, m) for n, m in zip(wanted, row.shape, strict=True)):
-        raise RowError(f"is a picture that becomes {list(row.shape)}, the model's input is {spec}")
+        raise RowError(f"is an image that becomes {list(row.shape)}, the model's input is {spec}")
     return row
 
 
@@ -213,13 +212,13 @@ def _settled(rule: ImagePreprocessing, spec: TensorSpec) -> ImagePreprocessing:
 
 @lru_cache(maxsize=64)
 def _factors(rule: ImagePreprocessing, spec: TensorSpec) -> tuple[Array, Array]:
-    """Scale, mean and deviation as one factor and one summand a channel, for planes [C, H, W].
+    """Scale, mean and std as one factor and one offset per channel, for planes [C, H, W].
 
     Raises InvalidArgument if an integer input cannot hold the values.
     """
-    deviation = np.asarray(rule.deviation or 1.0, np.float64)
-    factor = np.broadcast_to(rule.scale / deviation, CHANNELS[rule.channels])
-    offset = np.broadcast_to(-np.asarray(rule.mean or 0.0, np.float64) / deviation, CHANNELS[rule.channels])
+    std = np.asarray(rule.std or 1.0, np.float64)
+    factor = np.broadcast_to(rule.scale / std, CHANNELS[rule.channels])
+    offset = np.broadcast_to(-np.asarray(rule.mean or 0.0, np.float64) / std, CHANNELS[rule.channels])
     if spec.type.startswith("float"):
         kind = "float64" if spec.type == "float64" else "float32"
     else:
@@ -228,7 +227,7 @@ def _factors(rule: ImagePreprocessing, spec: TensorSpec) -> tuple[Array, Array]:
         whole = np.array_equal(factor, factor.round()) and np.array_equal(offset, offset.round())
         if not whole or ends.min() < limits.min or ends.max() > limits.max:
             raise InvalidArgument(
-                f"a picture's values, 0 to 255, are scaled to what {spec} cannot hold: leave scale, mean and "
-                "deviation out of [picture] in its model.toml"
+                f"an image's values, 0 to 255, are scaled to what {spec} cannot hold: omit scale, mean and "
+                "std from [image] in its model.toml"
             )
     return factor.astype(kind).reshape(-1, 1, 1), offset.astype(kind).reshape(-1, 1, 1)

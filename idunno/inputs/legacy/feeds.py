@@ -1,9 +1,8 @@
-# The arrays that a model's inputs get for some queries, as
-# the first release made them.
+# Converts rows to the arrays for a model's inputs, as the first release did.
 #
-# Rule 1: jobs whose plan names no rules are read so to their end: this never changes.
-# Rule 2: the first axis of every input is the queries. Models for which that is wrong are fed by
-#         feeds.py in all jobs: that release refused them, or misread their queries.
+# Rule 1: jobs whose plan names no rules are read this way to their end: this never changes.
+# Rule 2: the first axis of every input is the batch axis. Other models use tensors/feeds.py in all
+#         jobs: that release refused them, or misread their rows.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -18,12 +17,12 @@ from idunno.models.signature import Signature
 
 
 def fits(signature: Signature) -> bool:
-    """Whether the first release fed this model as it means."""
+    """Whether the first release fed this model correctly."""
     return all(spec.batch_axis == 0 for spec in signature.inputs)
 
 
 def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
-    """The queries of `chunk` as arrays, and by their places those that cannot be used."""
+    """The rows of `chunk` as arrays, and the invalid rows by position."""
     inputs = [Input(spec.name, type_of(spec), spec.row_shape) for spec in signature.inputs]
     assert not isinstance(chunk.rows, Table), "the first release has no tables"
     if isinstance(chunk.rows, np.ndarray):
@@ -69,7 +68,7 @@ def _array(array: Array, inputs: list[Input]) -> tuple[list[Group], dict[int, Ba
 
 
 def _split(value: object, inputs: list[Input]) -> list[object]:
-    """A query's value, with one part for each input. Raises RowError."""
+    """A row's value, with one part for each input. Raises RowError."""
     names = [one.name for one in inputs]
     if isinstance(value, dict):
         if all(name in value for name in names):

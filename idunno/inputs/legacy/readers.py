@@ -2,7 +2,7 @@
 #
 # Rule 1: a job is read by one set of rules to its end. A job whose plan names no rules was counted
 #         by a release that had only these.
-# Rule 2: they never change. What is mended is mended in the other readers.
+# Rule 2: they never change. Fixes go into the other readers.
 from __future__ import annotations
 
 import csv
@@ -17,11 +17,12 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import MEMBER_BYTES_MAX, ROWS_MAX, Array, Bad, Budget, Chunk
 
 INDEX_EVERY: Final = 1024
-"""The offset of one in so many records of a text file is kept: 8 MB for ROWS_MAX."""
+"""The interval of records whose offsets are kept: 8 MB for ROWS_MAX."""
 
 
 class Npy:
-    """kind "npy": the first axis is the queries; memory mapped, so a task reads only its part."""
+    """kind "npy": the first axis is the batch axis; memory mapped, so a task reads only its
+    part."""
 
     note = ""
 
@@ -32,9 +33,9 @@ class Npy:
             # Never load pickled objects: that would run the sender's code.
             self._array: Array = np.load(path, mmap_mode="r", allow_pickle=False)
         except (ValueError, OSError, EOFError, SyntaxError, TypeError, OverflowError, RecursionError) as error:
-            raise InvalidArgument(f"the input is no .npy array that can be read: {error}") from error
+            raise InvalidArgument(f"the input is not a readable .npy array: {error}") from error
         if self._array.ndim == 0:
-            raise InvalidArgument("the .npy array has no axes: its first axis must be the queries")
+            raise InvalidArgument("the .npy array has no axes: its first axis must be the batch axis")
         if self._array.dtype.kind not in "biufU":
             raise InvalidArgument(f"the .npy array is of {self._array.dtype}: only numbers and text are read")
         if len(self._array) > ROWS_MAX:
@@ -115,11 +116,11 @@ class JsonLines(Records):
                 try:
                     yield msgspec.json.decode(line)
                 except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-                    yield Bad(f"is no JSON: {error}")
+                    yield Bad(f"is not valid JSON: {error}")
 
 
 class Csv(Records):
-    """kind "csv": one record per query, numbers or text. A first record that is not all numbers is
+    """kind "csv": one record per row, numbers or text. A first record that is not all numbers is
     the header."""
 
     def __init__(self, path: str) -> None:
@@ -138,7 +139,7 @@ class Csv(Records):
             fields = next(csv.reader(lines()), [])
         except csv.Error as error:
             self._file.close()
-            raise InvalidArgument(f"the input is no CSV that can be read: {error}") from error
+            raise InvalidArgument(f"the input is not a readable CSV file: {error}") from error
         self._header = fields if any(isinstance(_number(field), str) for field in fields) else None
         self._offsets = [bom if self._header is None else read]
 
@@ -155,7 +156,7 @@ class Csv(Records):
                 else:
                     yield Bad(f"has {len(values)} fields, the header has {len(self._header)}")
         except csv.Error as error:
-            raise InvalidArgument(f"the input is no CSV that can be read: {error}") from error
+            raise InvalidArgument(f"the input is not a readable CSV file: {error}") from error
 
 
 def _number(text: str) -> int | float | str:

@@ -1,12 +1,11 @@
-# A query's value as a tensor row, as the first release made
-# it.
+# Converts a value to a tensor row, as the first release did.
 #
 # Rule 1: without a model.toml the input's signature decides: images are resized to a fixed height
 #         and width, in NCHW or NHWC with 1 or 3 channels, divided by 255 for floating-point inputs
 #         and left as they are for integer ones.
 # Rule 2: numbers are cast, never scaled. A cast that would change an integer's value is refused.
-# Rule 3: every mistake in a row is a RowError, which says what came and what was expected.
-# Rule 4: jobs whose plan names no rules are read so to their end: this never changes.
+# Rule 3: every invalid row is a RowError, which reports what was received and what was expected.
+# Rule 4: jobs whose plan names no rules are read this way to their end: this never changes.
 from __future__ import annotations
 
 import io
@@ -40,7 +39,8 @@ class Input:
 
     @property
     def row_bytes(self) -> int:
-        """The size of one row in bytes. An open axis counts as 224, the side of a common image."""
+        """The size of one row in bytes. A dynamic axis counts as 224, the side of a common
+        image."""
         return max(1, self.dtype.itemsize) * math.prod(224 if n is None else max(1, n) for n in self.shape)
 
     def __str__(self) -> str:
@@ -50,7 +50,7 @@ class Input:
 
 @dataclass(frozen=True, slots=True)
 class _Layout:
-    """How an image lies in a row."""
+    """The layout of an image in a row."""
 
     mode: str  # Pillow's: L or RGB
     height: int | None
@@ -96,11 +96,11 @@ def _image(content: bytes, wanted: Input) -> Array:
                 raise RowError(f"has {width} x {height} pixels, more than {PIXELS_MAX}")
             image: Image.Image = opened.convert(how.mode)
     except UnidentifiedImageError:
-        raise RowError(f"is no image that can be read ({', '.join(FORMATS)})") from None
+        raise RowError(f"is not a readable image ({', '.join(FORMATS)})") from None
     except (Image.DecompressionBombError, Image.DecompressionBombWarning):
         raise RowError(f"has more than {PIXELS_MAX} pixels") from None
     except (OSError, ValueError, SyntaxError, EOFError, IndexError, KeyError, TypeError, OverflowError) as error:
-        # Pillow's decoders raise all of these for files that are cut off or forged.
+        # Pillow's decoders raise all of these for files that are truncated or forged.
         raise RowError(f"is an image that cannot be decoded: {error}") from None
     size = (how.width or image.width, how.height or image.height)
     if image.size != size:
@@ -121,7 +121,7 @@ def _numbers(value: object, wanted: Input) -> Array:
     try:
         array: Array = np.asarray(value, dtype=object if wanted.dtype.kind == "O" else None)
     except (ValueError, TypeError, OverflowError) as error:
-        raise RowError(f"is no array of numbers: {error}") from None
+        raise RowError(f"is not an array of numbers: {error}") from None
     return fit(cast(array, wanted), wanted)
 
 
@@ -134,10 +134,10 @@ def cast(array: Array, wanted: Input) -> Array:
     if target.kind == "O":
         items = array.reshape(-1)
         if array.dtype.kind != "U" and not all(isinstance(item, str) for item in items):
-            raise RowError(f"holds something else than text, the model's input is {wanted}")
+            raise RowError(f"holds something other than text, the model's input is {wanted}")
         return array.astype(object)
     if array.dtype.kind not in "biuf":
-        raise RowError(f"holds something else than numbers, the model's input is {wanted}")
+        raise RowError(f"holds something other than numbers, the model's input is {wanted}")
     if target.kind == "f":
         return array.astype(target)
     with np.errstate(invalid="ignore"):
@@ -148,7 +148,7 @@ def cast(array: Array, wanted: Input) -> Array:
 
 
 def fit(array: Array, wanted: Input) -> Array:
-    """`array` in the input's shape. Axes of length 1 may be missing or too many, and a flat row
+    """`array` in the input's shape. Axes of length 1 may be missing or extra, and a flat row
     takes any shape of its size. Nothing else is rearranged, because that would be a guess. Raises
     RowError."""
     shape = wanted.shape

@@ -18,9 +18,11 @@ from idunno.inputs.tables.objects import Objects
 from idunno.models.signature import TEXT, Signature
 
 BATCH_ROWS: Final = 4096
-"""So many rows are Python values at a time."""
+"""Rows that are converted to Python values at a time."""
 MISSING: Final = "this worker has no pyarrow, which reads Parquet, Feather and Arrow: install idunno[tables] there"
-UNFIT: Final = "the worker's pyarrow does not fit the model's packages: name one that does in requirements.txt"
+UNFIT: Final = (
+    "the worker's pyarrow is incompatible with the model's packages: name a compatible one in requirements.txt"
+)
 
 
 class Columnar:
@@ -54,7 +56,7 @@ class Columnar:
                 else:
                     reader = pyarrow.ipc.open_file(content)
                     self._batch, schema = reader.get_batch, reader.schema
-                    # The index has no numbers of rows, so one column is unpacked to count them.
+                    # The index has no row counts, so one column is decompressed to count them.
                     first = pyarrow.ipc.open_file(content, options=pyarrow.ipc.IpcReadOptions(included_fields=[0]))
                     sizes = [first.get_batch(at).num_rows for at in range(first.num_record_batches)]
         self._starts = [0, *accumulate(sizes)]
@@ -72,7 +74,7 @@ class Columnar:
 
     @contextmanager
     def _readable(self) -> Iterator[None]:
-        """Errors of pyarrow are those of the file."""
+        """Report pyarrow's errors as errors in the file."""
         try:
             yield
         except self._errors as error:
@@ -106,12 +108,12 @@ class Columnar:
         if at != first:
             rows = self._rows(first)
         with self._readable():
-            found = [self._objects.query(self._shown(row)) for row in islice(rows, last - first)]
+            found = [self._objects.to_row(self._shown(row)) for row in islice(rows, last - first)]
         self._ahead = (first + len(found), rows)
         return Chunk(list(range(first, first + len(found))), found)
 
     def _shown(self, row: dict[str, object]) -> dict[str, object]:
-        """pandas makes floats of whole numbers if one is missing: as text, 3.0 is 3."""
+        """pandas turns integers into floats if one is missing: as text, 3.0 is 3."""
         for name in self._whole:
             cell = row[name]
             if isinstance(cell, float) and cell.is_integer():
@@ -125,7 +127,7 @@ class Columnar:
 def _mapped(file: IO[bytes]) -> bytes | mmap.mmap:
     try:
         return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
-    except io.UnsupportedOperation:  # it was packed, and is in memory
+    except io.UnsupportedOperation:  # it was compressed, and is in memory
         return file.read()
 
 

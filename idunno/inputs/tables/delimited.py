@@ -1,4 +1,4 @@
-# Tables as text: commas, semicolons, tabs, bars or blanks.
+# Reads delimited text: commas, semicolons, tabs, bars or spaces.
 from __future__ import annotations
 
 import csv
@@ -16,7 +16,7 @@ from idunno.inputs.common.wanted_columns import Wanted
 from idunno.inputs.tables.dialects import BLANKS, NONE, POINTS, choose
 
 HEAD_BYTES: Final = 1024 * 1024
-"""The head has so much, or HEAD_ROWS lines, but always three."""
+"""The sample for format detection has this size or HEAD_ROWS lines, and at least three lines."""
 
 
 IN_QUOTES: Final = (
@@ -26,7 +26,7 @@ IN_QUOTES: Final = (
 
 
 class _Wrong(list[str]):
-    """A line that is no record. It has no cells."""
+    """A line that is not a valid record. It has no cells."""
 
     def __init__(self, why: str) -> None:
         super().__init__()
@@ -57,7 +57,7 @@ class Delimited(RecordFile):
         self._above = [record for record in choice.above if len(record) == width > 1] if self._texts else []
         self._odd = False  # whether the lines of the record are not all UTF-8
         self._watch = "." if self._layout.marks.unsure else '"' if self._dialect.unquoted else ""
-        self._seen = False  # whether the lines of the record have what the head did not settle
+        self._seen = False  # whether the record's lines have something that the sample left ambiguous
         super().__init__(file, start + sum(map(len, head[: choice.lines])))
 
     def _text(self, lines: Iterator[bytes]) -> Iterator[str]:
@@ -86,7 +86,7 @@ class Delimited(RecordFile):
                 for cells in self._parsed(line, lines):
                     if isinstance(cells, _Wrong):
                         yield True
-                    elif not self._is_passed_by(cells):
+                    elif not self._is_skipped(cells):
                         yield any(cells) or (not several and bool(cells))  # "" is an empty text
             elif separator in line or not several or _decoded(line).strip():
                 yield bool(line.strip(empty))
@@ -94,10 +94,10 @@ class Delimited(RecordFile):
     def _parsed(self, line: bytes, lines: Iterator[bytes]) -> Iterator[list[str]]:
         """The records from `line` on, up to one that ends with the last line that was taken.
 
-        A quotation mark that is never closed makes its own line wrong, and moves no other.
+        An unclosed quotation mark invalidates its own line, and shifts no other.
         """
         self._odd = self._seen = True
-        with suppress(csv.Error):  # mostly a record has one line
+        with suppress(csv.Error):  # usually a record has one line
             yield next(self._dialect.reader((_decoded(line),)), [])
             return
         again = deque((line,))
@@ -126,14 +126,14 @@ class Delimited(RecordFile):
             taken.append(line)
             yield line
 
-    def _is_passed_by(self, cells: list[str]) -> bool:
-        """Whether a record is an empty line of a table with several columns: it is no query."""
+    def _is_skipped(self, cells: list[str]) -> bool:
+        """Whether a record is an empty line in a table of several columns, and so not a row."""
         return self._layout.width > 1 and len(cells) < 2 and not any(map(str.strip, cells))
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         rows = None
         if not self._dialect.alone:
-            with suppress(csv.Error):  # then each record is looked at
+            with suppress(csv.Error):  # then each record is parsed alone
                 text = self._text(self._from(first))
                 rows = self._rows(self._dialect.reader(self._watched(text) if self._watch else text), last - first)
         if rows is None:
@@ -154,9 +154,9 @@ class Delimited(RecordFile):
                 break
             if len(cells) != width:
                 if isinstance(cells, _Wrong):
-                    rows.append(Bad(f"is no record that can be read: {cells.why}"))
+                    rows.append(Bad(f"is not a valid record: {cells.why}"))
                     continue
-                if self._is_passed_by(cells):
+                if self._is_skipped(cells):
                     continue
                 if len(cells) < width or any(cells[width:]):
                     if cells or width > 1:
@@ -168,8 +168,8 @@ class Delimited(RecordFile):
                 if any(not _is_utf8(cells[place]) for place in self._texts):
                     rows.append(Bad("is not UTF-8: save the file as CSV UTF-8"))
                     continue
-            if cells in self._above:  # numbers would show that it is none
-                rows.append(Bad("is the header once more, as in files that were joined"))
+            if cells in self._above:  # with numeric columns it would fail to parse
+                rows.append(Bad("repeats the header, as in concatenated files"))
             elif plain and (self._seen or not watch):
                 self._seen = False
                 rows.append(self._plain(cells))
@@ -178,7 +178,7 @@ class Delimited(RecordFile):
         return rows
 
     def _plain(self, cells: list[str]) -> list[object] | Bad:
-        """The cells that the model gets, with numbers as programs write them."""
+        """The cells that the model gets, with numbers in plain notation."""
         if self._dialect.unquoted and _is_quoted(cells[0]):
             return Bad(IN_QUOTES)
         found: list[object] = []
@@ -198,7 +198,7 @@ class Delimited(RecordFile):
 
 
 def _shown(line: bytes) -> str:
-    """A line of the head: in other encodings, numbers and the names of columns can be read."""
+    """A sample line, decoded leniently: numbers and column names are readable in any encoding."""
     try:
         return line.decode()
     except UnicodeDecodeError:
@@ -210,7 +210,7 @@ def _decoded(line: bytes) -> str:
 
 
 def _is_quoted(cell: str) -> bool:
-    """Whether a text is written as a table writes one with a comma in it."""
+    """Whether a string is quoted as CSV quotes one that contains a separator."""
     return re.fullmatch(r'"([^"]|"")*[,;\t"]([^"]|"")*"', cell.strip()) is not None
 
 

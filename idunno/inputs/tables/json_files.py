@@ -1,4 +1,4 @@
-# JSON values line by line, and whole JSON documents.
+# Reads JSON Lines, and whole JSON documents.
 from __future__ import annotations
 
 import json
@@ -18,21 +18,21 @@ from idunno.models.signature import Signature
 
 HEAD_BYTES: Final = 1024 * 1024
 AT_ONCE_BYTES: Final = 16 * 1024 * 1024
-"""Of lines whose values are in memory together, where they take up to ten times as much. Those of
-more are made one after the other."""
+"""The most bytes of lines to decode at once; their values take up to ten times as much. Larger
+chunks are decoded lazily."""
 _BLANKS: Final = re.compile(r"\s*")
-_MEANT: Final = re.compile(rb"""\{|(\[\s*)+([{"']|-?[\d.]+[, ]\s*-?[\d.])|\[[ \r]*\n""")
-"""How a file begins that is meant as JSON, right or wrong. "[deleted]" and "[1] See" begin
-texts."""
+_JSON_START: Final = re.compile(rb"""\{|(\[\s*)+([{"']|-?[\d.]+[, ]\s*-?[\d.])|\[[ \r]*\n""")
+"""The start of a file that is meant as JSON, valid or not. "[deleted]" and "[1] See" begin plain
+text."""
 _COMMENTED: Final = re.compile(rb"((//[^\n]*\n|/\*[^\0]*?\*/)\s*)[{\[]")
 
 
 class NotJson(InvalidArgument):
-    """The file is something else."""
+    """The file is not JSON."""
 
 
 class JsonLines(RecordFile):
-    """One value a line. Empty lines are passed by."""
+    """One value a line. Empty lines are skipped."""
 
     def __init__(self, file: IO[bytes], signature: Signature) -> None:
         super().__init__(file, file.tell())
@@ -55,10 +55,10 @@ class JsonLines(RecordFile):
                 yield True
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        query = self._objects.query
+        to_row = self._objects.to_row
         lines = list(islice((line for line in self._from(first) if line.strip()), last - first))
         self._next = (first + len(lines), self._at)
-        values = (query(_value(line)) for line in lines)
+        values = (to_row(_value(line)) for line in lines)
         ids: list[int | str] = list(range(first, first + len(lines)))
         return Chunk(ids, values if sum(map(len, lines)) > AT_ONCE_BYTES else list(values))
 
@@ -70,7 +70,7 @@ def _value(line: bytes) -> Any:
         try:
             return json.loads(line)  # Python and pandas write NaN, which JSON lacks
         except (ValueError, RecursionError):
-            return Bad(f"is no JSON: {error}")
+            return Bad(f"is not valid JSON: {error}")
 
 
 class JsonDocument:
@@ -86,7 +86,7 @@ class JsonDocument:
             raise InvalidArgument("the input has no rows")
         objects = Objects(found[:HEAD_ROWS], signature)
         self.note = objects.note
-        self._rows = [objects.query(value) for value in found]
+        self._rows = [objects.to_row(value) for value in found]
         file.close()
 
     def count(self) -> int:
@@ -101,7 +101,7 @@ class JsonDocument:
 
 
 def _values(content: bytes) -> list[Any]:
-    """The values of a document, mostly one. Raises InvalidArgument."""
+    """The values of a document, usually one. Raises InvalidArgument."""
     try:
         return [msgspec.json.decode(content)]
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -115,7 +115,7 @@ def _values(content: bytes) -> list[Any]:
             at = _after_blanks(text, end)
         return found
     except (ValueError, RecursionError) as error:
-        raise NotJson(f"the input is no JSON: {error}") from error
+        raise NotJson(f"the input is not valid JSON: {error}") from error
 
 
 def _after_blanks(text: str, at: int) -> int:
@@ -123,15 +123,14 @@ def _after_blanks(text: str, at: int) -> int:
     return at if found is None else found.end()
 
 
-def is_meant(sample: bytes) -> bool:
-    """Whether a file that begins so, and is no JSON, has a mistake. Else it is a table or a
-    text."""
-    return _MEANT.match(sample) is not None
+def looks_like_json(sample: bytes) -> bool:
+    """Whether a file with this start that fails to parse is invalid JSON, not a table or text."""
+    return _JSON_START.match(sample) is not None
 
 
 def check_top(sample: bytes) -> None:
-    """Raises InvalidArgument for what people copy along with JSON. It would pass for a table, or
-    for a text in each line."""
+    """Raises InvalidArgument for what users copy along with JSON. It would pass for a table, or for
+    one string per line."""
     if sample.startswith(b"```"):
         raise InvalidArgument("the input begins with ```, as code in Markdown does: remove its first and last line")
     if _COMMENTED.match(sample):

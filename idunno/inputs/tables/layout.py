@@ -1,7 +1,7 @@
-# How a table lies, decided from its first records.
+# Detects a table's layout (titles, header, units, columns) from its first records.
 #
-# Rule 1: what the model wants decides, never its answers; so all workers of a job read alike.
-# Rule 2: what may mean two things is refused with both. The error says how to write it clearly.
+# Rule 1: the model's signature decides, never its outputs; so all workers of a job read alike.
+# Rule 2: ambiguous input is refused. The error names both readings, and how to disambiguate.
 from __future__ import annotations
 
 from collections import Counter
@@ -11,14 +11,14 @@ from itertools import pairwise
 from typing import Final, TypeAlias
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.cells import Marks, is_empty, is_gap, is_number, marks, number
+from idunno.inputs.common.cells import Marks, is_empty, is_missing, is_number, marks, number
 from idunno.inputs.common.wanted_columns import (
     Found,
     Wanted,
     check_tokens,
     find,
     is_index,
-    is_usual,
+    is_text_name,
     names_some,
     names_text,
 )
@@ -28,31 +28,31 @@ Record: TypeAlias = Sequence[object]
 """Cells: text as the file has it, or the values of a sheet."""
 
 HEADER_FROM: Final = 5
-"""So many whole numbers 0, 1, 2 ... above whole numbers are a header; fewer may be a row."""
+"""From this many integers 0, 1, 2 ... above integers on, they are a header, not a row."""
 DECIMALS_FROM: Final = 8
-"""So many cells that all have decimals show that a whole number above them is none of them."""
+"""This many cells that all have decimals show that an integer above them is a name."""
 
 UNKNOWN: Final = frozenset(("n.a.", "k.a.", "n.d.", "unknown", "refused", "missing", "not available", "tbd"))
-"""Words that stand for a number like a unit, and are none."""
+"""Placeholders for a number that look like a unit."""
 TITLES_MAX: Final = 20
-"""So many records are searched for the names that the model wants."""
+"""How many records are searched for the model's column names."""
 SAMPLE: Final = 50
-"""So many records show whether the model can use a table."""
+"""How many records decide whether the model can use a table."""
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    first: int  # the first record with a query
+    first: int  # the first data record
     places: tuple[int, ...]  # of the cells that the model gets, in its order
     width: int  # cells of a record
     marks: Marks = Marks()  # noqa: RUF009 - frozen
     note: str = ""
-    right: float = 1.0  # the part of the head's records that can be used
-    named: bool = False  # the header has the names that the model wants
+    right: float = 1.0  # the share of the sample's records that is usable
+    named: bool = False  # the header has the names that the model expects
 
 
-def lay(records: Sequence[Record], want: Wanted) -> Layout:
-    """How the table lies. Raises InvalidArgument when the model cannot use it."""
+def detect_layout(records: Sequence[Record], want: Wanted) -> Layout:
+    """Detect the table's layout. Raises InvalidArgument if the model cannot use it."""
     if all(is_blank(record) for record in records):
         raise InvalidArgument("the input has no rows")
     if want.one_text:
@@ -61,7 +61,7 @@ def lay(records: Sequence[Record], want: Wanted) -> Layout:
     if not any(is_number(cell) for record in records[:SAMPLE] for cell in record):
         check_tokens(_names(next(record for record in records if not is_blank(record))), want.inputs)
     width = _width(records)
-    first, header, said = _top(records, width, want)
+    first, header, warning = _top(records, width, want)
     body = [record for record in records[first:] if not is_blank(record)]
     if not body:
         raise InvalidArgument("the input has a header and no rows")
@@ -70,17 +70,17 @@ def lay(records: Sequence[Record], want: Wanted) -> Layout:
     else:
         given, header = header, _completed(header, body, width)
         if len(header) > len(given) and not header[0] and not _counts([row[0] for row in body if row]):
-            said = "; ".join(filter(None, (said, "the first column has no name in the header and was passed by")))
+            warning = "; ".join(filter(None, (warning, "the first column has no name in the header and was skipped")))
         found = find(_trimmed(header, body, want), want)
     last = max(at for at, record in enumerate(records) if not is_blank(record))
     if width > 1 and any(len(record) > 1 and is_blank(record) for record in records[first:last]):
-        said = "; ".join(filter(None, (said, "rows without a value were given to the model like the others")))
+        warning = "; ".join(filter(None, (warning, "rows without a value were given to the model like the others")))
     numbers = [place for at, place in enumerate(found.places) if not want.is_text(at)]
     how = _marks(body, numbers)
     right = _right(body, width, numbers)
     if not right and numbers:
         check_tokens(header or ("",), want.inputs)
-    note = "; ".join(filter(None, (said, found.note)))
+    note = "; ".join(filter(None, (warning, found.note)))
     return Layout(first, found.places, width, how, note, right, named=bool(want.names) and header is not None)
 
 
@@ -89,7 +89,7 @@ def is_blank(record: Record) -> bool:
 
 
 def _cut(records: Sequence[Record]) -> Sequence[Record]:
-    """The records without the separators with which only the header ends."""
+    """The records without trailing separators that only the header has."""
     top = next(at for at, record in enumerate(records) if not is_blank(record))
     longest = max((len(record) for record in records[top + 1 :] if not is_blank(record)), default=len(records[top]))
     if longest < len(records[top]) and is_blank(records[top][longest:]):
@@ -138,10 +138,10 @@ def _is_empty_at(record: Record, place: int) -> bool:
 
 
 def _top(records: Sequence[Record], width: int, want: Wanted) -> tuple[int, list[str] | None, str]:
-    """(the first record with a query, the header, a note)."""
+    """(the first data record, the header, a warning)."""
     data = next((at for at, record in enumerate(records) if _is_data(record, width, want)), None)
     if want.names:
-        # A title may pass for a query that has a text and gaps.
+        # A title may pass for a row with one string and missing values.
         for at, record in enumerate(records[: len(records) if data is None else max(data + 1, TITLES_MAX)]):
             names = _names(record)
             if len(names) not in (width, width - 1) or is_blank(record):
@@ -173,10 +173,10 @@ def _top(records: Sequence[Record], width: int, want: Wanted) -> tuple[int, list
                 f"the first line has {len(names)} names ({listed(names)}), the others have {width} cells: write one name "
                 "for each column"
             )
-    first, counted, said = _counted(records, data, width, want)
-    if counted is None and all(map(is_blank, records[:data])):  # empty rows are queries, as further below
+    first, counted, warning = _counted(records, data, width, want)
+    if counted is None and all(map(is_blank, records[:data])):  # empty rows are rows, as further below
         first = next(at for at, record in enumerate(records) if len(record) == width)
-    return first, counted, said
+    return first, counted, warning
 
 
 def _names(record: Record) -> list[str]:
@@ -190,13 +190,13 @@ def _names(record: Record) -> list[str]:
 
 
 def _is_data(record: Record, width: int, want: Wanted) -> bool:
-    """Whether a record can be a query: it has numbers where the model wants them, or gaps alone."""
+    """Whether a record can be data: it has numbers where the model expects them, or only NAs."""
     if len(record) != width or is_blank(record) or str(record[0]).lstrip().startswith("#"):
         return False
     if width == want.width and len(want.texts) > 1:
         numbers = [cell for place, cell in enumerate(record) if not want.is_text(place)]
-        return all(is_number(cell) or is_gap(cell) for cell in numbers)
-    full = [cell for cell in record if not is_gap(cell)]
+        return all(is_number(cell) or is_missing(cell) for cell in numbers)
+    full = [cell for cell in record if not is_missing(cell)]
     numbers = [cell for cell in full if is_number(cell)]
     return len(numbers) == len(full) or (len(numbers) * 2 >= len(full) > width / 2)
 
@@ -208,11 +208,11 @@ def _full(record: Record, width: int) -> bool:
 
 
 def _header(records: Sequence[Record], width: int) -> int | None:
-    """The header among the records above the first query. Titles, dates and notes may stand above
-    it, with an empty row between."""
+    """The header among the records above the data. Titles, dates and notes may precede it,
+    separated by an empty row."""
     above = [at for at, record in enumerate(records) if len(record) in (width, width - 1) and _full(record, width)]
-    gap = max((at for at, record in enumerate(records) if is_blank(record)), default=-1)
-    below = [at for at in above if at > gap] or above
+    blank = max((at for at, record in enumerate(records) if is_blank(record)), default=-1)
+    below = [at for at in above if at > blank] or above
     most = [at for at in below if 2 * sum(not is_empty(cell) for cell in records[at]) > width] or below
     return most[0] if most else None
 
@@ -223,20 +223,20 @@ def _after_units(records: Sequence[Record], at: int, width: int, names: list[str
     while first < len(records) and is_blank(records[first]) and len(records[first]) < 2 and width > 1:
         first += 1
     if more := _more_names(records[first : first + 5], width):
-        return first + more, names, "the rows below the header with more names were passed by"
+        return first + more, names, "the rows below the header with more names were skipped"
     below = records[first : first + 2]
     if width > 1 and [len(record) for record in below] == [width] * 2 and _are_units(*below):
-        return first + 1, names, "the row below the header has no numbers and was passed by as units"
+        return first + 1, names, "the row below the header has no numbers and was skipped as units"
     return first, names, ""
 
 
 def _more_names(records: Sequence[Record], width: int) -> int:
-    """So many records below a header belong to it: pandas writes several rows of names, and then
-    one with nothing but the name of the index."""
+    """How many records below a header belong to it: pandas writes several rows of names, and then
+    one with only the index's name."""
     for at in range(1, len(records) - 1):
         record, above = records[at], [cell for record in records[:at] for cell in record]
         alone = len(record) == width > 2 and is_blank(record[1:]) and not is_empty(record[0])
-        if any(is_number(cell) or is_gap(cell) for cell in above):
+        if any(is_number(cell) or is_missing(cell) for cell in above):
             break
         if alone and not is_number(record[0]) and any(map(is_number, records[at + 1])):
             return at + 1
@@ -244,17 +244,17 @@ def _more_names(records: Sequence[Record], width: int) -> int:
 
 
 def _are_units(record: Record, below: Record) -> bool:
-    """(cm), kg, % ...: no number, and something in the cells above numbers that a placeholder
-    lacks. Or the line below a header in Markdown.
+    """Whether a record holds units, such as (cm), kg or %, rather than numbers or placeholders. The
+    line below a Markdown header counts too.
 
-    Counts and years have no unit, so some cells may be empty. Then the others differ, and no text
-    stands above other texts: else the record is a query with gaps.
+    Counts and years have no unit, so some cells may be empty. The others must then differ, and all
+    be above numbers: otherwise the record is a row with missing values.
     """
     cells = ["" if is_empty(cell) else str(cell).strip() for cell in record]
     texts = [text for text in cells if text.strip("-\u2013\u2014")]
     if all(len(text) > 2 and not text.strip("-:") for text in filter(None, cells)):
         return any(cells)
-    if any(is_number(text) or is_gap(text) or not any(c.isalpha() or c in "%°" for c in text) for text in texts):
+    if any(is_number(text) or is_missing(text) or not any(c.isalpha() or c in "%°" for c in text) for text in texts):
         return False
     numbers = [place for place, cell in enumerate(below) if is_number(cell)]
     above = [cells[place] for place in numbers if cells[place] in texts]
@@ -274,8 +274,8 @@ def _commented(records: Sequence[Record], width: int) -> list[str] | None:
 
 
 def _counted(records: Sequence[Record], data: int, width: int, want: Wanted) -> tuple[int, list[str] | None, str]:
-    """Whole numbers at equal steps may be names of columns: 0, 1, 2 ... of pandas, or 400, 402 ...
-    of a spectrum."""
+    """Evenly spaced integers may be column names: pandas' 0, 1, 2 ..., or a spectrum's 400, 402
+    ..."""
     below = [record for record in records[data + 1 :] if len(record) == width and not is_blank(record)][:SAMPLE]
     names = ["" if cell is None else str(cell).strip() for cell in records[data]]
     counted = [_whole(row[0]) for row in below] == list(range(len(below)))  # as pandas' index
@@ -285,8 +285,8 @@ def _counted(records: Sequence[Record], data: int, width: int, want: Wanted) -> 
     if not below or None in whole or len(steps) > 1 or min(steps) < 1:
         return data, None, ""
     pandas = whole[0] == 0 and steps == {1}
-    taken = f"the first record ({listed(names)}) was taken for"
-    columns = [[_has_decimals(row[at]) for row in below if not is_gap(row[at])] for at in range(int(index), width)]
+    taken = f"the first record ({listed(names)}) was read as"
+    columns = [[_has_decimals(row[at]) for row in below if not is_missing(row[at])] for at in range(int(index), width)]
     always = any(column and all(column) for column in columns)
     mixed = any(any(column) and not all(column) for column in columns)
     sure = always and not mixed and sum(map(sum, columns)) >= DECIMALS_FROM  # only the names have none
@@ -298,12 +298,12 @@ def _counted(records: Sequence[Record], data: int, width: int, want: Wanted) -> 
     if [_whole(cell) for cell in below[0]] == list(range(width, 2 * width)):  # numpy.arange
         return data, None, ""
     if not pandas and not (years and len(whole) == 2 and steps == {1}):
-        return data, None, f"{taken} a query, not for names" if len(whole) > 2 and not always else ""
+        return data, None, f"{taken} a row, not as names" if len(whole) > 2 and not always else ""
     if pandas and len(whole) >= HEADER_FROM and not always:
         return data + 1, names, ""
     whose = "that pandas gives to" if pandas else "of the"
     raise InvalidArgument(
-        f"the first record, {listed(names)}, may be a query or the names {whose} columns: give the columns names in the "
+        f"the first record, {listed(names)}, may be a row or the names {whose} columns: give the columns names in the "
         "first line, or write the rows as .jsonl or .npy"
     )
 
@@ -331,35 +331,35 @@ def _without_header(body: Sequence[Record], width: int, want: Wanted) -> Found:
         return find([""] * width, want)
     if want.width not in (None, width):
         raise InvalidArgument(
-            f"the input has {width} columns without names, the model wants {want.width}: {want.model}. Leave the others "
-            f"out{f', or write names into the first line: {listed(want.names)}' if want.names else ''}"
+            f"the input has {width} columns without names, the model expects {want.width}: {want.model}. Omit the "
+            f"others{f', or write names into the first line: {listed(want.names)}' if want.names else ''}"
         )
     places = tuple(range(width))
     top = ["" if cell is None else str(cell) for cell in body[0]]
     if want.texts == (True,) and width == 1 and len(body) > 1 and len(top[0].split()) == 1:
         raise _may_be_name(top[0], want.names[0] if want.names else "text")
     if want.names and width > 1:
-        if want.texts == (True,):  # nothing tells names from texts
+        if want.texts == (True,):  # nothing distinguishes names from data
             raise InvalidArgument(
-                f"the first record, {listed(top)}, may be a query or the names of the columns; the model wants "
+                f"the first record, {listed(top)}, may be a row or the names of the columns; the model expects "
                 f"{listed(want.names, 9)}: write these names into the first line"
             )
         return Found(places, f"the input names no columns: they were taken as {listed(want.names)}")
     if want.texts == (True,) and len(body) > 1:
-        return Found(places, f"the first record ({listed(top)}) was taken for a query, not for names of columns")
+        return Found(places, f"the first record ({listed(top)}) was read as a row, not as names of columns")
     return Found(places)
 
 
 def _may_be_name(word: str, name: str) -> InvalidArgument:
     return InvalidArgument(
-        f"the first line, {word.strip()[:40]!r}, may be a text or the name of the column: name the column {name}, or use "
+        f"the first line, {word.strip()[:40]!r}, may be a string or the name of the column: name the column {name}, or use "
         ".jsonl"
     )
 
 
 def _marks(body: Sequence[Record], numbers: Sequence[int]) -> Marks:
     marked = any(type(cell) is str and ("," in cell or cell.count(".") > 1) for row in body for cell in row)
-    if not marked:  # as mostly, and a table may be wide
+    if not marked:  # the usual case, and a table may be wide
         return Marks()
     cells = [cell for row in body for place in numbers if place < len(row) and isinstance(cell := row[place], str)]
     cells = [cell for cell in cells if is_number(cell)]
@@ -376,7 +376,7 @@ def _marks(body: Sequence[Record], numbers: Sequence[int]) -> Marks:
 def _right(body: Sequence[Record], width: int, numbers: Sequence[int]) -> float:
     body = body[:SAMPLE]
     right = sum(
-        len(row) == width and all(is_number(row[place]) or is_gap(row[place]) for place in numbers) for row in body
+        len(row) == width and all(is_number(row[place]) or is_missing(row[place]) for place in numbers) for row in body
     )
     return right / len(body)
 
@@ -385,13 +385,13 @@ def _right(body: Sequence[Record], width: int, numbers: Sequence[int]) -> float:
 
 
 def header_of_texts(records: Sequence[Record]) -> int:
-    """The first record with anything in it, or the one with the name of a column of text below
-    titles and comments."""
+    """The first non-blank record, or the one that names a string column below titles and
+    comments."""
     width = _width(records)
     first = next(at for at, record in enumerate(records) if not is_blank(record))
     for at, record in enumerate(records[:TITLES_MAX]):
         if _full(record, width) and not str(record[0]).startswith("#"):
-            named = len(record) in (width, width - 1) and any(is_usual(str(cell)) for cell in record)
+            named = len(record) in (width, width - 1) and any(is_text_name(str(cell)) for cell in record)
             return at if named and not any(map(is_number, record)) else first
     return first
 
@@ -405,7 +405,7 @@ def _texts(records: Sequence[Record], want: Wanted) -> Layout:
         names = _names(top)
         if any(map(is_number, names)):
             raise InvalidArgument(
-                f"the input has {width} columns without names, the model wants one text: write the names into the first "
+                f"the input has {width} columns without names, the model expects one string: write the names into the first "
                 "line, and name that column text"
             )
         if len(names) == width - 1:
@@ -424,7 +424,7 @@ def _texts(records: Sequence[Record], want: Wanted) -> Layout:
             and not all(is_number(cell) for row in rows for cell in row)
         ):
             raise InvalidArgument(
-                f"the model wants one text, and the column {name!r} holds numbers: name the column with the texts text"
+                f"the model expects one string, and the column {name!r} holds numbers: name the column with the strings text"
             )
         return Layout(first + 1, found.places, width, note=found.note, right=_right(body, width, ()) if body else 0.0)
     word = str(top[0]).strip()
@@ -432,13 +432,13 @@ def _texts(records: Sequence[Record], want: Wanted) -> Layout:
         if not body:
             raise InvalidArgument("the input has a header and no rows")
         return Layout(first + 1, (0,), 1)
-    if body and (len(word.split()) == 1 or is_usual(word)):
+    if body and (len(word.split()) == 1 or is_text_name(word)):
         if word == "0" and not all(is_number(row[0]) for row in body):  # pandas' name of the only column
             return Layout(first + 1, (0,), 1)
         raise _may_be_name(word, "text")
     note = ""
     if _is_short(word, [str(row[0]) for row in body if row]):
-        note = f"the first line, {word!r}, was taken for a text: if it is the name of the column, name the column text"
+        note = f"the first line, {word!r}, was read as a string: if it is the name of the column, name the column text"
     return Layout(0, (0,), 1, note=note)
 
 

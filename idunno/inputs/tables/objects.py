@@ -1,8 +1,8 @@
-# JSON values, and rows of columnar files, as queries.
+# Converts JSON values, and the rows of columnar files, to model rows.
 #
-# Rule 1: names go before order. The names are those of all objects in the head of the file.
-# Rule 2: names of inputs go before the names in which others wrap their rows, and nesting decides
-#         whether a list is one query or many.
+# Rule 1: names take precedence over order. The names are those of all objects in the first rows.
+# Rule 2: input names take precedence over the wrapper keys of other servers, and nesting decides
+#         whether a list is one row or many.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
@@ -14,18 +14,18 @@ from idunno.inputs.common.rows import Bad
 from idunno.inputs.common.shapes import is_one, shape_of
 from idunno.inputs.common.wanted_columns import Wanted, check_tokens, find, spelled, wanted
 from idunno.models.columns import listed
-from idunno.models.signature import Signature, TensorSpec, row_size, takes_whole
+from idunno.models.signature import IMAGE, Signature, TensorSpec, row_size, takes_whole
 
 WRAPPERS: Final = ("instances", "inputs", "data", "rows", "records", "dataframe_records", "dataframe_split")
-"""Keys below which rows lie: of TensorFlow Serving, MLflow, pandas and others."""
+"""The keys that wrap rows in TensorFlow Serving, MLflow, pandas and others."""
 BESIDE: Final = frozenset(
     ("signature_name", "parameters", "schema", "index", "columns", "names", "name", "count", "total")
 )
-"""What may stand beside them."""
+"""Keys that may accompany them."""
 
 
 class Objects:
-    """Turns the objects of a file into queries: by the inputs' names, or with the wanted cells in
+    """Turns the objects of a file into rows: by the inputs' names, or with the wanted cells in
     their order."""
 
     def __init__(self, head: Sequence[object], signature: Signature) -> None:
@@ -37,8 +37,8 @@ class Objects:
             return
         names: dict[str, None] = {}
         records = [value for value in head if isinstance(value, dict) and value]
-        self._spelled: dict[str, str] = {}  # a name however its words are set apart: the name
-        for record in sorted(records, key=len, reverse=True):  # one that leaves out its gaps says no order
+        self._spelled: dict[str, str] = {}  # the original of each normalized name
+        for record in sorted(records, key=len, reverse=True):  # one that omits missing values does not show the order
             names.update(dict.fromkeys(self._respelled(record) if record.keys() - names.keys() else record))
             if len(names) > len(self._spelled):
                 self._spelled = {spelled(name): name for name in reversed(names)}
@@ -47,8 +47,8 @@ class Objects:
         want = wanted(signature)
         if not records:
             return
-        if len(names) == 1 and [spec.meaning for spec in signature.inputs] == ["picture"]:
-            self._keys = self._known  # as {"b64": ...}: whatever its name, it holds the picture
+        if len(names) == 1 and [spec.meaning for spec in signature.inputs] == [IMAGE]:
+            self._keys = self._known  # as {"b64": ...}: whatever its name, it holds the image
         elif not set(self._inputs) <= names.keys():
             if self._by_input and not want.names:
                 check_tokens(self._known, self._inputs)
@@ -59,10 +59,10 @@ class Objects:
             self._keys, self.note = _columns(records, self._known, want)
         self._get = itemgetter(*self._keys)
         whole = [record for record in records if all(key in record for key in self._keys)]
-        if whole:  # what only others have may be a wanted name in error
+        if whole:  # a name that only incomplete records have may be a misspelling
             self._known = tuple(dict.fromkeys(name for record in whole for name in record))
 
-    def query(self, value: object) -> object:
+    def to_row(self, value: object) -> object:
         """The value that the model gets for an object; any other value stays as it is."""
         if self._whole or not isinstance(value, dict):
             return value
@@ -89,13 +89,13 @@ class Objects:
 
 
 def _columns(records: Sequence[dict[str, Any]], names: Sequence[str], want: Wanted) -> tuple[tuple[str, ...], str]:
-    """The keys that the model wants, in its order, and a note."""
+    """The keys that the model expects, in its order, and a note."""
     nested = [name for name in names if any(isinstance(record.get(name), list | dict) for record in records)]
     if nested and not want.names:
         if len(names) == 1:
             return tuple(names), ""
         raise InvalidArgument(
-            f"the input has lists in {listed(nested)} and other fields beside them: leave out what does not belong to "
+            f"the input has lists in {listed(nested)} and other fields beside them: omit what does not belong to "
             f"{want.model}"
         )
     found = find(names, want)
@@ -118,7 +118,7 @@ def rows(value: object, signature: Signature) -> list[object]:
 
 
 def _whole_rows(value: object, signature: Signature) -> list[object]:
-    """The same for a model that takes any value. Only one of tables knows how others wrap them."""
+    """The same for a model that takes any value. Only for a tabular one are wrappers removed."""
     meaning = signature.inputs[0].meaning
     if isinstance(value, dict) and meaning == "columns":
         return _rows_of_object(value, signature)
@@ -129,10 +129,10 @@ def _whole_rows(value: object, signature: Signature) -> list[object]:
 
 
 def _is_row(value: object, spec: TensorSpec) -> bool:
-    """Whether a value is the part of one query, right or wrong."""
+    """Whether a value is one row, valid or not."""
     size = row_size(spec)
     if size is not None and size > 1 and isinstance(value, list) and all(isinstance(one, int | float) for one in value):
-        return True  # no number alone can be a row, so the error is one of the list's length
+        return True  # a single number cannot be a row, so the list has the wrong length
     return is_one(shape_of(value), spec.row_shape)
 
 
@@ -175,19 +175,18 @@ def _rows_of_object(value: dict[str, Any], signature: Signature) -> list[object]
 
 
 def _transposed(columns: Mapping[str, Any]) -> list[object]:
-    """Columns as objects, one for each row. Values that are no lists are one row."""
+    """Columns as objects, one for each row. Values that are not lists are one row."""
     if not any(isinstance(part, list) for part in columns.values()):
         return [dict(columns)]
-    lengths = {name: len(part) if isinstance(part, list) else "is no list" for name, part in columns.items()}
+    lengths = {name: len(part) if isinstance(part, list) else "is not a list" for name, part in columns.items()}
     if len(set(lengths.values())) > 1:
-        said = ", ".join(f"{name} {length}" for name, length in lengths.items())
-        raise InvalidArgument(f"the columns of the input have different lengths: {said[:200]}")
+        shown = ", ".join(f"{name} {length}" for name, length in lengths.items())
+        raise InvalidArgument(f"the columns of the input have different lengths: {shown[:200]}")
     return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
 
 
 def _by_index(value: dict[str, Any], signature: Signature) -> list[object]:
-    """pandas' objects of objects: the rows lie inside of the columns, or the columns in the
-    rows."""
+    """pandas' objects of objects: rows inside columns, or columns inside rows."""
     want = wanted(signature)
     inner = list(next(iter(value.values())))
     if any(not isinstance(part, dict) or part.keys() != set(inner) for part in value.values()):

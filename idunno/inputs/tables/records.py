@@ -1,7 +1,7 @@
-# Tables for a model that does not say the types of its columns.
+# Reads tables for a model that does not declare its columns' types.
 #
-# Rule 1: the head of the table settles which columns are text, so all workers of a job read alike.
-#         A column is text if a cell is no number, or has a zero in front, as 01067 has.
+# Rule 1: the first rows decide which columns are text, so all workers of a job read alike. A column
+#         is text if a cell is not a number, or has a leading zero, as 01067 has.
 # Rule 2: a row becomes an object by the header's names, and a list if there is no header.
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from itertools import islice
 from typing import IO, Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.cells import TRUTH, is_empty, is_gap, is_number, number
+from idunno.inputs.common.cells import TRUTH, is_empty, is_missing, is_number, number
 from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Reader, Table
 from idunno.inputs.common.wanted_columns import Wanted, find, is_index, names_some, wanted
 from idunno.inputs.tables.layout import Record, is_blank
@@ -24,8 +24,7 @@ _ZERO_IN_FRONT: Final = re.compile(r"\s*0\d+\s*")
 
 
 class Records:
-    """`reader` opens the table, of which `head` are the first records, for the columns that it
-    gets."""
+    """`head`: the table's first records. `reader` opens the table for the given columns."""
 
     def __init__(self, head: Sequence[Record], signature: Signature, reader: Callable[[Wanted], Reader]) -> None:
         self._want = _columns([record for record in head if not is_blank(record)], signature)
@@ -47,7 +46,7 @@ class Records:
         want = self._want
         cells: list[object] = []
         for place, cell in enumerate(row):
-            if is_empty(cell) if want.is_text(place) else is_gap(cell):
+            if is_empty(cell) if want.is_text(place) else is_missing(cell):
                 cells.append(None)
             elif want.is_text(place) or not isinstance(cell, str):
                 cells.append(cell)
@@ -75,9 +74,9 @@ def _columns(records: Sequence[Record], signature: Signature) -> Wanted:
         places = tuple(place for place, name in enumerate(top) if name and not (place == 0 and is_index(name)))
         names = tuple(top[place] for place in places)
         if len(set(names)) < len(names):
-            raise InvalidArgument(f"several columns have one name ({listed(top)}): give each a name of its own")
+            raise InvalidArgument(f"several columns have the same name ({listed(top)}): give each a unique name")
     elif len(places) != width:
-        raise InvalidArgument(f"the input has {width} columns ({listed(top)}), the model wants {listed(names, 9)}")
+        raise InvalidArgument(f"the input has {width} columns ({listed(top)}), the model expects {listed(names, 9)}")
     texts = tuple(any(_is_text(record[place]) for record in records[named:]) for place in places)
     return Wanted(want.model, want.inputs, len(places), texts if len(set(texts)) > 1 else texts[:1], names)
 
@@ -85,7 +84,7 @@ def _columns(records: Sequence[Record], signature: Signature) -> Wanted:
 def _is_text(cell: object) -> bool:
     if not isinstance(cell, str):
         return not (cell is None or isinstance(cell, int | float))
-    return not (is_number(cell) or is_gap(cell)) or _ZERO_IN_FRONT.fullmatch(cell) is not None
+    return not (is_number(cell) or is_missing(cell)) or _ZERO_IN_FRONT.fullmatch(cell) is not None
 
 
 def head_of_text(file: IO[bytes]) -> list[list[str]]:
@@ -96,11 +95,11 @@ def head_of_text(file: IO[bytes]) -> list[list[str]]:
     try:
         tables = [list(islice(filter(None, csv.reader(lines, delimiter=one)), HEAD_ROWS)) for one in "\t;|,"]
     except csv.Error as error:
-        raise InvalidArgument(f"the input is no table that can be read: {error}; save it as .jsonl") from error
+        raise InvalidArgument(f"the input is not a readable table: {error}; save it as .jsonl") from error
     return max(tables, key=_evenness)
 
 
 def _evenness(records: Sequence[Record]) -> int:
-    """How many records have the most usual number of cells, if that is more than one."""
+    """How many records have the most common number of cells, if that is more than one."""
     widths = [len(record) for record in records]
     return max((widths.count(width) for width in set(widths) if width > 1), default=0)

@@ -1,5 +1,5 @@
-# Numbers that a workbook of Excel shows otherwise than it
-# holds them. python-calamine gives the numbers alone.
+# Finds numbers that an Excel workbook displays with leading zeros. python-calamine returns only
+# their values.
 from __future__ import annotations
 
 import io
@@ -13,13 +13,13 @@ from xml.etree import ElementTree
 from idunno.base.errors import InvalidArgument
 
 _ZEROS: Final = re.compile(r"(\[[^]]*\])?(0{2,})(;.*)?")
-"""The format of postal codes and other names that are written as numbers."""
+"""The format of postal codes and other identifiers that are stored as numbers."""
 _PLACE: Final = re.compile(r"([A-Z]{1,3})(\d{1,7})")
 _WHOLE: Final = re.compile(r"(\d+)(\.0+)?")
 
 
 def shown_with_zeros(content: bytes, sheet: str) -> Iterator[tuple[int, int, str]]:
-    """(row, column, text) of each whole number that is shown with zeros before it. Raises
+    """(row, column, text) of each whole number that is shown with leading zeros. Raises
     InvalidArgument for a damaged workbook."""
     try:
         with zipfile.ZipFile(io.BytesIO(content)) as archive:
@@ -58,7 +58,7 @@ def _path(archive: zipfile.ZipFile, sheet: str) -> str:
 
 
 def _number(cell: ElementTree.Element) -> tuple[int, int, str] | None:
-    """The row, the column and the digits of a cell with a whole number."""
+    """The row, the column and the digits of a cell with an integer."""
     place = _PLACE.fullmatch(cell.get("r", ""))
     value = _WHOLE.fullmatch(cell.findtext("{*}v", ""))
     if place is None or value is None or cell.get("t", "n") != "n":

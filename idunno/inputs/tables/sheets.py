@@ -1,4 +1,4 @@
-# Workbooks of Excel and LibreOffice.
+# Reads Excel and LibreOffice workbooks.
 from __future__ import annotations
 
 import io
@@ -13,7 +13,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, whole
 from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Table
 from idunno.inputs.common.wanted_columns import Wanted
-from idunno.inputs.tables.layout import Layout, is_blank, lay
+from idunno.inputs.tables.layout import Layout, detect_layout, is_blank
 from idunno.inputs.tables.sheet_formats import shown_with_zeros
 from idunno.models.columns import listed
 
@@ -29,11 +29,11 @@ class Sheet:
         file.close()
         name, grid, layout = _only(_sheets(content), want)
         self.note = layout.note
-        # Somebody may have touched the last cell that a sheet can have.
+        # A user may have touched the last cell that a sheet can have.
         end = next(at for at in range(len(grid.records), 0, -1) if not is_blank(grid.records[at - 1]))
         records = grid.records[layout.first : end]
         if grid.fill_merged(layout):
-            self.note = "; ".join(filter(None, (self.note, "merged cells were taken for each of their rows")))
+            self.note = "; ".join(filter(None, (self.note, "merged cells were repeated in each of their rows")))
         _check_zeros(content, name, grid, layout, want)
         rows: list[list[object] | Bad] = []
         texts = [want.is_text(at) for at in range(len(layout.places))]
@@ -62,8 +62,8 @@ class _Grid:
     merged: Sequence[tuple[tuple[int, int], tuple[int, int]]]  # the first and last cells of each
 
     def fill_merged(self, layout: Layout) -> bool:
-        """Give what stands in merged cells to each of their rows below the header. Returns whether
-        there are such."""
+        """Copy the value of merged cells to each of their rows below the header. Returns whether
+        there are any."""
         top, left = self.start
         places = frozenset(layout.places)
         found = False
@@ -77,8 +77,8 @@ class _Grid:
 
 
 def _check_zeros(content: bytes, name: str, grid: _Grid, layout: Layout, want: Wanted) -> None:
-    """Raises InvalidArgument for a number in a text column that only its format shows with zeros
-    before it: models that were trained on a text file know 01067, and others 1067."""
+    """Raises InvalidArgument for a number in a string column whose leading zeros come only from its
+    format: models that were trained on a text file know 01067, and others 1067."""
     top, left = grid.start
     places = {place + left for at, place in enumerate(layout.places) if want.is_text(at)}
     if not places or not content.startswith(b"PK"):
@@ -111,7 +111,7 @@ def _sheets(content: bytes) -> dict[str, _Grid]:
             with zipfile.ZipFile(io.BytesIO(content)) as archive:
                 if sum(member.file_size for member in archive.infolist()) > DOCUMENT_BYTES_MAX:
                     raise InvalidArgument(
-                        f"the workbook has more than {DOCUMENT_BYTES_MAX >> 20} MiB unpacked: save it as .csv"
+                        f"the workbook has more than {DOCUMENT_BYTES_MAX >> 20} MiB uncompressed: save it as .csv"
                     )
         except zipfile.BadZipFile as error:
             raise InvalidArgument(f"the workbook cannot be read: {error}") from error
@@ -142,14 +142,14 @@ def _only(sheets: dict[str, _Grid], want: Wanted) -> tuple[str, _Grid, Layout]:
     errors: list[str] = []
     for name, grid in sheets.items():
         try:
-            found[name] = lay([[_shown(cell) for cell in record] for record in grid.records[:HEAD_ROWS]], want)
+            found[name] = detect_layout(
+                [[_shown(cell) for cell in record] for record in grid.records[:HEAD_ROWS]], want
+            )
         except InvalidArgument as error:
             errors.append(f"{name}: {error}" if len(sheets) > 1 else str(error))
     right = [name for name in found if found[name].right >= 0.5] or list(found)
     if len(right) > 1:
-        raise InvalidArgument(
-            f"the model can use each of the sheets {listed(right)}: save the one that is meant as .csv"
-        )
+        raise InvalidArgument(f"the model can use each of the sheets {listed(right)}: save the intended one as .csv")
     if not right:
         raise InvalidArgument("; ".join(errors[:3]))
     return right[0], sheets[right[0]], found[right[0]]

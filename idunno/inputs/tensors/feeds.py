@@ -1,10 +1,10 @@
-# The arrays that a model's inputs get for some queries.
+# Converts rows to the arrays for a model's inputs.
 #
-# Rule 1: rows that lie in one array or table are converted together; only if that fails each row is
-#         looked at. Both ways give the same arrays.
-# Rule 2: a row that cannot be used is a Bad of its own.
-# Rule 3: a missing text becomes the word that the model has for it. In text tables these are the
-#         words that pandas takes for a gap; elsewhere a gap is told from a text.
+# Rule 1: the rows of one array or table are converted together, and one by one only if that fails.
+#         Both paths give the same arrays.
+# Rule 2: an invalid row becomes a Bad.
+# Rule 3: a missing string becomes the model's marker for it. In delimited text, pandas' NA markers
+#         count as missing; other formats distinguish a missing value from a string.
 from __future__ import annotations
 
 import re
@@ -24,14 +24,14 @@ from idunno.inputs.common.values import RowError
 from idunno.inputs.images.preprocessing import preprocess
 from idunno.inputs.tensors import raw_inputs
 from idunno.models.columns import MISSING_MARKERS
-from idunno.models.signature import TEXT, Signature, TensorSpec, row_size, takes_whole
+from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec, row_size, takes_whole
 
 _WHOLE: Final = re.compile(r"(-?\d+)(\.0+)?")
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Queries whose parts have the same shapes, so that they can be run together."""
+    """Rows whose parts have the same shapes, so that they can be run together."""
 
     places: Sequence[int]  # in the chunk
     rows: dict[str, Array]  # by input: one row for each place, on axis 0
@@ -39,24 +39,24 @@ class Group:
 
 
 def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
-    """The queries of `chunk` as arrays, and by their places those that cannot be used."""
+    """The rows of `chunk` as arrays, and the invalid rows by position."""
     if takes_whole(signature):
-        places, queries, bad = raw_inputs.read(chunk, signature)
-        return [Group(places, {signature.inputs[0].name: queries}, {})] if places else [], bad
+        places, rows, bad = raw_inputs.read(chunk, signature)
+        return [Group(places, {signature.inputs[0].name: rows}, {})] if places else [], bad
     groups, bad = _feeds(chunk, signature)
-    gaps = MISSING_MARKERS if isinstance(chunk.rows, Table) and chunk.rows.written else frozenset(("",))
+    markers = MISSING_MARKERS if isinstance(chunk.rows, Table) and chunk.rows.written else frozenset(("",))
     for spec in signature.inputs:
         if spec.missing is not None or spec.numbers or spec.truths or spec.bare:
             for group in groups:
                 arrays = group.whole if spec.batch_axis is None else group.rows
-                arrays[spec.name] = _with_words(arrays[spec.name], gaps, spec)
+                arrays[spec.name] = _in_model_spelling(arrays[spec.name], markers, spec)
     return groups, bad
 
 
-def _with_words(texts: Array, gaps: Collection[str], spec: TensorSpec) -> Array:
-    """The texts as the model knows them."""
+def _in_model_spelling(texts: Array, markers: Collection[str], spec: TensorSpec) -> Array:
+    """The strings in the model's spelling."""
     cells: list[str] = texts.reshape(-1).tolist()
-    words = {cell: _word(cell, gaps, spec) for cell in set(cells)}  # mostly a few
+    words = {cell: _word(cell, markers, spec) for cell in set(cells)}  # usually a few
     if all(cell == word for cell, word in words.items()):
         return texts
     made: Array = np.empty(texts.size, object)
@@ -64,14 +64,14 @@ def _with_words(texts: Array, gaps: Collection[str], spec: TensorSpec) -> Array:
     return made.reshape(texts.shape)
 
 
-def _word(cell: str, gaps: Collection[str], spec: TensorSpec) -> str:
-    """A cell without what belongs to its table, and with the model's spelling of a gap, of a whole
-    number (1 or 1.0) and of true and false."""
+def _word(cell: str, markers: Collection[str], spec: TensorSpec) -> str:
+    """A cell without table formatting, and with the model's spelling of missing values, integers (1
+    or 1.0) and booleans."""
     if spec.bare:
         cell = normalize("NFC", cell.strip())
         if cell.startswith('="') and cell.endswith('"'):  # so that Excel keeps the zeros of 01067
             cell = cell[2:-1]
-    if spec.missing is not None and cell in gaps:
+    if spec.missing is not None and cell in markers:
         return spec.missing
     if spec.truths and cell.lower() in TRUTH:
         return spec.truths[TRUTH[cell.lower()]]
@@ -107,7 +107,7 @@ def _table(table: Table, signature: Signature) -> tuple[list[Group], dict[int, B
 def _columns(
     rows: Sequence[Sequence[object]], specs: Sequence[TensorSpec], *, written: bool
 ) -> dict[str, Array] | None:
-    """Rows of one length for all inputs; None if each must be looked at."""
+    """Rows of one length for all inputs; None if each must be inspected."""
     found: dict[str, Array] = {}
     try:
         for spec, part in zip(specs, _parts_of_cells(len(rows[0]), specs), strict=True):
@@ -122,7 +122,7 @@ def _columns(
 
 
 def _cells(row: Sequence[object] | Array | Bad, specs: Sequence[TensorSpec]) -> object:
-    """A table's row as a query's value."""
+    """A table's cells as a value for each input."""
     if isinstance(row, Bad):
         return row
     try:
@@ -153,7 +153,7 @@ def _parts_of_cells(width: int, specs: Sequence[TensorSpec]) -> list[slice]:
 
 
 def _together(rows: Array | list[object], specs: Sequence[TensorSpec]) -> dict[str, Array] | None:
-    """Rows of one shape for all inputs; None if each must be looked at."""
+    """Rows of one shape for all inputs; None if each must be inspected."""
     parts: list[Array | list[object]] = [rows]
     if isinstance(rows, list) and isinstance(rows[0], dict):
         names = {spec.name for spec in specs}
@@ -175,7 +175,7 @@ def _together(rows: Array | list[object], specs: Sequence[TensorSpec]) -> dict[s
 
 
 def _stacked(rows: Array | list[object], spec: TensorSpec) -> Array | None:
-    """Rows of one input as one array in its type; None if each must be looked at."""
+    """Rows of one input as one array in its type; None if each must be inspected."""
     if spec.type == TEXT:
         if not isinstance(rows, list):
             return rows.astype(object) if rows.dtype.kind == "U" else None
@@ -222,21 +222,21 @@ def _alike(array: Array, spec: TensorSpec) -> object:
 
 
 def _array(value: object, spec: TensorSpec, signature: Signature) -> Array:
-    """One query's part of an input. Raises RowError."""
-    if spec.meaning == "picture" and isinstance(value, str):
-        with suppress(RowError):  # any other text gets the error of a text
+    """One row of an input. Raises RowError."""
+    if spec.meaning == IMAGE and isinstance(value, str):
+        with suppress(RowError):  # any other string gets the usual error
             if kind_of_bytes((content := raw_inputs.from_base64(value))[:HEAD_BYTES]) == "image":
                 value = EncodedImage(content)
     if not isinstance(value, EncodedImage):
         return values.row(value, spec)
     if signature.image is None:
-        refused = signature.sources.get("picture", "") if spec.meaning == "picture" else ""
-        raise RowError(f"is a picture, and {refused}" if refused else f"is a picture, the model's input is {spec}")
+        refused = signature.sources.get(IMAGE, "") if spec.meaning == IMAGE else ""
+        raise RowError(f"is an image, and {refused}" if refused else f"is an image, the model's input is {spec}")
     return preprocess(value.content, spec, signature.image)
 
 
 def _split(value: object, specs: Sequence[TensorSpec]) -> list[object]:
-    """A query's value, with one part for each input. Raises RowError."""
+    """A row's value, with one part for each input. Raises RowError."""
     if isinstance(value, Bad):
         raise RowError(value.error)
     names = [spec.name for spec in specs]
@@ -248,5 +248,5 @@ def _split(value: object, specs: Sequence[TensorSpec]) -> list[object]:
         return [value]
     if isinstance(value, list | np.ndarray) and len(value) and not isinstance(value[0], list | np.ndarray):  # a row
         return _split(_cells(value, specs), specs)
-    what = "is a picture" if isinstance(value, EncodedImage) else "has one value"
+    what = "is an image" if isinstance(value, EncodedImage) else "has one value"
     raise RowError(f"{what}, the model's inputs are {', '.join(names)}: use an object with these names")

@@ -1,9 +1,9 @@
-# Queries for a model that takes them as they come: JSON
-# values, rows with any columns, files or pictures.
+# Rows for a model that takes them unconverted: JSON values, records with any columns, files or
+# images.
 #
-# Rule 1: a query that cannot be used is a Bad of its own.
-# Rule 2: within JSON a file is {"b64": "..."}. Another text stands for its UTF-8, and another value
-#         for its JSON. A picture may be a text in base64 as well.
+# Rule 1: an invalid row becomes a Bad.
+# Rule 2: within JSON a file is {"b64": "..."}. Another string stands for its UTF-8, and another
+#         value for its JSON. An image may also be a base64 string.
 from __future__ import annotations
 
 import base64
@@ -20,19 +20,18 @@ from idunno.inputs.common.values import RowError
 from idunno.inputs.common.wanted_columns import Wanted, find, wanted
 from idunno.inputs.images.decoding import decode
 from idunno.models.columns import listed
-from idunno.models.signature import Signature
+from idunno.models.signature import IMAGE, Signature
 
 PIXELS_KEPT: Final = 32_000_000
-"""Of the decoded pictures of a chunk: 128 MB. Those after them stay files until the model wants
-them."""
+"""Decoded pixels kept for a chunk: 128 MB. Later images stay encoded until the model is called."""
 
 
 def read(chunk: Chunk, signature: Signature) -> tuple[list[int], Array, dict[int, Bad]]:
-    """The places of the queries that can be used, these queries, and the others by their places."""
+    """The positions of the valid rows, those rows, and the invalid ones by position."""
     readers: dict[str, Callable[[object], object]] = {
         "columns": partial(_record, wanted(signature)),
         "file": _file,
-        "picture": _Images().read,
+        IMAGE: _Images().read,
     }
     reader = readers.get(signature.inputs[0].meaning, _value)
     good: dict[int, object] = {}
@@ -60,7 +59,7 @@ def _with_all_columns(rows: list[object]) -> list[object]:
 
 def _value(row: object) -> object:
     if isinstance(row, EncodedImage):
-        raise RowError("is a file or a picture, and the model takes JSON values or the rows of a table")
+        raise RowError("is a file or an image, and the model takes JSON values or the rows of a table")
     return row
 
 
@@ -75,7 +74,7 @@ def _record(want: Wanted, row: object) -> object:
         row = [cells[place] for place in _places(tuple(row), want)]
     assert isinstance(row, list)
     if len(row) != len(want.names):
-        raise RowError(f"has {len(row)} values, the model wants {listed(want.names, 9)}")
+        raise RowError(f"has {len(row)} values, the model expects {listed(want.names, 9)}")
     return dict(zip(want.names, row, strict=True))
 
 
@@ -100,11 +99,11 @@ def _file(row: object) -> bytes:
     try:
         return row.encode(errors="replace") if isinstance(row, str) else msgspec.json.encode(row)
     except UnicodeEncodeError:
-        raise RowError("has a text with half a character") from None
+        raise RowError("has a string with a lone surrogate") from None
 
 
 def from_base64(text: str) -> bytes:
-    """The file in a text, which may be a data URL. Raises RowError."""
+    """The file in a string, which may be a data URL. Raises RowError."""
     return _file({"b64": text.rpartition("base64,")[2]})
 
 
@@ -116,7 +115,7 @@ class _Images:
         if isinstance(row, str):
             row = from_base64(row)
         if not isinstance(row, EncodedImage | bytes | dict):
-            raise RowError("holds numbers, the model takes pictures: give the pictures' files")
+            raise RowError("holds numbers, the model takes images: send image files")
         content = _file(row)
         image = decode(content, "RGB")
         self._pixels += image.width * image.height

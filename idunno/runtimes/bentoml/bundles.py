@@ -25,7 +25,7 @@ from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import TensorSpec
 from idunno.runtimes.bentoml.find import BUNDLE
 from idunno.runtimes.python.load import imported
-from idunno.runtimes.sklearn.load import unpacked
+from idunno.runtimes.sklearn.load import deserialize
 
 NUMBERS: Final = {"ClipperInts": "int32", "ClipperFloats": "float32", "ClipperDoubles": "float64"}
 OTHERS: Final[dict[str, Form]] = {
@@ -35,20 +35,20 @@ OTHERS: Final[dict[str, Form]] = {
     "ClipperStrings": "texts",
     "ClipperBytes": "bytes",
     "File": "bytes",
-    "Image": "pictures",
+    "Image": "images",
 }
 """Adapters, without the Input or Handler that their names end in."""
 
 
 def load(setup: Setup) -> Predictor:
-    said = (setup.entry / BUNDLE).read_bytes()
-    name = yaml_value(said, "service_name")
+    config = (setup.entry / BUNDLE).read_bytes()
+    name = yaml_value(config, "service_name")
     folder = setup.entry / name if (setup.entry / name).is_dir() else setup.entry
     sys.meta_path.insert(0, _StandIn())
-    module = imported(folder / PureWindowsPath(yaml_value(said, "module_file")).as_posix(), folder)
+    module = imported(folder / PureWindowsPath(yaml_value(config, "module_file")).as_posix(), folder)
     service_class = getattr(module, name)
     service_class.artifacts = _Artifacts({one.arguments[0]: _artifact(one, folder) for one in service_class.declared})
-    service_class.name, service_class.version = name, yaml_value(said, "service_version")
+    service_class.name, service_class.version = name, yaml_value(config, "service_version")
     service = service_class()
     apis = {one.api_name: one for _, one in inspect.getmembers(service, lambda one: hasattr(one, "api_name"))}
     return _predictor(apis[setup.api])
@@ -58,19 +58,19 @@ def _predictor(method: Any) -> Predictor:
     adapter = type(method.adapter).__name__.removesuffix("Input").removesuffix("Handler")
     if adapter not in NUMBERS and adapter not in OTHERS:
         raise ModelFailed(
-            f"{method.api_name} takes {type(method.adapter).__name__}, which is not served: write a model.py"
+            f"{method.api_name} takes {type(method.adapter).__name__}, which is not supported: write a model.py"
         )
-    said = method.adapter.named
+    config = method.adapter.named
 
     def predict(batch: Any) -> Any:
         if adapter == "Dataframe":
-            if said.get("columns") and list(batch.columns) == list(range(batch.shape[1])):
-                batch.columns = said["columns"]
-            batch = batch[list(said["columns"])] if said.get("columns") else batch
-            types = said.get("dtype") or said.get("input_dtypes")
+            if config.get("columns") and list(batch.columns) == list(range(batch.shape[1])):
+                batch.columns = config["columns"]
+            batch = batch[list(config["columns"])] if config.get("columns") else batch
+            types = config.get("dtype") or config.get("input_dtypes")
             return method(batch.astype(types) if isinstance(types, dict) else batch)
         if adapter == "Image":
-            batch = [np.asarray(image.convert(said.get("pilmode", "RGB"))) for image in batch]
+            batch = [np.asarray(image.convert(config.get("pilmode", "RGB"))) for image in batch]
         elif adapter == "File":
             batch = list(map(io.BytesIO, batch))
         return method(list(batch)) if method.batch or adapter.startswith("Clipper") else list(map(method, batch))
@@ -95,12 +95,12 @@ def _artifact(declared: _Declared, folder: Path) -> Any:
 
 
 def _pytorch(path: Path) -> Any:
-    return importlib.import_module("torch").jit.load(path) if head(path, 2) == b"PK" else unpacked(path)
+    return importlib.import_module("torch").jit.load(path) if head(path, 2) == b"PK" else deserialize(path)
 
 
 _READERS: Final[dict[str, Callable[[Path], Any]]] = {
-    "SklearnModel": unpacked,
-    "Pickle": unpacked,
+    "SklearnModel": deserialize,
+    "Pickle": deserialize,
     "JSON": lambda path: json.loads(path.read_bytes()),
     "TextFile": lambda path: path.read_text("utf-8"),
     "XgboostModel": lambda path: importlib.import_module("xgboost").Booster(model_file=str(path)),
@@ -175,7 +175,7 @@ def _member(name: str) -> Any:
 
 
 class _StandIn:
-    """Finds and makes `bentoml` and every module below it."""
+    """Finds and creates `bentoml` and every module below it."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         return ModuleSpec(name, self, is_package=True) if name.partition(".")[0] == "bentoml" else None  # type: ignore[arg-type]

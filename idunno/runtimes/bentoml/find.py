@@ -19,7 +19,7 @@ from idunno.models.kinds.requirements import lines_of, merged, pinned, with_pack
 BUNDLE: Final = "bentoml.yml"
 BENTO: Final = "bento.yaml"
 PACKAGES: Final = ("env/python/requirements.lock.txt", "env/python/requirements.txt")
-"""Of a bento. The first that is there counts."""
+"""In a bento. The first that exists is used."""
 
 
 def find(path: Path, api: str) -> Found | None:
@@ -31,7 +31,7 @@ def find(path: Path, api: str) -> Found | None:
     elif (archive := only_file(path, lambda one: one.suffix.lower() == ".bento")) is not None:
         found, texts = found_file(path, archive), _texts(archive)
     elif (path / "bentofile.yaml").is_file() and not any(path.glob("*.onnx")) and not (path / "model.py").exists():
-        raise InvalidArgument(f"{path} is a project of BentoML: run `bentoml build`, and deploy the bento")
+        raise InvalidArgument(f"{path} is a BentoML project: run `bentoml build`, and deploy the bento")
     else:
         return None
     own = lines_of(next((texts[name] for name in PACKAGES if name in texts), b""))
@@ -41,20 +41,20 @@ def find(path: Path, api: str) -> Found | None:
 
 
 def _bundle(folder: Path, api: str) -> Found:
-    said = (folder / BUNDLE).read_bytes()
-    apis = re.findall(r"^ {0,4}- name: (\S+)", first(rb"^apis:\s*\n((?:[ -].*\n|\s*\n)+)", said), re.MULTILINE)
+    config = (folder / BUNDLE).read_bytes()
+    apis = re.findall(r"^ {0,4}- name: (\S+)", first(rb"^apis:\s*\n((?:[ -].*\n|\s*\n)+)", config), re.MULTILINE)
     if api not in apis and (api or len(apis) != 1):
-        raise InvalidArgument(f"{folder} has the entry points {', '.join(apis) or 'none'}: name one by --api")
+        raise InvalidArgument(f"{folder} has the entry points {', '.join(apis) or 'none'}: select one with --api")
     files = with_packages(files_in(folder), ["pandas", "joblib", "cloudpickle"], without="bentoml")
     return Found(files, api=api or apis[0])
 
 
-def _models(bento: Path, said: bytes) -> list[ModelFile]:
-    """Those that the bento names in its store. A folder elsewhere has none: it may be an upload,
-    and must not get what lies beside it on a node."""
+def _models(bento: Path, config: bytes) -> list[ModelFile]:
+    """The models that the bento names in its store. A folder elsewhere has none: it may be an
+    upload, and must not get access to its neighbours on a node."""
     files: list[ModelFile] = []
     bentos = bento.resolve().parent.parent
-    for name, version in sorted(set(re.findall(r"\btag: ([\w.-]+):(\w[\w.-]*)\s", said.decode(errors="replace")))):
+    for name, version in sorted(set(re.findall(r"\btag: ([\w.-]+):(\w[\w.-]*)\s", config.decode(errors="replace")))):
         place = f"models/{name}/{version}"
         stored = bentos.parent / place
         if (bento / place).is_dir():
@@ -68,15 +68,15 @@ def _models(bento: Path, said: bytes) -> list[ModelFile]:
 def _texts(archive: Path) -> dict[str, bytes]:
     found = {}
     try:
-        with readable(archive), tarfile.open(archive) as packed:
-            for member in packed:
+        with readable(archive), tarfile.open(archive) as tar:
+            for member in tar:
                 name = member.name.removeprefix("./")
-                if name in (BENTO, *PACKAGES) and member.isfile() and (file := packed.extractfile(member)):
+                if name in (BENTO, *PACKAGES) and member.isfile() and (file := tar.extractfile(member)):
                     found[name] = file.read(MEMBER_BYTES_MAX)
     except tarfile.TarError:
         found = {}
     if BENTO not in found:
-        raise InvalidArgument(f"{archive} is not a whole bento: make it again with `bentoml export`")
+        raise InvalidArgument(f"{archive} is not a complete bento: create it again with `bentoml export`")
     return found
 
 

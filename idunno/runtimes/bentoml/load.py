@@ -1,9 +1,9 @@
-# Bentos of BentoML 1, run by BentoML without its server.
+# Runs the bentos of BentoML 1 with BentoML, but without its server.
 #
-# Rule 1: a query is what a client sends to the entry point: an object with its arguments. For an
-#         only argument the value will do. Services that it depends on run in the same process.
-# Rule 2: a table's row will do for an only array or DataFrame. An array gets its values in their
-#         order: as they are, and as a batch of one row if the entry point fails with that.
+# Rule 1: a row is what a client sends to the entry point: an object with its arguments, or the bare
+#         value of a sole argument. Services that it depends on run in the same process.
+# Rule 2: a table's row is accepted for a sole array or DataFrame. An array gets its values in
+#         order: as they are, and as a batch of one row if the entry point fails on that.
 from __future__ import annotations
 
 import inspect
@@ -27,10 +27,10 @@ from idunno.runtimes.bentoml import bundles
 from idunno.runtimes.bentoml.find import BUNDLE
 from idunno.runtimes.python.load import enter, waited
 
-ALONE: Final = "an entry point of BentoML gets each request alone"
+ALONE: Final = "a BentoML entry point gets each request alone"
 ARRAYS: Final = ("ndarray", "NDArray", "Tensor")
-ONE_EACH: Final[dict[str, Form]] = {"JSON": "values", "Text": "texts", "Image": "pictures"}
-"""The inputs of BentoML 1.0 and 1.1 that hold one query."""
+ONE_EACH: Final[dict[str, Form]] = {"JSON": "values", "Text": "texts", "Image": "images"}
+"""The inputs of BentoML 1.0 and 1.1 that hold one row."""
 
 
 def load(setup: Setup) -> Predictor:
@@ -53,7 +53,7 @@ def load(setup: Setup) -> Predictor:
 
 def _chosen(api: str, apis: Collection[str]) -> str:
     if api not in apis and (api or len(apis) != 1):
-        raise ModelFailed(f"the bento has the entry points {', '.join(apis)}: name one by --api")
+        raise ModelFailed(f"the bento has the entry points {', '.join(apis)}: select one with --api")
     return api or next(iter(apis))
 
 
@@ -64,68 +64,66 @@ def _of_class(service: Any, name: str) -> Predictor:
             waited(getattr(instance, hook))()
     method = waited(getattr(instance, name))
     if api.is_stream:
-        raise ModelFailed(f"{name} answers with a stream, which is not served: name another entry point by --api")
+        raise ModelFailed(f"{name} returns a stream, which is not supported: select another entry point with --api")
     fields = api.input_spec.model_fields
     needed = [key for key, field in fields.items() if field.is_required()] or list(fields)[:1]
     context = {api.ctx_param: service.context} if api.ctx_param else {}
     takes = getattr(fields[needed[0]].annotation, "__name__", "") if len(needed) == 1 else ""
     if takes == "Image":
-        return _one_each(lambda image: method(**{needed[0]: image}, **context), "pictures")
+        return _one_each(lambda image: method(**{needed[0]: image}, **context), "images")
 
-    def answer(query: Any) -> Any:
+    def call(item: Any) -> Any:
         if getattr(api.input_spec, "__root_input__", False):
-            checked = api.input_spec.model_validate(query)
+            checked = api.input_spec.model_validate(item)
             return method(getattr(checked, "root", checked), **context)
-        if len(needed) == 1 and not (isinstance(query, dict) and needed[0] in query):
-            if api.batchable:  # the query is one item of the batch
-                return answer({needed[0]: [query]})[0]
-            query = {needed[0]: query}
-        checked = api.input_spec.model_validate(query)
+        if len(needed) == 1 and not (isinstance(item, dict) and needed[0] in item):
+            if api.batchable:  # the row is one item of the batch
+                return call({needed[0]: [item]})[0]
+            item = {needed[0]: item}
+        checked = api.input_spec.model_validate(item)
         arguments = {key: getattr(checked, key) for key in fields}
         more = arguments.pop("kwargs", {})
         return method(**arguments, **more, **context)
 
     spec = TensorSpec("arguments", JSON, (None,), 0, "arguments")
-    rows = TableRows(answer, takes, fields, is_batched=api.batchable)
-    return Predictor(lambda batch: list(map(rows.answer, batch)), "values", [spec], one_at_a_time=ALONE, note=rows.note)
+    rows = TableRows(call, takes, fields, is_batched=api.batchable)
+    return Predictor(lambda batch: list(map(rows.call, batch)), "values", [spec], one_at_a_time=ALONE, note=rows.note)
 
 
 class TableRows:
-    """`answer` takes other queries. `takes`: the name of the only argument's type. `is_batched`:
-    `answer` makes a batch of each query by itself."""
+    """Adapts table rows for `call`. `takes`: the name of the sole argument's type. `is_batched`:
+    `call` wraps each row in a batch itself."""
 
-    def __init__(
-        self, answer: Callable[[Any], Any], takes: str, arguments: Collection[str], *, is_batched: bool
-    ) -> None:
-        self._answer, self._arguments, self._is_batched = answer, frozenset(arguments), is_batched
+    def __init__(self, call: Callable[[Any], Any], takes: str, arguments: Collection[str], *, is_batched: bool) -> None:
+        self._call, self._arguments, self._is_batched = call, frozenset(arguments), is_batched
         self._takes_array, self._takes_frame = takes in ARRAYS, takes == "DataFrame"
 
-    def answer(self, query: Any) -> Any:
-        if self._takes_array and self._has_columns(query):
-            query = list(query.values())
-        if self._takes_frame and self._has_columns(query) and not self._is_batched:
-            return self._as_batch(query)
-        if not (self._takes_array and isinstance(query, list) and _are_cells(query)):
-            return self._answer(query)
-        row = [math.nan if cell is None else cell for cell in query]
+    def call(self, item: Any) -> Any:
+        if self._takes_array and self._has_columns(item):
+            item = list(item.values())
+        if self._takes_frame and self._has_columns(item) and not self._is_batched:
+            return self._as_batch(item)
+        if not (self._takes_array and isinstance(item, list) and _are_cells(item)):
+            return self._call(item)
+        row = [math.nan if cell is None else cell for cell in item]
         try:
-            return self._answer(row)
+            return self._call(row)
         except Exception:
-            with suppress(Exception):  # the first error is the one to tell
+            with suppress(Exception):  # the first error is the one to report
                 if not self._is_batched:
                     return self._as_batch(row)
             raise
 
     def note(self, batch: Sequence[Any]) -> str:
-        orders = dict.fromkeys(tuple(query) for query in batch if self._takes_array and self._has_columns(query))
-        said = " and as ".join(map(listed, list(orders)[:2]))
-        return said and f"the entry point's array names no columns: it got them in the input's order, as {said}"
+        orders = dict.fromkeys(tuple(item) for item in batch if self._takes_array and self._has_columns(item))
+        shown = " and as ".join(map(listed, list(orders)[:2]))
+        return shown and f"the entry point's array names no columns: it got them in the input's order, as {shown}"
 
-    def _has_columns(self, query: Any) -> bool:
-        return isinstance(query, dict) and self._arguments.isdisjoint(query) and _are_cells(query.values())
+    def _has_columns(self, item: Any) -> bool:
+        return isinstance(item, dict) and self._arguments.isdisjoint(item) and _are_cells(item.values())
 
     def _as_batch(self, row: Any) -> Any:
-        result = self._answer([row])
+        result = self._call([row])
         has_rows = isinstance(result, list) or (bool(getattr(result, "shape", None)) and not hasattr(result, "iloc"))
         return result[0] if has_rows and len(result) == 1 else result
 
@@ -143,9 +141,11 @@ def _of_runners(service: Any, api: Any) -> Predictor:
     if takes == "PandasDataFrame":
         return Predictor(function, "frame")
     if takes not in ONE_EACH:
-        raise ModelFailed(f"{api.name} takes {takes}, which is not served: name another by --api, or write a model.py")
+        raise ModelFailed(
+            f"{api.name} takes {takes}, which is not supported: select another with --api, or write a model.py"
+        )
     checked = getattr(api.input, "_pydantic_model", None)
-    return _one_each(function if checked is None else lambda query: function(checked(**query)), ONE_EACH[takes])
+    return _one_each(function if checked is None else lambda item: function(checked(**item)), ONE_EACH[takes])
 
 
 def _one_each(function: Callable[[Any], Any], form: Form) -> Predictor:

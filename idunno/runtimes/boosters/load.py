@@ -1,9 +1,10 @@
-# Models of XGBoost and LightGBM.
+# Loads XGBoost and LightGBM models.
 #
-# Rule 1: a model answers as the class that saved it: an XGBClassifier stops at its best iteration
-#         and has labels, an XGBRegressor or XGBRanker only stops there, a Booster does neither.
-# Rule 2: a column of categories is read by the names that the model has stored. Without them, it
-#         takes their numbers: names in another order would be other categories.
+# Rule 1: a model predicts like the class that saved it: an XGBClassifier stops at its best
+#         iteration and has labels, an XGBRegressor or XGBRanker only stops there, a Booster does
+#         neither.
+# Rule 2: a categorical column is read by the names that the model has stored. Without them, it
+#         takes their codes: names in another order would be other categories.
 from __future__ import annotations
 
 import json
@@ -27,9 +28,7 @@ def load_xgboost(setup: Setup) -> Predictor:
     if (booster := inside(model)) is None and not setup.api:
         return of_booster(model, as_estimator=model.attr("scikit_learn") is not None)
     if booster is None:
-        raise ModelFailed(
-            f"{setup.entry.name} was saved by a Booster or ranker, which has only predict: leave --api out"
-        )
+        raise ModelFailed(f"{setup.entry.name} was saved by a Booster or ranker, which has only predict: omit --api")
     return replace(with_inputs(booster, predict_of(model, setup.api)), labels=labels_of(model))
 
 
@@ -48,7 +47,7 @@ def xgboost_model(path: Path) -> Any:
 def load_lightgbm(setup: Setup) -> Predictor:
     import lightgbm
 
-    # Read as text: LightGBM ends the process at the line ends of Windows.
+    # Read as text: LightGBM crashes on Windows line endings.
     return of_booster(lightgbm.Booster(model_str=setup.entry.read_text("utf-8")))
 
 
@@ -76,8 +75,8 @@ def _best_rounds(booster: Any) -> int:
     return 0 if is_linear else int(booster.attr("best_iteration") or -1) + 1
 
 
-def with_inputs(booster: Any, answer: Callable[[Any], Any]) -> Predictor:
-    """`answer` gets the batch that `booster` takes. Raises ModelFailed."""
+def with_inputs(booster: Any, call: Callable[[Any], Any]) -> Predictor:
+    """`call` gets the batch that `booster` takes. Raises ModelFailed."""
     if _is_lightgbm(booster):
         names, width = booster.feature_name(), booster.num_feature()
         categories = _of_lightgbm(booster)
@@ -87,18 +86,17 @@ def with_inputs(booster: Any, answer: Callable[[Any], Any]) -> Predictor:
         names, width = booster.feature_names or [], booster.num_features()
         categories = _of_xgboost(booster)
     if not categories:
-        return replace(numbers(answer, width, names), independent=why_independent(booster))
+        return replace(numbers(call, width, names), independent=why_independent(booster))
     texts = {name for name, known in categories.items() if any(isinstance(one, str) for one in known)}
     specs = [TensorSpec(name, TEXT, (None,), 0, "text") if name in texts else number_column(name) for name in names]
-    predict = partial(_with_categories, answer, categories, not _is_lightgbm(booster))
+    predict = partial(_with_categories, call, categories, not _is_lightgbm(booster))
     return Predictor(predict, "frame", specs, note=Categories(categories).note, independent=why_independent(booster))
 
 
 def _with_categories(
-    answer: Callable[[Any], Any], categories: Mapping[str, Sequence[Any]], strict: bool, frame: Any
+    call: Callable[[Any], Any], categories: Mapping[str, Sequence[Any]], strict: bool, frame: Any
 ) -> Any:
-    """XGBoost is `strict`: it refuses a category that it does not know. LightGBM takes it for a
-    gap."""
+    """XGBoost is `strict`: it refuses an unknown category. LightGBM treats it as missing."""
     import pandas
 
     for name, known in categories.items():
@@ -106,7 +104,7 @@ def _with_categories(
         if strict and (unknown := [cell for cell in frame[name].dropna() if cell not in places]):
             raise ValueError(f"{name} has the category {unknown[0]!r}, which the model does not know")
         frame[name] = pandas.Categorical.from_codes([places.get(cell, -1) for cell in frame[name]], list(known))
-    return answer(frame)
+    return call(frame)
 
 
 def _is_lightgbm(booster: Any) -> bool:
@@ -118,7 +116,7 @@ def _of_lightgbm(booster: Any) -> dict[str, Sequence[Any]]:
     known = booster.pandas_categorical or []
     places = booster.params.get("categorical_feature") or booster.params.get("categorical_column") or []
     if known and len(known) != len(places):
-        raise ModelFailed("the model does not say which of its columns had categories of pandas: write a model.py")
+        raise ModelFailed("the model does not record which of its columns were pandas categoricals: write a model.py")
     return {booster.feature_name()[int(at)]: one for at, one in zip(sorted(places), known, strict=False)}
 
 
@@ -129,12 +127,14 @@ def _of_xgboost(booster: Any) -> dict[str, Sequence[Any]]:
     stored = json.loads(booster.save_raw("json"))["learner"]["gradient_booster"]
     encodings = stored.get("gbtree", stored)["model"].get("cats", {}).get("enc")
     if not encodings:
-        raise ModelFailed("the model has columns of categories, but not their names: save it with XGBoost 3.1 or later")
+        raise ModelFailed(
+            "the model has categorical columns, but not the categories' names: save it with XGBoost 3.1 or later"
+        )
     found: dict[str, Sequence[Any]] = {}
     for name, kind, one in zip(booster.feature_names, booster.feature_types, encodings, strict=True):
         if kind == "c" and "offsets" in one:
             text, ends = bytes(byte % 256 for byte in one["values"]), one["offsets"]
-            if not text.isascii():  # it counts letters, and cuts the bytes there
+            if not text.isascii():  # it splits the bytes at character offsets
                 raise ModelFailed(
                     f"XGBoost has stored the categories of {name} damaged, as it does with letters outside ASCII: rename "
                     "them before the training, or write a model.py"

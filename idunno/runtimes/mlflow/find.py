@@ -1,4 +1,4 @@
-# Recognises the folder of a model of MLflow.
+# Recognises the folder of an MLflow model.
 #
 # Rule 1: the flavour onnx is left to the kind onnx, which needs no packages.
 from __future__ import annotations
@@ -25,17 +25,17 @@ def find(path: Path, api: str) -> Found | None:
         if len(below) != 1 or any(folder.glob("*.py")) or any(folder.glob("**/*.onnx")):
             return None
         folder = below[0].parent  # of a run, or of a logged model
-    said = (folder / DESCRIPTION).read_bytes()
-    loader = yaml_value(said, "loader_module")
+    config = (folder / DESCRIPTION).read_bytes()
+    loader = yaml_value(config, "loader_module")
     if loader == "mlflow.onnx" and path == folder:
         return None
     if not loader:
         raise InvalidArgument(f"{folder / DESCRIPTION} has no flavour python_function: {BY_CODE}")
-    python = yaml_value(said, "python_version").split(".")[:2]
+    python = yaml_value(config, "python_version").split(".")[:2]
     notes = []
-    if python not in ([""], [str(part) for part in sys.version_info[:2]]) and b"cloudpickle" in said:
+    if python not in ([""], [str(part) for part in sys.version_info[:2]]) and b"cloudpickle" in config:
         notes.append(
-            f"{folder} was pickled by Python {'.'.join(python)}: its own functions run only on nodes of that one"
+            f"{folder} was pickled by Python {'.'.join(python)}: its own functions run only on nodes with that version"
         )
     return Found(files_in(folder), requirements=requirements(folder), notes=notes)
 

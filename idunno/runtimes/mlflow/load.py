@@ -1,7 +1,8 @@
-# Models of MLflow, by their flavour python_function.
+# Loads MLflow models by their python_function flavour.
 #
-# Rule 1: the signature says the inputs. MLflow refuses other types, so cells are read in these.
-# Rule 2: a new model must answer the example that was logged with it.
+# Rule 1: MLflow's signature specifies the inputs. It refuses other types, so cells are read in
+#         these.
+# Rule 2: a new model must succeed on the example that was logged with it.
 from __future__ import annotations
 
 import os
@@ -25,7 +26,7 @@ TYPES: Final = {
     "double": "float64",
     "string": TEXT,
 }
-"""Of columns. A model with others (dates, lists, objects) gets its cells as they come."""
+"""Column types. A model with others (dates, lists, objects) gets its cells unconverted."""
 WRAPPED: Final = {"mlflow.sklearn": "sklearn_model", "mlflow.xgboost": "xgb_model", "mlflow.lightgbm": "lgb_model"}
 """By flavour: the attribute of MLflow's wrapper that holds the library's model."""
 
@@ -40,7 +41,7 @@ def of_folder(folder: Path, *, is_new: bool) -> Predictor:
 
     model = mlflow.pyfunc.load_model(str(folder))
     if is_new and model.metadata.signature is not None and model.input_example is not None:
-        # MLflow's own refusal says only that the example has lost its types in its file.
+        # An MlflowException means only that the example has lost its types in its file.
         with suppress(mlflow.MlflowException):
             model.predict(model.input_example)
     return replace(_predictor(model, folder), independent=why_independent(_library_model(model)))
@@ -75,7 +76,7 @@ def _tensor(spec: Any) -> TensorSpec:
 def _of_columns(predict: Callable[[Any], Any], columns: Sequence[Any]) -> Predictor:
     types = [TYPES.get(_type(column), "") for column in columns]
     names = [column.name for column in columns]
-    if names == [None] and types[0] in (TEXT, ""):  # a list of texts or of objects
+    if names == [None] and types[0] in (TEXT, ""):  # a list of strings or of objects
         return Predictor(predict, "texts" if types[0] else "values")
     if not all(types) or not all(isinstance(one.name, str) and getattr(one, "required", True) for one in columns):
         return Predictor(partial(_in_types, predict, columns), "frame")
@@ -113,5 +114,5 @@ def _in_types(predict: Callable[[Any], Any], columns: Sequence[Any], frame: Any)
 
 
 def _text(cell: Any) -> Any:
-    """A table does not say that 10115 is a text."""
+    """A table does not specify that 10115 is a string."""
     return str(cell).removesuffix(".0") if isinstance(cell, int | float) and cell == cell else cell

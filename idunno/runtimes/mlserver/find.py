@@ -1,6 +1,6 @@
-# Recognises the folder of a model of MLServer.
+# Recognises the folder of an MLServer model.
 #
-# Rule 1: models of its runtimes for scikit-learn, XGBoost, LightGBM and MLflow are served by our
+# Rule 1: models for its scikit-learn, XGBoost, LightGBM and MLflow runtimes are served by idunno's
 #         own kinds, without MLServer. Every other runtime is run by the package mlserver.
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def find(path: Path, api: str) -> Found | None:
         below = sorted(one.parent for one in folder.glob(f"*/{SETTINGS}"))
         if len(below) > 1:
             raise InvalidArgument(
-                f"{folder} has {len(below)} models of MLServer, {listed([one.name for one in below])}: deploy each of "
+                f"{folder} has {len(below)} MLServer models, {listed([one.name for one in below])}: deploy each of "
                 "these folders, or all by `idunno up --models`"
             )
         if not below:
@@ -56,8 +56,8 @@ def settings_of(folder: Path) -> Settings:
     """Raises InvalidArgument."""
     file = folder / SETTINGS
     try:
-        said = json.loads(file.read_bytes())
-        package, parameters = said["implementation"].partition(".")[0], said.get("parameters") or {}
+        config = json.loads(file.read_bytes())
+        package, parameters = config["implementation"].partition(".")[0], config.get("parameters") or {}
         uri = (parameters.get("uri") or ".").removeprefix("file://")
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise InvalidArgument(f"{file} is not JSON that names an implementation: {error!r}") from None

@@ -1,9 +1,9 @@
-# Models of MLServer.
+# Loads MLServer models.
 #
-# Rule 1: its runtimes for tables answer `predict`, with a column for a single value, and
-#         classifiers `predict_proba` too.
-# Rule 2: another runtime gets a request of the Open Inference Protocol as its client wrote it. A
-#         row is made into one, and is answered by the values of the outputs.
+# Rule 1: its tabular runtimes return `predict`, with a column for a single value, and for
+#         classifiers also `predict_proba`.
+# Rule 2: another runtime gets an Open Inference Protocol request as its client wrote it. A plain
+#         row is wrapped in one, and gets the values of the outputs.
 from __future__ import annotations
 
 import inspect
@@ -36,7 +36,7 @@ def load(setup: Setup) -> Predictor:
     enter(setup.entry)
     match settings.package:
         case "mlserver_sklearn":
-            model = sklearn.unpacked(settings.model)
+            model = sklearn.deserialize(settings.model)
         case "mlserver_xgboost":
             model = boosters.xgboost_model(settings.model)
         case "mlserver_lightgbm":
@@ -74,18 +74,18 @@ def _of_runtime(folder: Path) -> Predictor:
 
     def predict(batch: Sequence[Any]) -> list[Any]:
         with model_context(settings):
-            return list(map(partial(_answer, model), batch))
+            return list(map(partial(_predict_one, model), batch))
 
     spec = TensorSpec("request", JSON, (None,), 0, "request")
-    return Predictor(predict, "values", [spec], one_at_a_time="a runtime of MLServer gets each request alone")
+    return Predictor(predict, "values", [spec], one_at_a_time="an MLServer runtime gets each request alone")
 
 
-def _answer(model: Any, query: Any) -> Any:
+def _predict_one(model: Any, row: Any) -> Any:
     from mlserver.types import InferenceRequest
 
-    inputs = query.get("inputs") if isinstance(query, dict) else None
+    inputs = row.get("inputs") if isinstance(row, dict) else None
     is_request = isinstance(inputs, list) and all(isinstance(one, dict) and "datatype" in one for one in inputs)
-    request = InferenceRequest.model_validate(query if is_request else _request(query, model))
+    request = InferenceRequest.model_validate(row if is_request else _request(row, model))
     response = waited(model.predict)(request)
     response.id = request.id
     written = json.loads(response.model_dump_json(exclude_none=True))
@@ -114,6 +114,6 @@ def _request(row: Any, model: Any) -> dict[str, Any]:
 def _row(output: dict[str, Any]) -> Any:
     """The values of an output, without the axis of its only row."""
     data, shape = np.asarray(output["data"], object), output["shape"]
-    if data.size != np.prod(shape):  # the shape of a text may be its length
+    if data.size != np.prod(shape):  # the shape of a string may be its length
         return output["data"]
     return data.reshape(shape[1:] if shape[:1] == [1] else shape).tolist()

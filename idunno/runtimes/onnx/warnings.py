@@ -22,7 +22,7 @@ FILLING: Final = frozenset((b"Imputer", b"IsNaN"))
 """Operators that impute missing values."""
 TREES: Final = frozenset((b"TreeEnsembleClassifier", b"TreeEnsembleRegressor"))
 _TRACKS_MISSING: Final = b"nodes_missing_value_tracks_true"
-_TEXT_FIELDS: Final = (4, 9)  # of an attribute in onnx.proto: one text, and several
+_TEXT_FIELDS: Final = (4, 9)  # of an attribute in onnx.proto: one string, and several
 _ONE: Final = b"\x40\x01"
 """A 1 in a list of integers, as protobuf writes it."""
 _ASCII_WORDS: Final = b"[a-zA-Z0-9_]+"

@@ -1,4 +1,4 @@
-# Recognises exported programs of PyTorch, and TorchScript.
+# Recognises exported PyTorch programs, and TorchScript.
 from __future__ import annotations
 
 from dataclasses import replace
@@ -16,7 +16,7 @@ SUFFIXES: Final = (".pt2", ".pt", ".pth", ".torchscript", ".jit")
 PROGRAM: Final = r"(.*/)?(models/[^/]+\.json|serialized_exported_program\.json)"
 SCRIPT: Final = r"[^/]+/constants\.pkl"
 LARGE: Final = (
-    "PyTorch from PyPI brings several GB for GPUs: let the nodes' pip know an index of builds for processors, or install "
+    "PyTorch from PyPI brings several GB for GPUs: give the nodes' pip an index of CPU builds, or install "
     "it on the nodes and give the model an empty requirements.txt"
 )
 

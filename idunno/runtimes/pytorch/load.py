@@ -1,7 +1,7 @@
-# Exported programs of PyTorch, and TorchScript.
+# Loads exported PyTorch programs, and TorchScript.
 #
-# Rule 1: a program says types and shapes of its inputs. A script says only their names, so they
-#         have the type of its weights unless model.toml says another.
+# Rule 1: a program declares its inputs' types and shapes. A script declares only their names, so
+#         they get the type of its weights unless model.toml specifies another.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
@@ -22,7 +22,7 @@ def load(setup: Setup) -> Predictor:
     if members(setup.entry, SCRIPT):
         return of_script(torch.jit.load(setup.entry, map_location="cpu").eval(), setup.api or "forward")
     if setup.api:
-        raise ModelFailed("an exported program has one entry point: leave --api out")
+        raise ModelFailed("an exported program has one entry point: omit --api")
     with open(setup.entry, "rb") as file:  # by its name it would have to end in .pt2
         return _of_program(torch.export.load(file))
 
@@ -65,12 +65,12 @@ def of_script(script: Any, name: str) -> Predictor:
 
 def _predictor(call: Callable[[Sequence[Any]], Any], specs: Sequence[TensorSpec], dtypes: Sequence[Any]) -> Predictor:
     def predict(batch: Mapping[str, Any]) -> Any:
-        tensors = map(torch.from_numpy, batch.values())  # in the order of the ports
+        tensors = map(torch.from_numpy, batch.values())  # in the order of the inputs
         with torch.inference_mode():
             result = call(
                 [one.to(to) if to is torch.bfloat16 else one for one, to in zip(tensors, dtypes, strict=True)]
             )
-        # A list of tensors is several outputs. Those of detectors have an object for each query.
+        # A list of tensors is several outputs. Those of detectors have an object for each row.
         if isinstance(result, list | tuple) and not hasattr(result, "_fields") and all(map(torch.is_tensor, result)):
             return tuple(result) if len(result) > 1 else result[0]
         return result

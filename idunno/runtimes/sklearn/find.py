@@ -1,8 +1,6 @@
-# Recognises scikit-learn's models in files of skops, joblib and
-# pickle.
+# Recognises scikit-learn models in skops, joblib and pickle files.
 #
-# Rule 1: a pickle is code. Here its bytes are only searched for versions and the names of
-#         libraries.
+# Rule 1: a pickle is code. Here its bytes are only searched for versions and library names.
 from __future__ import annotations
 
 import re
@@ -40,7 +38,7 @@ def find(path: Path, api: str) -> Found | None:
     found = found_file(path, model, needed, api)
     if "==" in needed[0] or any(file.name == REQUIREMENTS for file in found.files):
         return found
-    note = f"{model} does not say which versions saved it, so the newest are taken: requirements.txt may name others"
+    note = f"{model} does not record which versions saved it, so the newest are used: requirements.txt may name others"
     return replace(found, notes=[*found.notes, note])
 
 
@@ -64,7 +62,7 @@ def _libraries(contents: Iterable[bytes]) -> list[str]:
         "pandas",
         *(line for name in sorted(modules) for line in LIBRARIES[name]),
     ]
-    # These releases were built for numpy 1, and do not say so.
+    # These releases were built for numpy 1, and do not declare it.
     return [*needed, "numpy<2"] if version and list(map(int, re.findall(r"\d+", version))) < [1, 4, 2] else needed
 
 

@@ -1,10 +1,9 @@
-# Estimators and pipelines of scikit-learn, and whatever else in a
-# pickle has `predict`.
+# Loads scikit-learn estimators and pipelines, and any other pickled object with `predict`.
 #
-# Rule 1: the steps that get a column first say whether it holds numbers or text. If one of them is
-#         not known, the table's own cells say it for all columns.
-# Rule 2: a classifier answers its label and its probabilities, each by the library's own method.
-# Rule 3: a first step of the user's own does not say what it takes, so it is tried.
+# Rule 1: the first steps that get a column determine whether it holds numbers or text. If one of
+#         them is unknown, all columns are typed by the table's own cells.
+# Rule 2: a classifier returns its label and its probabilities, each by the library's own method.
+# Rule 3: a custom first step does not declare its input, so it is probed.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
@@ -30,13 +29,13 @@ _NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "I
 
 def load(setup: Setup) -> Predictor:
     enter(setup.folder)  # for modules of the user's own steps
-    model = unpacked(setup.entry)
+    model = deserialize(setup.entry)
     if type(model).__name__ == "Booster":
         return boosters.of_booster(model)
     return of_estimator(model, predict_of(model, setup.api))
 
 
-def unpacked(path: Path) -> Any:
+def deserialize(path: Path) -> Any:
     """This runs the file's code."""
     if head(path, 2) == b"PK":
         import skops.io
@@ -55,9 +54,9 @@ def unpacked(path: Path) -> Any:
         ) from error
 
 
-def of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
-    """`answer` gets the batch that `model` takes."""
-    predictor = _of_estimator(model, answer)
+def of_estimator(model: Any, call: Callable[[Any], Any]) -> Predictor:
+    """`call` gets the batch that `model` takes."""
+    predictor = _of_estimator(model, call)
     if getattr(getattr(_steps(model)[-1], "cluster_centers_", None), "dtype", None) == np.float32:
         # KMeans takes only the type that it was trained with.
         inputs = [structs.replace(one, type="float32") if one.type == "float64" else one for one in predictor.inputs]
@@ -65,36 +64,36 @@ def of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
     return replace(predictor, labels=labels_of(model), independent=why_independent(model))
 
 
-def _of_estimator(model: Any, answer: Callable[[Any], Any]) -> Predictor:
+def _of_estimator(model: Any, call: Callable[[Any], Any]) -> Predictor:
     first = _steps(model)[0]
     if (booster := boosters.inside(first)) is not None:
-        return boosters.with_inputs(booster, answer)
+        return boosters.with_inputs(booster, call)
     if hasattr(first, "build_analyzer"):
-        return Predictor(answer, "texts")
+        return Predictor(call, "texts")
     if type(first).__name__ in ("DictVectorizer", "FeatureHasher"):
-        return Predictor(answer, "values")
+        return Predictor(call, "values")
     names = list(map(str, getattr(model, "feature_names_in_", ())))
     if not names:
         width = getattr(model, "n_features_in_", None)
         if width is None and _takes_texts(model):
-            return Predictor(answer, "texts")
+            return Predictor(call, "texts")
         if width is None and _takes_table(_steps(model)):
-            return Predictor(answer, "frame")
+            return Predictor(call, "frame")
         places = _columns(model, list(map(str, range(width or 0))))
         if places is None or all(spec.type != TEXT for spec in places.values()):
-            return numbers(answer, width)
-        return Predictor(lambda frame: answer(frame.to_numpy(object)), "frame")
+            return numbers(call, width)
+        return Predictor(lambda frame: call(frame.to_numpy(object)), "frame")
     specs, known = _columns(model, names), dict(_known(_steps(model), names))
     categories = Categories(known)
     note = categories.note if known else None
     if specs is None:
         used = [TensorSpec("table", JSON, (None,), 0, "columns", tuple(names))]
     elif len(specs) == len(names) and all(spec.type != TEXT for spec in specs.values()):
-        return replace(numbers(answer, len(names), names), note=note)
+        return replace(numbers(call, len(names), names), note=note)
     else:
         used = [specs[name] for name in names if name in specs]
-    # The columns that the model drops are gaps.
-    return Predictor(lambda rows: answer(categories.as_trained(rows).reindex(columns=names)), "frame", used, note=note)
+    # The columns that the model drops are filled with NaN.
+    return Predictor(lambda rows: call(categories.as_trained(rows).reindex(columns=names)), "frame", used, note=note)
 
 
 def _takes_texts(model: Any) -> bool:
@@ -119,7 +118,7 @@ def _applied(step: Any, batch: Any) -> Any:
 
 
 def _steps(model: Any) -> list[Any]:
-    """The steps that queries pass, in their order."""
+    """The steps that rows pass, in their order."""
     model = getattr(model, "best_estimator_", model)
     if not hasattr(model, "steps"):
         return [model]
@@ -161,7 +160,7 @@ def _passes(part: Any) -> bool:
 
 
 def _only_fills(step: Any, later: Sequence[Any], names: Sequence[str]) -> bool:
-    """Whether the next step gets the same columns, with their gaps filled."""
+    """Whether the next step gets the same columns, imputed."""
     width = getattr(later[0], "n_features_in_", None) if later else None
     return type(step).__name__ == "SimpleImputer" and width == len(names)
 
@@ -205,7 +204,7 @@ def _category(name: str, known: Any) -> TensorSpec | None:
     if known.dtype.kind in "iuf":
         return number_column(name)
     words = {word for word in known if isinstance(word, str)}
-    if not words or any(not isinstance(word, str) and word == word for word in known):  # only NaN is a gap
+    if not words or any(not isinstance(word, str) and word == word for word in known):  # only NaN is a missing value
         return None
     return TensorSpec(name, TEXT, (None,), 0, "text", bare=all(word == word.strip() for word in words))
 

@@ -1,4 +1,4 @@
-# Recognises SavedModels of TensorFlow, and files of Keras.
+# Recognises TensorFlow SavedModels and Keras files.
 from __future__ import annotations
 
 from pathlib import Path
@@ -16,7 +16,7 @@ GRAPH: Final = "saved_model.pb"
 
 
 def find_saved_model(path: Path, api: str) -> Found | None:
-    """Of the numbered versions in a folder of TensorFlow Serving, the last one counts."""
+    """Of the numbered versions in a TensorFlow Serving folder, the highest is used."""
     folder = path.parent if path.name == GRAPH else path
     versions = [graph.parent for graph in folder.glob(f"*/{GRAPH}") if graph.parent.name.isdecimal()]
     if (folder / GRAPH).is_file():
@@ -35,8 +35,8 @@ def find_keras(path: Path, api: str) -> Found | None:
         return None
     if model.name.endswith(".weights.h5"):
         raise InvalidArgument(f"{model} holds weights without their model: use model.save('model.keras'), or {BY_CODE}")
-    said = members(model, "metadata.json") if model.suffix.lower() == ".keras" else {}
-    version = first(rb'"keras_version": *"(.*?)"', b"".join(said.values()))
+    config = members(model, "metadata.json") if model.suffix.lower() == ".keras" else {}
+    version = first(rb'"keras_version": *"(.*?)"', b"".join(config.values()))
     if version.startswith("2."):  # then it had the version of TensorFlow
         return found_file(path, model, without_gpu(f"tensorflow=={version.rpartition('.')[0]}.*"))
     return found_file(path, model, [pinned("keras", version), *without_gpu("tensorflow")])

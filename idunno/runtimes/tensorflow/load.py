@@ -1,4 +1,4 @@
-# SavedModels of TensorFlow, and models of Keras.
+# Loads TensorFlow SavedModels and Keras models.
 from __future__ import annotations
 
 from collections.abc import Mapping
@@ -9,7 +9,7 @@ from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import TEXT, TensorSpec
 from idunno.runtimes.python.load import enter
 
-USUAL: Final = "serving_default"
+DEFAULT_SIGNATURE: Final = "serving_default"
 
 
 def load_saved_model(setup: Setup) -> Predictor:
@@ -17,14 +17,16 @@ def load_saved_model(setup: Setup) -> Predictor:
 
     model = tensorflow.saved_model.load(str(setup.entry))
     names = [name for name in model.signatures if not name.startswith("__")]
-    name = setup.api or (names[0] if len(names) == 1 else USUAL)
+    name = setup.api or (names[0] if len(names) == 1 else DEFAULT_SIGNATURE)
     if name not in names:
-        how = f"name one of {', '.join(names)} by --api" if names else "save it with `signatures`, or by model.export"
+        how = (
+            f"select one of {', '.join(names)} with --api" if names else "save it with `signatures`, or by model.export"
+        )
         raise ModelFailed(f"the model has no signature {name}: {how}")
     _, inputs = model.signatures[name].structured_input_signature
 
     def predict(batch: Mapping[str, Any]) -> Any:
-        # By way of `model`: a signature alone does not keep its variables.
+        # Through `model`: a signature alone does not keep its variables.
         given = {
             key: tensorflow.constant(array, inputs[key].dtype)
             for key, array in zip(inputs, batch.values(), strict=True)
@@ -38,7 +40,7 @@ def load_saved_model(setup: Setup) -> Predictor:
 
 
 def _array(tensor: Any) -> Any:
-    """TensorFlow has texts as bytes."""
+    """TensorFlow has strings as bytes."""
     import numpy
 
     array = numpy.asarray(tensor)
@@ -49,7 +51,7 @@ def load_keras(setup: Setup) -> Predictor:
     import keras
 
     enter(setup.folder)  # for modules with the user's own layers
-    model = keras.models.load_model(str(setup.entry), compile=False, safe_mode=False)  # Lambda layers: it is confined
+    model = keras.models.load_model(str(setup.entry), compile=False, safe_mode=False)  # Lambda layers: it is sandboxed
     inputs = getattr(model, "inputs", None)
     if not inputs:  # a subclass of Model
         return Predictor(lambda batch: model(batch, training=False), "array", [_spec("input", "float32", None)])

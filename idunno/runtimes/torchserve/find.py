@@ -1,4 +1,4 @@
-# Recognises model archives of TorchServe, packed or not.
+# Recognises TorchServe model archives, as files or extracted.
 from __future__ import annotations
 
 import json
@@ -19,7 +19,7 @@ BROUGHT: Final = {
     "torchvision": rb"torchvision|vision_handler|image_classifier|image_segmenter|object_detector",
     "captum": rb"(import|from) captum",
 }
-"""What the images of TorchServe had beside PyTorch, and how code shows that it needs it."""
+"""What TorchServe's Docker images provide besides PyTorch, and patterns of code that needs it."""
 
 
 def find(path: Path, api: str) -> Found | None:

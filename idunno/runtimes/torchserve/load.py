@@ -1,9 +1,8 @@
-# Handlers of TorchServe, run by its own Python package without
-# its server.
+# Runs TorchServe handlers with its Python package, but without its server.
 #
-# Rule 1: a query is the body of a request: a JSON value if it is a list or an object, else bytes.
-#         TorchServe goes by the request's Content-Type, which a query does not have. So a handler
-#         that fails gets each alone: as before, as bytes, and then as a text.
+# Rule 1: a row is a request body: a JSON value if it is a list or an object, else bytes. TorchServe
+#         decides by the Content-Type, which a row lacks. So a handler that fails gets each row
+#         alone: as before, as bytes, and then as a string.
 # Rule 2: a handler gets one request at a time, as by TorchServe's default, unless it is one of
 #         TorchServe's own or its configuration has a batchSize.
 from __future__ import annotations
@@ -51,7 +50,7 @@ def load(setup: Setup) -> Predictor:
 
     def predict(batch: Sequence[bytes]) -> list[Any]:
         step = len(batch) if model["handler"] in OWN_HANDLERS else size
-        return [answer for at in range(0, len(batch), step) for answer in _answers(service, batch[at : at + step])]
+        return [output for at in range(0, len(batch), step) for output in _outputs(service, batch[at : at + step])]
 
     is_own = model["handler"] in OWN_HANDLERS
     return Predictor(
@@ -71,22 +70,22 @@ def _batch_size(config: Path) -> int:
 
 
 def _do_without_captum() -> None:
-    """TorchServe's handlers import it for explanations, which nobody can ask for here. It would
+    """TorchServe's handlers import it for explanations, which are not served here. It would
     bring matplotlib, and some of its releases an old numpy."""
     if "captum" not in sys.modules and importlib.util.find_spec("captum") is None:
         unused: Any = SimpleNamespace(IntegratedGradients=lambda *_: None, LayerIntegratedGradients=lambda *_: None)
         sys.modules.update({"captum": unused, "captum.attr": unused})
 
 
-def _answers(service: Any, batch: Sequence[bytes]) -> list[Any]:
+def _outputs(service: Any, batch: Sequence[bytes]) -> list[Any]:
     """Raises what the handler has raised for the first form of the bodies."""
     failures = []
     for bodies in _forms(batch):
         try:
-            return list(map(_answer, _handled(service, bodies)))
+            return list(map(_output, _handled(service, bodies)))
         except Exception as error:  # noqa: BLE001 - the handler's own code
             if len(batch) > 1:  # one body must not decide in which form the others come
-                return [answer for body in batch for answer in _answers(service, [body])]
+                return [output for body in batch for output in _outputs(service, [body])]
             failures.append(error)
     raise failures[0]
 
@@ -113,20 +112,20 @@ def _handled(service: Any, bodies: Sequence[Any]) -> list[Any]:
     try:
         # A body is called `data` if it came in a form, and some handlers know only one of the
         # names.
-        answers = service._entry_point([{"body": body, "data": body} for body in bodies], context)
+        outputs = service._entry_point([{"body": body, "data": body} for body in bodies], context)
     finally:
-        context.metrics.store = []  # nobody collects them
+        context.metrics.store = []  # they are never collected
     for at in range(len(bodies)):
         status, phrase = context.get_response_status(at)
         if status >= 400:
-            raise ValueError(f"the handler answers {status} {phrase}")
-    if not isinstance(answers, list) or len(answers) != len(bodies):
-        raise ValueError(f"the handler must return a list with {len(bodies)} answers")
-    return answers
+            raise ValueError(f"the handler returned {status} {phrase}")
+    if not isinstance(outputs, list) or len(outputs) != len(bodies):
+        raise ValueError(f"the handler must return a list with {len(bodies)} outputs")
+    return outputs
 
 
-def _answer(returned: Any) -> Any:
-    """Bytes that are no text are marked as in a query, so that they can be told from one."""
+def _output(returned: Any) -> Any:
+    """Binary output is marked as in a request, so that it can be distinguished from text."""
     if isinstance(returned, bytes | bytearray):
         try:
             returned = returned.decode()
@@ -136,7 +135,7 @@ def _answer(returned: Any) -> Any:
 
 
 def _decoded(content: Any) -> Any:
-    """The list or object that a text holds as JSON; everything else as it is."""
+    """The list or object that a string holds as JSON; everything else as it is."""
     if isinstance(content, str | bytes | bytearray) and content[:64].lstrip()[:1] in ("[", "{", b"[", b"{"):
         try:
             return json.loads(content)

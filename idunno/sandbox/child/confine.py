@@ -1,9 +1,9 @@
-# A process shuts itself in, on Linux, without any privilege.
+# A process sandboxes itself, on Linux, without any privilege.
 #
-# Rule 1: Landlock decides about files, and seccomp about the rest (system_calls.py).
-# Rule 2: all of it holds, or `confine` raises. Nothing is left out in silence.
-# Rule 3: root keeps its user id, because its Python often lies where nobody else may read. It loses
-#         all capabilities but that to read, which Landlock limits.
+# Rule 1: Landlock restricts files, and seccomp the rest (system_calls.py).
+# Rule 2: all restrictions apply, or `confine` raises. None is silently omitted.
+# Rule 3: root keeps its user id, because its Python is often unreadable for other users. It loses
+#         all capabilities except reading, which Landlock limits.
 from __future__ import annotations
 
 import ctypes
@@ -25,11 +25,11 @@ _CAP_DAC_READ_SEARCH: Final = 1 << 2
 
 
 def why_not() -> str:
-    """Why this system cannot confine a process; "" if it can."""
+    """Why this system cannot sandbox a process; "" if it can."""
     if not sys.platform.startswith("linux"):
         return "its system is not Linux"
     if (machine := os.uname().machine) not in system_calls.MACHINES or struct.calcsize("P") != 8:
-        return f"the sandbox does not know its processor ({machine}, {8 * struct.calcsize('P')} bits)"
+        return f"the sandbox does not support its CPU ({machine}, {8 * struct.calcsize('P')} bits)"
     if ctypes.CDLL(None).prctl(_PR_GET_SECCOMP, 0, 0, 0, 0) < 0:
         return "its kernel has no seccomp"
     if _landlock_version() < 1:
@@ -38,10 +38,10 @@ def why_not() -> str:
 
 
 def confine(*, read: Iterable[str], listed: Iterable[str], write: str, network: bool) -> None:
-    """From now on this process reads only below `read`, sees only names below `listed`, and writes
-    only below `write`. Raises OSError; then the process must end."""
+    """Restrict this process to reading below `read`, listing names below `listed`, and writing
+    below `write`. Raises OSError; the process must then end."""
     if len(os.listdir("/proc/self/task")) != 1:
-        raise OSError("a process with a second thread cannot be confined")
+        raise OSError("a process with a second thread cannot be sandboxed")
     _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
     _restrict_files(read, listed, write)
     _drop_capabilities()
@@ -88,5 +88,5 @@ def _call(function: str, *arguments: object) -> int:
     result: int = getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments)
     if result < 0:
         code = ctypes.get_errno()
-        raise OSError(code, f"the process cannot be confined: {function}({arguments[0]}): {os.strerror(code)}")
+        raise OSError(code, f"the process cannot be sandboxed: {function}({arguments[0]}): {os.strerror(code)}")
     return result

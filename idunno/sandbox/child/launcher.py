@@ -1,12 +1,11 @@
-# How every process for a model, an installer or a training begins:
-# `python -I -S launcher.py MODULE PLAN ARGUMENT...` confines itself, and calls `main` of the
-# module.
+# Starts every process for a model, an installer or a training job: `python -I -S launcher.py MODULE
+# PLAN ARGUMENT...` sandboxes itself, and calls the module's `main`.
 #
 # Rule 1: the interpreter is the node's own. An environment has none, because a wheel could replace
 #         it.
-# Rule 2: nothing that a user has sent runs before the process is confined, not even a .pth file.
-# Rule 3: a confined process cannot store bytecode. So it imports the node's own code before, if it
-#         has no environment that would have to go first.
+# Rule 2: no user code runs before the process is sandboxed, not even a .pth file.
+# Rule 3: a sandboxed process cannot store bytecode. So it imports the node's own code first, unless
+#         it has an environment, whose packages must take precedence.
 from __future__ import annotations
 
 import importlib
@@ -19,8 +18,8 @@ from typing import Final, NamedTuple
 
 PACKAGES: Final = "IDUNNO_PACKAGES"
 """The variable with the folder of a process's environment, if it has one."""
-CONFINED: Final = ("inputs", "ipc", "runner", "runtimes", "features/training/runner", "worker/environments")
-"""The folders with code that only confined processes import."""
+SANDBOXED: Final = ("inputs", "ipc", "runner", "runtimes", "features/training/runner", "worker/environments")
+"""The folders with code that only sandboxed processes import."""
 
 
 class Plan(NamedTuple):
@@ -56,7 +55,7 @@ def launch() -> None:
 
     die_with(plan.parent)
     lower_limit()
-    for name in CONFINED:
+    for name in SANDBOXED:
         _compile(os.path.join(package, name))
     if plan.environment:
         packages.import_from_node("msgspec", plan.path)  # the protocol must not depend on a model's

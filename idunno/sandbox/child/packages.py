@@ -1,9 +1,9 @@
-# Where a confined process finds its modules.
+# Where a sandboxed process finds its modules.
 #
 # Rule 1: with an environment, the path has the standard library and that environment. So a model
 #         does not depend on what else one worker happens to have.
-# Rule 2: idunno's own code runs in the same process. What it needs is lent from the node's packages
-#         if the environment lacks it. Otherwise it works with the environment's, as with its numpy.
+# Rule 2: idunno's own code runs in the same process. It borrows from the node's packages what the
+#         environment lacks, and otherwise uses the environment's, such as its numpy.
 from __future__ import annotations
 
 import importlib
@@ -36,11 +36,11 @@ def use_node_packages(path: Sequence[str]) -> None:
     sys.path[:] = path
     for entry in path:
         if os.path.basename(entry) in SITES:
-            site.addsitedir(entry)  # some editable installs are found only by way of a .pth file
+            site.addsitedir(entry)  # some editable installs are found only through a .pth file
 
 
 def import_from_node(module: str, path: Sequence[str]) -> None:
-    """Import the node's module, and leave it to the environment which others of the node's are
+    """Import the node's module, but let the environment decide which of its dependencies are
     used."""
     before = set(sys.modules)
     sys.path[:] = path
@@ -50,14 +50,14 @@ def import_from_node(module: str, path: Sequence[str]) -> None:
 
 
 def use_environment(folder: str, standard: Sequence[str], node_path: Sequence[str]) -> None:
-    """This runs the .pth files of the environment: confine the process first."""
+    """This runs the .pth files of the environment: sandbox the process first."""
     sys.path[:] = standard
     sys.meta_path.append(_Lender(node_path))
     site.addsitedir(folder)
 
 
 class _Lender:
-    """The last finder that Python asks."""
+    """The last finder that Python tries."""
 
     def __init__(self, path: Sequence[str]) -> None:
         self._path, self._modules = list(path), set(LENT)
@@ -66,7 +66,7 @@ class _Lender:
         return PathFinder.find_spec(name, self._path) if name in self._modules else None
 
     def find_distributions(self, context: Any) -> Iterator[Any]:
-        """For `importlib.metadata`: libraries ask for the versions of others, and idunno for
+        """For `importlib.metadata`: libraries look up each other's versions, and idunno its
         plug-ins."""
         if context.name is not None and context.name.lower().replace("-", "_") not in LENT.values():
             return

@@ -1,8 +1,8 @@
-# What every confined process may read: the system's libraries,
-# and the node's Python with its packages.
+# What every sandboxed process may read: the system's libraries, and the node's Python with its
+# packages.
 #
-# Rule 1: a folder on Python's path that is no site-packages, such as that of an editable install,
-#         may hold anything. Only its packages and modules can be read.
+# Rule 1: a folder on Python's path that is not a site-packages, such as that of an editable
+#         install, may hold anything. Only its packages and modules can be read.
 from __future__ import annotations
 
 import os
@@ -47,7 +47,7 @@ def node_python(library_path: str = "") -> NodePython:
 
 
 def holder_of(secret: str, read: list[str]) -> str:
-    """The one of `read` below which the folder `secret` lies; "" if there is none."""
+    """The entry of `read` that contains the folder `secret`; "" if there is none."""
     real = Path(secret).resolve()
     return next((one for one in read if real.is_relative_to(os.path.realpath(one))), "")
 

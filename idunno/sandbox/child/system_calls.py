@@ -1,9 +1,8 @@
-# The seccomp filter of a confined process. It refuses what
-# Landlock has no word for: Unix sockets, other processes, and the modes of files.
+# The seccomp filter of a sandboxed process. It refuses what Landlock cannot restrict: Unix sockets,
+# other processes, and file modes.
 #
-# Rule 1: a call that is newer than LAST_CALL does not exist for the process, until somebody has
-#         looked at it.
-# Rule 2: a refused call fails, and does not end the process. Libraries try many of them, and go on.
+# Rule 1: a system call that is newer than LAST_CALL returns ENOSYS until it has been reviewed.
+# Rule 2: a refused call fails without ending the process. Libraries probe many of them.
 from __future__ import annotations
 
 import errno
@@ -11,7 +10,7 @@ import struct
 from typing import Final, TypeAlias
 
 MACHINES: Final = {"x86_64": (0, 0xC000003E), "aarch64": (1, 0xC00000B7)}
-"""The column of each processor in the lists below, and its number in <linux/audit.h>."""
+"""The column of each architecture in the lists below, and its number in <linux/audit.h>."""
 LAST_CALL: Final = 469
 
 # Each call has its name, its number on x86_64, and its number on aarch64 (-1: there is none).
@@ -28,11 +27,11 @@ umount2 166 39, pivot_root 155 41, chroot 161 51, open_tree 428 428, move_mount 
 mount_setattr 442 442, name_to_handle_at 303 264, open_by_handle_at 304 265"""
 _NETWORK: Final = "socket 41 198, connect 42 203, bind 49 200"
 _ABSENT: Final = "clone3 435 435, openat2 437 437"
-"""Their arguments lie in memory, where no filter sees them. The C library uses the older calls
-then."""
+"""Their arguments are in memory, which a filter cannot read. The C library falls back to the older
+calls."""
 _UNSUPPORTED: Final = """setxattr 188 5, lsetxattr 189 6, fsetxattr 190 7, setxattrat 463 463, removexattr 197 14,
 lremovexattr 198 15, fremovexattr 199 16, removexattrat 466 466, fallocate 285 47"""
-"""As on a file system that lacks them. `fallocate` would fill a disk between two looks at it."""
+"""As on a file system that lacks them. `fallocate` would fill a disk between two checks."""
 _IGNORED: Final = "chmod 90 -1, fchmod 91 52, fchmodat 268 53, fchmodat2 452 452"
 """These succeed and do nothing, because `shutil.copy` needs them."""
 _ITSELF: Final = "kill 62 129, tgkill 234 131, rt_sigqueueinfo 129 138, rt_tgsigqueueinfo 297 240"
@@ -57,24 +56,24 @@ Code: TypeAlias = list[tuple[int, int, int, int]]
 def program(machine: str, pid: int, *, network: bool) -> bytes:
     """The filter for the process `pid`. With `network` it may open TCP and UDP connections."""
     column, architecture = MACHINES[machine]
-    code: Code = [(_LOAD, 0, 0, 4), (_EQUAL, 1, 0, architecture), *_answer(_KILL), (_LOAD, 0, 0, 0)]
-    code += [(_AT_LEAST, 0, 1, LAST_CALL + 1), *_answer(_ERROR | errno.ENOSYS)]  # those of x32 as well
+    code: Code = [(_LOAD, 0, 0, 4), (_EQUAL, 1, 0, architecture), *_return(_KILL), (_LOAD, 0, 0, 0)]
+    code += [(_AT_LEAST, 0, 1, LAST_CALL + 1), *_return(_ERROR | errno.ENOSYS)]  # those of x32 as well
     for calls, body in _rules(pid, network=network):
         for call in calls.split(","):
             if (number := int(call.split()[1 + column])) >= 0:
                 code += [(_EQUAL, 0, len(body), number), *body]
-    return b"".join(struct.pack("HBBI", *line) for line in [*code, *_answer(_ALLOW)])
+    return b"".join(struct.pack("HBBI", *line) for line in [*code, *_return(_ALLOW)])
 
 
 def _rules(pid: int, *, network: bool) -> list[tuple[str, Code]]:
-    allow = _answer(_ALLOW)
+    allow = _return(_ALLOW)
     empties = 0x203, 0x200  # O_RDONLY | O_TRUNC, which Landlock allows before version 3
     return [
-        (_REFUSED, _answer(_DENY)),
-        ("socket 41 198", _only(0, (2, 10)) + allow) if network else (_NETWORK, _answer(_DENY)),  # AF_INET, AF_INET6
-        (_ABSENT, _answer(_ERROR | errno.ENOSYS)),
-        (_UNSUPPORTED, _answer(_ERROR | errno.EOPNOTSUPP)),
-        (_IGNORED, _answer(_ERROR)),
+        (_REFUSED, _return(_DENY)),
+        ("socket 41 198", _only(0, (2, 10)) + allow) if network else (_NETWORK, _return(_DENY)),  # AF_INET, AF_INET6
+        (_ABSENT, _return(_ERROR | errno.ENOSYS)),
+        (_UNSUPPORTED, _return(_ERROR | errno.EOPNOTSUPP)),
+        (_IGNORED, _return(_ERROR)),
         (_ITSELF, _only(0, (pid,)) + allow),
         (_ITSELF_OR_0, _only(0, (0, pid)) + allow),
         ("setpriority 141 140", _only(0, (0,)) + _only(1, (0, pid)) + allow),  # PRIO_PROCESS
@@ -89,15 +88,15 @@ def _rules(pid: int, *, network: bool) -> list[tuple[str, Code]]:
     ]
 
 
-def _answer(answer: int) -> Code:
-    return [(_RETURN, 0, 0, answer)]
+def _return(action: int) -> Code:
+    return [(_RETURN, 0, 0, action)]
 
 
 def _only(argument: int, values: tuple[int, ...], *, mask: int = 0xFFFFFFFF, otherwise: int = _DENY) -> Code:
-    """Go on behind this code if the argument has one of the values."""
+    """Continue after this code if the argument has one of the values."""
     tests = [(_EQUAL, len(values) - at, 0, value) for at, value in enumerate(values)]
-    return [(_LOAD, 0, 0, 16 + 8 * argument), (_AND, 0, 0, mask), *tests, *_answer(otherwise)]
+    return [(_LOAD, 0, 0, 16 + 8 * argument), (_AND, 0, 0, mask), *tests, *_return(otherwise)]
 
 
 def _never(argument: int, values: tuple[int, ...], *, mask: int = 0xFFFFFFFF) -> Code:
-    return _only(argument, values, mask=mask, otherwise=_ALLOW) + _answer(_DENY)
+    return _only(argument, values, mask=mask, otherwise=_ALLOW) + _return(_DENY)

@@ -1,9 +1,9 @@
-# How files get into the folder of a confined process, and out of
-# it. These functions wait for the disk: call them in a thread.
+# Moves files into and out of the folder of a sandboxed process. These functions block on the disk:
+# call them in a thread.
 #
 # Rule 1: a file goes in as a hard link, so that it costs no time and no space.
-# Rule 2: what the process has left may be anything. No link in it is followed, and no depth of
-#         folders keeps it from being removed.
+# Rule 2: the process may leave anything behind. No link is followed, and folders of any depth are
+#         removed.
 from __future__ import annotations
 
 import errno
@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 ENTRY_BYTES: Final = 16 * 1024
-"""What each file counts besides its content. So the limit of the disk bounds their number, too."""
+"""Charged for each file besides its content, so that the disk limit also bounds their number."""
 _NO_LINKS: Final = (errno.EXDEV, errno.EPERM, errno.EOPNOTSUPP, errno.EMLINK)
 
 
@@ -60,7 +60,7 @@ def take(source: str, target: str, size: int) -> bool:
 
 
 def entries(folder: str) -> Iterator[tuple[str, os.stat_result]]:
-    """All that lies below the folder. Raises OSError for a folder that cannot be looked into."""
+    """Everything below the folder. Raises OSError for a folder that cannot be listed."""
     left = [folder]
     while left:
         with suppress(FileNotFoundError, NotADirectoryError), os.scandir(left.pop()) as found:

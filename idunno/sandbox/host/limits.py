@@ -1,9 +1,8 @@
-# The node watches how much memory, disk and threads a confined
-# process takes, and how much it prints.
+# Monitors the memory, disk, threads and printed output of a sandboxed process.
 #
-# Rule 1: memory is what is resident. A limit of the address space would stop runtimes that reserve
-#         much and use little, and a cgroup needs rights that a node seldom has.
-# Rule 2: the nearer a process is to a limit, the sooner it is looked at again.
+# Rule 1: memory means resident memory. An address space limit would stop runtimes that reserve much
+#         and use little, and a cgroup needs rights that a node seldom has.
+# Rule 2: the nearer a process is to a limit, the sooner it is checked again.
 from __future__ import annotations
 
 import asyncio
@@ -20,11 +19,11 @@ DISK_BYTES_PER_S: Final = 2 * 1024**3
 SOONEST_S: Final = 0.01
 BUSY_S: Final = 0.2
 IDLE_S: Final = 1.0
-"""Between two looks at a process that has computed since the last one, and at one that has not."""
+"""The polling intervals for a process that has used CPU time since the last check, or none."""
 DISK_KEPT_BYTES: Final = 1024**3
 """No process takes the last of the disk, which the node's log needs."""
 DISK_LEAST_BYTES: Final = 16 * 1024**2
-"""So much a process may always have."""
+"""A process may always use this much."""
 PRINTED_S: Final = 10.0
 PRINTED_BYTES_MAX: Final = 20_000_000
 PRINTED_LINES_MAX: Final = 200_000
@@ -44,7 +43,7 @@ class Printed:
         self._until_s, self._bytes, self._lines = 0.0, 0, 0
 
     def add(self, data: bytes, now_s: float) -> str:
-        """Returns the limit that the process has passed, or ""."""
+        """Returns the limit that the process has exceeded, or ""."""
         if now_s >= self._until_s:
             self._until_s, self._bytes, self._lines = now_s + PRINTED_S, 0, 0
         self._bytes += len(data)
@@ -56,8 +55,8 @@ class Printed:
         return ""
 
 
-async def passed_limit(pid: int, folder: str, limits: Limits) -> str:
-    """Watch the process, which writes below `folder`, until it has to end. Returns why; "" if it is
+async def exceeded_limit(pid: int, folder: str, limits: Limits) -> str:
+    """Monitor the process, which writes below `folder`, until it must end. Returns why; "" if it is
     ending by itself."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
@@ -88,7 +87,7 @@ async def passed_limit(pid: int, folder: str, limits: Limits) -> str:
                 f"{megabytes(limits.memory_bytes)} (model_memory in node.toml)"
             )
         if threads > limits.threads:
-            return f"it began {threads} threads, and may have {limits.threads}"
+            return f"it started {threads} threads, and may have {limits.threads}"
         await asyncio.sleep(max(SOONEST_S, min(IDLE_S if ticks == before else BUSY_S, left / MEMORY_BYTES_PER_S)))
 
 
@@ -97,7 +96,7 @@ def megabytes(count: int) -> str:
 
 
 def _usage(pid: int) -> tuple[int, int, int]:
-    """The ticks that the process has computed, its bytes of memory, and its threads."""
+    """The process's CPU ticks, bytes of memory, and threads."""
     with open(f"/proc/{pid}/stat", "rb") as file:
         ticks = sum(map(int, file.read().rpartition(b")")[2].split()[11:13]))
     with open(f"/proc/{pid}/status", "rb") as file:

@@ -1,6 +1,5 @@
-# Runs one step of idunno's own in a sandbox, because the step
-# reads what users have sent: to resolve requirements, to unpack a wheel, or to find the model that
-# a script wrote.
+# Runs one of idunno's own steps in a sandbox, because it reads user data: resolving requirements,
+# extracting a wheel, or finding the model that a script wrote.
 from __future__ import annotations
 
 import asyncio
@@ -32,8 +31,8 @@ async def finished(
     variables: Mapping[str, str] | None = None,
     lines: LastLines | None = None,
 ) -> AsyncIterator[str]:
-    """Run `main` of the module to its end, and give the folder into which it has written. `lines`
-    gets what it prints on standard error. Raises ModelFailed, whose text begins with `failure`."""
+    """Run the module's `main` to completion, and yield its output folder. `lines` receives its
+    standard error. Raises ModelFailed, whose message begins with `failure`."""
     lines = lines or LastLines()
     try:
         sandbox = await sandboxes.start(

@@ -1,13 +1,12 @@
-# Starts the confined processes of a node, and keeps them within their
-# limits.
+# Starts a node's sandboxed processes, and enforces their limits.
 #
-# Rule 1: a process has a folder of its own below sandboxes/, for as long as it lives. It reads what
-#         the node puts into `given`, and writes into `own`. So it can be confined before anybody
-#         knows what it will be given, and never sees the files of other models or jobs.
-# Rule 2: where the system cannot confine, the same processes run without that, and `unconfined`
-#         says why. Whoever starts one decides whether its code may run so.
-# Rule 3: the environment variables of a process come from a short list, so that no secret of the
-#         node reaches it.
+# Rule 1: each process has its own folder below sandboxes/ while it lives. It reads what the node
+#         puts into `given`, and writes into `own`. So it can be sandboxed before its model is
+#         known, and never sees the files of other models or jobs.
+# Rule 2: on a system without a sandbox the same processes run without one, and `unconfined` has the
+#         reason. The caller decides whether that is acceptable for its code.
+# Rule 3: a process gets only a short list of environment variables, so that no secret of the node
+#         reaches it.
 from __future__ import annotations
 
 import asyncio
@@ -26,7 +25,7 @@ from idunno.ipc.spawn import INHERITED, VARIABLES
 from idunno.sandbox.child import launcher
 from idunno.sandbox.child.readable import holder_of, node_python
 from idunno.sandbox.host import folders
-from idunno.sandbox.host.limits import Limits, Printed, passed_limit
+from idunno.sandbox.host.limits import Limits, Printed, exceeded_limit
 
 log = logging.getLogger("idunno.worker")
 
@@ -92,7 +91,7 @@ class Sandbox:
 
     async def _keep_within(self, limits: Limits) -> None:
         try:
-            self._end(await passed_limit(self.transport.get_pid(), self.own, limits))
+            self._end(await exceeded_limit(self.transport.get_pid(), self.own, limits))
         except Exception:
             log.exception("limits of a process not watched")
             self._end("its limits could not be watched")
@@ -112,7 +111,7 @@ class Sandbox:
 
 
 class Sandboxes:
-    """`directory`: the node's. `is_on`: the operator wants processes to be confined."""
+    """`directory`: the node's. `is_on`: the operator wants processes to be sandboxed."""
 
     def __init__(self, directory: str, limits: Limits | None = None, *, is_on: bool = True) -> None:
         from idunno.sandbox.child.confine import why_not  # it needs ctypes
@@ -122,10 +121,10 @@ class Sandboxes:
         self._python = node_python(self._variables.get("LD_LIBRARY_PATH", ""))
         self._is_confined = is_on and not why_not()
         self._is_swept = False
-        self.unconfined = why_not() if is_on else "its node.toml says sandbox = false"
+        self.unconfined = why_not() if is_on else "its node.toml sets sandbox = false"
         """Why code cannot be kept from the node's secrets here; "" if it can."""
         if not self.unconfined and (holder := holder_of(self.directory, self._python.read)):
-            self.unconfined = f"its directory lies below {holder}, which every model may read"
+            self.unconfined = f"its directory is below {holder}, which every model may read"
 
     async def start(
         self,
@@ -157,7 +156,7 @@ class Sandboxes:
             listed=self._python.listed,
             write=own,
             network=network,
-            file_bytes_max=2 * limits.disk_bytes,  # the watcher comes first, and says more
+            file_bytes_max=2 * limits.disk_bytes,  # the monitor acts first, with a better message
         )
         # Without the last, joblib warns at each start that it cannot have more processes.
         places = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0"}

@@ -107,7 +107,7 @@ def test_an_input_that_cannot_be_read_is_refused_and_the_child_lives_on(tmp_path
     (tmp_path / "good.zip").write_bytes(whole)
 
     async def work(runner: ChildRunner) -> None:
-        with pytest.raises(InvalidArgument, match="no zip archive, or it is cut off"):
+        with pytest.raises(InvalidArgument, match="no zip archive, or it is truncated"):
             await runner.count(str(tmp_path / "cut.zip"), "zip", timeout_s=LIMIT_S)
         assert (await runner.count(str(tmp_path / "good.zip"), "zip", timeout_s=LIMIT_S)).queries == 1
 

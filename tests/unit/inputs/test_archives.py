@@ -34,8 +34,8 @@ def zip_at(path: Path, content: bytes) -> str:
     return str(path)
 
 
-def queries(path: str, meant: bool = True) -> list[str | int]:
-    archive = ZipArchive(path, meant=meant)
+def queries(path: str, filtered: bool = True) -> list[str | int]:
+    archive = ZipArchive(path, filtered=filtered)
     try:
         return archive.read(0, archive.count(), Budget()).ids
     finally:
@@ -70,17 +70,17 @@ def test_names_of_old_tar_archives_are_read(tmp_path: Path) -> None:
     with tarfile.open(tmp_path / "a.tar", "w", format=tarfile.GNU_FORMAT, encoding="latin-1") as archive:
         for name in ("Köln.jpg", "Käln.jpg", "notes.txt"):
             archive.addfile(tarfile.TarInfo(name), io.BytesIO())
-    archive = TarArchive(str(tmp_path / "a.tar"), meant=True)
+    archive = TarArchive(str(tmp_path / "a.tar"), filtered=True)
     assert archive.read(0, 2, Budget()).ids == ["Köln.jpg", "Käln.jpg"]
-    assert archive.note == "passed by, since not pictures: notes.txt"
+    assert archive.note == "not images: notes.txt"
     archive.close()
 
 
 def test_what_nobody_meant_as_a_query_is_passed_by(tmp_path: Path) -> None:
     path = zip_at(tmp_path / "a.zip", zipped(BESIDE))
     assert queries(path) == ["trip/a.jpg", "trip/b", "trip/scan.pdf"]
-    archive = ZipArchive(path, meant=True)
-    assert archive.note == "passed by, since not pictures: trip/labels.csv, trip/README.txt"
+    archive = ZipArchive(path, filtered=True)
+    assert archive.note == "not images: trip/labels.csv, trip/README.txt"
     assert [row.content for row in archive.read(0, 3, Budget()).rows if isinstance(row, EncodedImage)][:2] == [
         b"a",
         b"b",
@@ -90,8 +90,8 @@ def test_what_nobody_meant_as_a_query_is_passed_by(tmp_path: Path) -> None:
 
 def test_jobs_of_the_first_rules_keep_their_members(tmp_path: Path) -> None:
     path = zip_at(tmp_path / "a.zip", zipped(BESIDE))
-    assert queries(path, meant=False) == [name for name in BESIDE if "/." not in name and "__MACOSX" not in name]
-    assert queries(zip_at(tmp_path / "b.zip", unmarked("ö.jpg".encode())), meant=False) == ["├╢.jpg"]
+    assert queries(path, filtered=False) == [name for name in BESIDE if "/." not in name and "__MACOSX" not in name]
+    assert queries(zip_at(tmp_path / "b.zip", unmarked("ö.jpg".encode())), filtered=False) == ["├╢.jpg"]
 
 
 def test_every_path_of_a_list_is_a_query(tmp_path: Path) -> None:
@@ -115,7 +115,7 @@ def test_images_without_names_are_numbered_as_rows_are(tmp_path: Path) -> None:
 def test_an_archive_of_texts_says_what_to_do(tmp_path: Path) -> None:
     path = zip_at(tmp_path / "a.zip", zipped({f"{n}.txt": b"" for n in range(7)}))
     with pytest.raises(InvalidArgument, match=r"no pictures, but 0.txt, .* 4.txt and 2 more: give a table by itself"):
-        ZipArchive(path, meant=True)
+        ZipArchive(path, filtered=True)
 
 
 def test_a_table_alone_in_a_zip_is_found() -> None:
@@ -140,7 +140,7 @@ def test_members_that_cannot_be_unpacked_say_how_to_pack_them(tmp_path: Path) ->
         made.writestr("c.jpg", b"c")
     content = bytearray(out.getvalue())
     content[content.rindex(b"PK\1\2") + 8] |= 1  # the last one is marked as encrypted
-    archive = ZipArchive(zip_at(tmp_path / "a.zip", bytes(content)), meant=True)
+    archive = ZipArchive(zip_at(tmp_path / "a.zip", bytes(content)), filtered=True)
     rows = list(archive.read(0, 3, Budget()).rows)
     archive.close()
     assert rows == [

@@ -33,7 +33,7 @@ def test_arrays_may_lie_as_the_model_takes_them(tmp_path: Path) -> None:
 
 def test_an_array_of_pixels_is_refused_at_once_if_it_lies_otherwise(tmp_path: Path) -> None:
     images = Signature("onnx", (TensorSpec("x", "float32", (None, 3, 8, 8), 0, "picture"),), ())
-    with pytest.raises(InvalidArgument, match=r"shape \[32, 48, 3\].*give the pictures themselves"):
+    with pytest.raises(InvalidArgument, match=r"shape \[32, 48, 3\].*send the images themselves"):
         read(tmp_path, images, x=np.zeros((32, 48, 3)))
 
 
@@ -41,4 +41,4 @@ def test_the_first_axis_of_a_single_array_is_the_queries_and_that_is_told(tmp_pa
     x = np.arange(12).reshape(3, 2, 2)
     rows, note = read(tmp_path, SERIES, x=x)
     assert rows == x.tolist()
-    assert "the first axis of the array was taken for the queries" in note
+    assert "the first axis of the array was read as the queries" in note

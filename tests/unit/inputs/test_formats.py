@@ -144,7 +144,7 @@ def test_a_truncated_archive_is_refused_in_one_line(tmp_path: Path) -> None:
         ("tar", gzip.compress(tarred({"a.png": os.urandom(5000)}))),
     ):
         message = refused(tmp_path / "input", kind, whole[: len(whole) // 2])
-        assert "cut off" in message
+        assert "truncated" in message
         assert "\n" not in message
 
 

@@ -161,8 +161,8 @@ def test_of_several_images_the_first_counts(kind: str) -> None:
         (tiff(COLOURS, 2, planar=True), "has 16 bits and a plane for each channel: save it as PNG"),
         (tiff(COLOURS, 2, t254=1), "begins with a preview, as cameras' raw pictures do: convert it to JPEG"),
         (b"%PDF-1.7", "is a PDF: save its pages as PNG"),
-        (b"\0\0\0\x18ftypisom\0\0\0\0", "is a video, not a picture"),
-        (b"", r"is no picture that can be read \(PNG, "),
+        (b"\0\0\0\x18ftypisom\0\0\0\0", "is a video, not an image"),
+        (b"", r"is not a readable image \(PNG, "),
         (saved(corners(), "PNG")[:-40], "cannot be decoded"),
         (saved(corners(), "JPEG")[:-200], "cannot be decoded"),
         (b"GIF89a" + b"\xff" * 40, "is"),
@@ -297,7 +297,7 @@ def test_a_model_whose_configs_cannot_be_followed_says_why() -> None:
     refusal = "preprocessor_config.json asks for keep_aspect_ratio = True"
     signature = Signature("onnx", (wanted,), (), sources={"picture": refusal})
     _, bad = feeds(Chunk([0], [EncodedImage(b"")]), signature)
-    assert bad == {0: Bad(f"is a picture, and {refusal}")}
+    assert bad == {0: Bad(f"is an image, and {refusal}")}
 
 
 def test_an_image_that_becomes_huge_is_refused() -> None:

@@ -30,7 +30,7 @@ IMAGES = Signature(
         (b"[[1, []]]\n[1]", PAIR, "has one value"),
         (b"[]", TITANIC, "no rows"),
         (b'{"a": "\\ud800"}', FILES, "half a character"),
-        (b'{"url": "cat.png"}', IMAGES, "give the pictures, not their names"),
+        (b'{"url": "cat.png"}', IMAGES, "send the images, not their names"),
     ],
 )
 def test_a_value_of_the_wrong_form_is_refused(tmp_path: Path, content: bytes, model: Signature, said: str) -> None:

@@ -25,7 +25,7 @@ def test_a_number_that_its_format_shows_with_zeros_is_refused_as_text(tmp_path: 
         rows(tmp_path, [*ANN, Code(10115)], [*BEN, Code(1067)])
     (first,), _ = rows(tmp_path, [*ANN, Code(10115)])
     assert first[-1] == ["10115"]
-    (first,), _ = rows(tmp_path, [Code(22), *ANN[1:], 3])  # the model wants a number there
+    (first,), _ = rows(tmp_path, [Code(22), *ANN[1:], 3])  # the model expects a number there
     assert (first[0], first[-1]) == ([22], ["3"])
 
 

@@ -104,7 +104,7 @@ def test_a_table_of_numbers_reads_back_to_the_same_cells(
     try:
         found, _ = read(PATH, gzip.compress(content) if packed else content, FOUR, step=step)
     except InvalidArgument as error:
-        assert any(reason in str(error) for reason in ("may be a query or", "has no rows", "and no rows", "no numbers"))  # noqa: PT017
+        assert any(reason in str(error) for reason in ("may be a row or", "has no rows", "and no rows", "no numbers"))  # noqa: PT017
         return
     finally:
         record_file.INDEX_EVERY = old  # type: ignore[misc]
@@ -159,7 +159,7 @@ def test_json_of_any_form_holds_the_same_rows(values: list[list[Any]], form: int
 
 def test_a_jsonl_file_may_begin_with_a_broken_line() -> None:
     found = outcome(PATH, b"[1, 2, 3\n[1, 2, 3, 4]\n", FOUR, "jsonl")
-    assert "is no JSON" in found[0]
+    assert "is not valid JSON" in found[0]
     assert found[1:] == [[1, 2, 3, 4]]
 
 
@@ -183,7 +183,7 @@ def test_what_must_be_in_memory_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.parametrize("rows", [50, 100_000])
 def test_a_packed_table_that_is_cut_off_says_so(rows: int) -> None:
     packed = gzip.compress(b"a,b,c,d\n" + b"1,2,3,4\n" * rows)
-    assert "cut off or damaged" in outcome(PATH, packed[:-20], FOUR)
+    assert "truncated or damaged" in outcome(PATH, packed[:-20], FOUR)
 
 
 def test_a_worker_without_pyarrow_fails_the_attempt_and_not_the_job(monkeypatch: pytest.MonkeyPatch) -> None:

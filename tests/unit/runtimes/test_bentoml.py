@@ -16,21 +16,21 @@ def entry(function, takes="ndarray"):
 @pytest.mark.parametrize("function", [lambda row: row[0] + 10 * row[1], lambda rows: np.array(rows)[:, :2] @ [1, 10]])
 def test_an_array_gets_a_row_alike_with_and_without_names(function):
     rows = entry(function)
-    assert [rows.answer({"b": 1, "a": 2}), rows.answer([1, 2])] == [21, 21]
-    assert math.isnan(rows.answer({"b": 1, "a": None}))
+    assert [rows.call({"b": 1, "a": 2}), rows.call([1, 2])] == [21, 21]
+    assert math.isnan(rows.call({"b": 1, "a": None}))
     assert rows.note([{"b": 1, "a": 2}, {"a": 1, "b": 2}]).endswith("as b, a and as a, b")
     assert not rows.note([[1, 2], {"rows": [1, 2]}])
 
 
 def test_a_frame_gets_a_row_with_its_names():
-    assert entry(lambda rows: [row["a"] for row in rows], "DataFrame").answer({"b": 1, "a": 2}) == 2
+    assert entry(lambda rows: [row["a"] for row in rows], "DataFrame").call({"b": 1, "a": 2}) == 2
 
 
 def test_arguments_stay_as_they_are():
-    assert entry(repr).answer({"rows": 1}) == "{'rows': 1}"
-    assert entry(repr, "dict").answer({"a": 1}) == "{'a': 1}"
+    assert entry(repr).call({"rows": 1}) == "{'rows': 1}"
+    assert entry(repr, "dict").call({"a": 1}) == "{'a': 1}"
 
 
 def test_the_error_is_that_of_the_row_as_it_was_given():
     with pytest.raises(IndexError):
-        entry(lambda row: row[0].real + row[5]).answer([1, 2])
+        entry(lambda row: row[0].real + row[5]).call([1, 2])

@@ -98,11 +98,11 @@ def test_a_cast_that_would_change_a_number_is_refused() -> None:
 
 def test_bad_rows_among_good_ones_do_not_fail_the_batch(tmp_path: Path) -> None:
     model = load_model("onnx", str(add_one(tmp_path / "m")), 1)
-    answers = outputs(model, [[1, 2], [1, 2, 3], Bad("is no JSON"), [3, 4], "text"])
+    answers = outputs(model, [[1, 2], [1, 2, 3], Bad("is not valid JSON"), [3, 4], "text"])
     assert answers[0] == [2.0, 3.0]
     assert answers[3] == [4.0, 5.0]
     assert answers[1] == "has shape [3], the model's input is x float32[N, 2]"
-    assert answers[2] == "is no JSON"
+    assert answers[2] == "is not valid JSON"
     assert "holds the text 'text'" in answers[4]
 
 
@@ -146,7 +146,7 @@ def test_a_job_without_rules_is_read_as_the_first_release_reads(tmp_path: Path) 
     text = (TensorProto.STRING, ["N", 1])
     folder = save_model(tmp_path / "m", [helper.make_node("Identity", ["x"], ["y"])], {"x": text}, {"y": text})
     model = load_model("onnx", str(folder), 1)
-    refused = "holds something else than text, the model's input is x object[N, 1]"
+    refused = "holds something other than text, the model's input is x object[N, 1]"
     assert outputs(model, ["a", 3], rules="") == [["a"], refused]
     assert outputs(model, ["a", 3]) == [["a"], ["3"]]
     numbers = load_model("onnx", str(add_one(tmp_path / "n")), 1)
