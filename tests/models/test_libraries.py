@@ -107,7 +107,7 @@ def test_cells_get_the_types_of_the_categories_wherever_the_encoder_is(tmp_path,
     (alone,) = served([{"zip": 20095, "port": None, "n": 1}])
     assert np.allclose(alone["probabilities"], expected[1])
     served("zip,port,n\n10115,S,1\n10115,X,1\n", "csv")
-    assert served.note.startswith("1 of 2 texts for port are new to the model, such as 'X': it knows 'S'")
+    assert served.note.startswith("1 of 2 strings for port are new to the model, such as 'X': it knows 'S'")
 
 
 def test_xgboost_answers_as_the_class_that_saved_it(tmp_path, serve, table):

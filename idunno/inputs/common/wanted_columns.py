@@ -140,14 +140,16 @@ def _composed(name: str) -> str:
 def _by_name(header: Sequence[str], want: Wanted) -> tuple[int, ...]:
     """Match exactly, then ignoring case and separators, then without a unit that one side lacks."""
     exact, exported, whole, bare = (_places(header, key) for key in (str, _exported, spelled, plain))
-    asked, asked_bare = (Counter(map(key, want.names)) for key in (spelled, plain))
+    required, required_bare = (Counter(map(key, want.names)) for key in (spelled, plain))
     places: list[int] = []
     lacking: list[str] = []
     for name in want.names:
         found = (
-            exact.get(name) or exported.get(name) or (whole.get(spelled(name)) if asked[spelled(name)] == 1 else None)
+            exact.get(name)
+            or exported.get(name)
+            or (whole.get(spelled(name)) if required[spelled(name)] == 1 else None)
         )
-        if not found and asked_bare[plain(name)] == 1:
+        if not found and required_bare[plain(name)] == 1:
             has_unit = _BRACKETS.search(name) is not None
             found = [at for at in bare.get(plain(name), ()) if not (has_unit and _BRACKETS.search(header[at]))]
         if not found:

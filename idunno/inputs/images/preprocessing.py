@@ -67,7 +67,7 @@ def _check_values(rule: ImagePreprocessing, channels: str) -> None:
         raise InvalidArgument(f"an image's {known}; not {channels[:20]!r} and {rule.resample[:20]!r}")
     for name, values in (("mean", rule.mean), ("std", rule.std)):
         if len(values) not in (0, 1, CHANNELS[channels]) or (name == "std" and 0 in values):
-            raise InvalidArgument(f"an image's {name} has a value other than 0 for each channel, not {list(values)}")
+            raise InvalidArgument(f"{name} is {list(values)}: expected a value per channel, and no std of 0")
     edges = rule.shortest_edge or rule.longest_edge
     if (edges, rule.size, rule.letterbox).count(None) < 2:
         raise InvalidArgument(

@@ -55,7 +55,7 @@ class Sheet:
 
 @dataclass(frozen=True, slots=True)
 class _Grid:
-    """The cells of a sheet from its first one on, which lies at (row, column) `start`."""
+    """The cells of a sheet from its first one on, which is at (row, column) `start`."""
 
     records: list[list[object]]
     start: tuple[int, int]

@@ -142,7 +142,7 @@ async def test_who_asks_with_a_category_that_the_model_lacks_hears_it(tmp_path: 
     encoder(tmp_path / "m", sex=["f", "m"])
     async with opened(tmp_path, tmp_path / "m") as (_, asker):
         answered, _ = await asker.files(b'{"sex": "f"}', b'{"sex": "female"}', kind="json")
-        assert answered.notes == {1: "1 of 1 texts for sex are new to the model, such as 'female': it knows 'f', 'm'"}
+        assert answered.notes == {1: "1 of 1 strings for sex are new to the model, such as 'female': it knows 'f', 'm'"}
 
 
 async def test_a_bad_request_is_refused_alone(tmp_path: Path) -> None:
@@ -214,7 +214,7 @@ async def test_requests_are_answered_while_a_large_input_is_counted(tmp_path: Pa
         assert (await counting).queries == 3_000_000
 
 
-async def test_only_tasks_settle_whether_queries_run_together(tmp_path: Path) -> None:
+async def test_only_tasks_settle_whether_rows_run_together(tmp_path: Path) -> None:
     """Their agent has it stored for all workers."""
     model, rows = add_one(tmp_path / "m"), np.array([[1, 2], [3, 4]], np.float32)
     channels = ProcessChannels()

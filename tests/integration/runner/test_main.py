@@ -107,7 +107,7 @@ def test_an_input_that_cannot_be_read_is_refused_and_the_child_lives_on(tmp_path
     (tmp_path / "good.zip").write_bytes(whole)
 
     async def work(runner: ChildRunner) -> None:
-        with pytest.raises(InvalidArgument, match="no zip archive, or it is truncated"):
+        with pytest.raises(InvalidArgument, match="not a zip archive"):
             await runner.count(str(tmp_path / "cut.zip"), "zip", timeout_s=LIMIT_S)
         assert (await runner.count(str(tmp_path / "good.zip"), "zip", timeout_s=LIMIT_S)).queries == 1
 
@@ -172,7 +172,7 @@ def test_short_tasks_are_answered_along_with_another_until_one_cannot_be(tmp_pat
     ]
 
 
-def test_queries_that_are_known_to_be_bad_are_not_run(tmp_path: Path) -> None:
+def test_rows_that_are_known_to_be_bad_are_not_run(tmp_path: Path) -> None:
     path, out = tmp_path / "in.npy", tmp_path / "out"
     path.write_bytes(npy(np.ones((6, 2), np.float32)))
     held = ModelRunner()

@@ -1,4 +1,4 @@
-# Archives as people pack them: names in old encodings, files that nobody meant as queries, methods
+# Archives as people pack them: names in old encodings, files that nobody meant as rows, methods
 # that are not read.
 from __future__ import annotations
 
@@ -72,15 +72,15 @@ def test_names_of_old_tar_archives_are_read(tmp_path: Path) -> None:
             archive.addfile(tarfile.TarInfo(name), io.BytesIO())
     archive = TarArchive(str(tmp_path / "a.tar"), filtered=True)
     assert archive.read(0, 2, Budget()).ids == ["Köln.jpg", "Käln.jpg"]
-    assert archive.note == "not images: notes.txt"
+    assert archive.note == "skipped files that are not images: notes.txt"
     archive.close()
 
 
-def test_what_nobody_meant_as_a_query_is_passed_by(tmp_path: Path) -> None:
+def test_what_nobody_meant_as_a_row_is_skipped(tmp_path: Path) -> None:
     path = zip_at(tmp_path / "a.zip", zipped(BESIDE))
     assert queries(path) == ["trip/a.jpg", "trip/b", "trip/scan.pdf"]
     archive = ZipArchive(path, filtered=True)
-    assert archive.note == "not images: trip/labels.csv, trip/README.txt"
+    assert archive.note == "skipped files that are not images: trip/labels.csv, trip/README.txt"
     assert [row.content for row in archive.read(0, 3, Budget()).rows if isinstance(row, EncodedImage)][:2] == [
         b"a",
         b"b",
@@ -94,7 +94,7 @@ def test_jobs_of_the_first_rules_keep_their_members(tmp_path: Path) -> None:
     assert queries(zip_at(tmp_path / "b.zip", unmarked("ö.jpg".encode())), filtered=False) == ["├╢.jpg"]
 
 
-def test_every_path_of_a_list_is_a_query(tmp_path: Path) -> None:
+def test_every_path_of_a_list_is_a_row(tmp_path: Path) -> None:
     out = io.BytesIO()
     with zipfile.ZipFile(out, "w") as archive:
         archive.comment = PATHS_IN_COMMENTS
@@ -114,7 +114,7 @@ def test_images_without_names_are_numbered_as_rows_are(tmp_path: Path) -> None:
 
 def test_an_archive_of_texts_says_what_to_do(tmp_path: Path) -> None:
     path = zip_at(tmp_path / "a.zip", zipped({f"{n}.txt": b"" for n in range(7)}))
-    with pytest.raises(InvalidArgument, match=r"no pictures, but 0.txt, .* 4.txt and 2 more: give a table by itself"):
+    with pytest.raises(InvalidArgument, match=r"no images, only 0.txt, .* 4.txt and 2 more: give a table by itself"):
         ZipArchive(path, filtered=True)
 
 
@@ -128,7 +128,7 @@ def test_a_table_alone_in_a_zip_is_found() -> None:
     assert table(zipped({"photo.JPG": b""})) is None
     encrypted = bytearray(zipped({"a.csv": b"1,2"}))
     encrypted[encrypted.rindex(b"PK\1\2") + 8] |= 1
-    with pytest.raises(InvalidArgument, match=r"a.csv in the zip archive is encrypted: pack it without a password"):
+    with pytest.raises(InvalidArgument, match=r"a.csv in the zip archive is encrypted: archive it without a password"):
         table(bytes(encrypted))
 
 
@@ -146,5 +146,5 @@ def test_members_that_cannot_be_unpacked_say_how_to_pack_them(tmp_path: Path) ->
     assert rows == [
         Bad("is compressed by bzip2, which is not supported: use deflate or none"),
         Bad("is compressed by LZMA, which is not supported: use deflate or none"),
-        Bad("is encrypted: pack it without a password"),
+        Bad("is encrypted: archive it without a password"),
     ]

@@ -1,4 +1,4 @@
-# Arrays for models that have the queries on another axis than the first.
+# Arrays for models that have the rows on another axis than the first.
 from __future__ import annotations
 
 import io
@@ -37,8 +37,8 @@ def test_an_array_of_pixels_is_refused_at_once_if_it_lies_otherwise(tmp_path: Pa
         read(tmp_path, images, x=np.zeros((32, 48, 3)))
 
 
-def test_the_first_axis_of_a_single_array_is_the_queries_and_that_is_told(tmp_path: Path) -> None:
+def test_the_first_axis_of_a_single_array_is_the_rows_and_that_is_told(tmp_path: Path) -> None:
     x = np.arange(12).reshape(3, 2, 2)
     rows, note = read(tmp_path, SERIES, x=x)
     assert rows == x.tolist()
-    assert "the first axis of the array was read as the queries" in note
+    assert "the first axis of the array was read as the batch axis" in note

@@ -1,4 +1,4 @@
-# Rows and a contract: which arrays the model gets, and which rows are refused.
+# Rows and a signature: which arrays the model gets, and which rows are refused.
 from __future__ import annotations
 
 from typing import Any

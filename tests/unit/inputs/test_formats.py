@@ -72,7 +72,7 @@ def test_a_part_of_an_archive_can_be_read_again_and_backwards(tmp_path: Path) ->
     source.close()
 
 
-def test_an_image_is_one_query(tmp_path: Path) -> None:
+def test_an_image_is_one_row(tmp_path: Path) -> None:
     assert read(tmp_path / "input", "image", png()) == ([0], [EncodedImage(png())])
 
 

@@ -159,7 +159,7 @@ def test_of_several_images_the_first_counts(kind: str) -> None:
         (tiff(RAMP.astype("<i2"), 1), "holds signed or 32-bit values"),
         (tiff(COLOURS.astype("<f4"), 2), "is a kind of TIFF that cannot be read: save it as PNG"),
         (tiff(COLOURS, 2, planar=True), "has 16 bits and a plane for each channel: save it as PNG"),
-        (tiff(COLOURS, 2, t254=1), "begins with a preview, as cameras' raw pictures do: convert it to JPEG"),
+        (tiff(COLOURS, 2, t254=1), "begins with a preview, as cameras' raw images do: convert it to JPEG"),
         (b"%PDF-1.7", "is a PDF: save its pages as PNG"),
         (b"\0\0\0\x18ftypisom\0\0\0\0", "is a video, not an image"),
         (b"", r"is not a readable image \(PNG, "),
@@ -230,7 +230,7 @@ def test_without_a_word_the_inputs_shape_decides(
     assert np.allclose(made, 51 if kind == "uint8" else 0.2, atol=1e-3)
 
 
-def test_one_query_may_be_the_whole_input() -> None:
+def test_one_row_may_be_the_whole_input() -> None:
     for shape in ((3, 8, 16), (1, 3, 8, 16)):
         wanted = TensorSpec("x", "float32", shape)
         assert preprocess(saved(corners(), "PNG"), wanted, ImagePreprocessing()).shape == shape
@@ -239,7 +239,7 @@ def test_one_query_may_be_the_whole_input() -> None:
 @pytest.mark.parametrize("row", [(4,), (100, 5), (10,), (2, 8, 8), (), (5, 1, 8, 8)])
 def test_an_input_of_other_values_takes_no_images(row: tuple[int, ...]) -> None:
     assert default_rule(port(*row)) is None
-    with pytest.raises(InvalidArgument, match="pictures do not fit the model's input x float32"):
+    with pytest.raises(InvalidArgument, match="images do not fit the model's input x float32"):
         settle(ImagePreprocessing(), port(*row))
 
 
@@ -277,7 +277,7 @@ def test_each_step_of_a_rule_does_its_part() -> None:
         (ImagePreprocessing(shortest_edge=256), port(3, 256, 256), "become any x any pixels"),
         (ImagePreprocessing(channels="RGB"), port(1, 28, 28), "have the channels RGB, the model's input is"),
         (ImagePreprocessing(mean=(0.1, 0.2)), port(3, 8, 8), "mean has a value other than 0 for each channel, not"),
-        (ImagePreprocessing(deviation=(0.0,)), port(3, 8, 8), "deviation has a value other than 0"),
+        (ImagePreprocessing(deviation=(0.0,)), port(3, 8, 8), "no std of 0"),
         (ImagePreprocessing(scale=1 / 255), port(3, 8, 8, kind="uint8"), "scaled to what x uint8.* cannot hold"),
         (ImagePreprocessing(resample="cubic"), port(3, 8, 8), "resample is nearest, .* 'cubic'"),
         (ImagePreprocessing(shortest_edge=10**9), port(3, None, None), "1 to 16384 pixels long"),
@@ -301,7 +301,7 @@ def test_a_model_whose_configs_cannot_be_followed_says_why() -> None:
 
 
 def test_an_image_that_becomes_huge_is_refused() -> None:
-    with pytest.raises(RowError, match="1 x 9000 pixels and would become 16000 x 144000000: cut it"):
+    with pytest.raises(RowError, match="1 x 9000 pixels and would become 16000 x 144000000"):
         preprocess(
             saved(Image.new("L", (1, 9000)), "PNG"), port(3, None, None), ImagePreprocessing(shortest_edge=16_000)
         )

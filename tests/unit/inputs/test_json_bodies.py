@@ -24,12 +24,12 @@ IMAGES = Signature(
     [
         (b'{"x": 5}', FOUR, "has shape []"),
         (b'{"x": "1234"}', FOUR, "has shape []"),
-        (b'{"x": 5, "y": []}', PAIR, "x is no list, y 0"),
+        (b'{"x": 5, "y": []}', PAIR, "x is not a list, y 0"),
         (b'{"x": 2.5, "y": {}}', PAIR, "has shape []"),
         (b'{"id": 1, "x": {"a": 1}}', FOUR, "has fields a"),
         (b"[[1, []]]\n[1]", PAIR, "has one value"),
         (b"[]", TITANIC, "no rows"),
-        (b'{"a": "\\ud800"}', FILES, "half a character"),
+        (b'{"a": "\\ud800"}', FILES, "surrogate"),
         (b'{"url": "cat.png"}', IMAGES, "send the images, not their names"),
     ],
 )

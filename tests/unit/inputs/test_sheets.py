@@ -35,7 +35,7 @@ def test_merged_cells_count_for_each_of_their_rows(tmp_path: Path) -> None:
     assert "merged cells" in note
 
 
-def test_a_row_without_a_value_is_a_query_and_is_told(tmp_path: Path) -> None:
+def test_a_row_without_a_value_is_a_row_and_is_told(tmp_path: Path) -> None:
     found, note = rows(tmp_path, [*ANN, "1st"], [None] * 4 + [""], [*BEN, "2nd"])
     assert [row[0] for row in found] == [[22], [None], [40]]
     assert note == "rows without a value were given to the model like the others"
@@ -44,7 +44,7 @@ def test_a_row_without_a_value_is_a_query_and_is_told(tmp_path: Path) -> None:
     assert given(tmp_path / "x.csv", table.replace(",,,,", "").encode(), TITANIC)[1] == ""
 
 
-def test_a_blank_far_below_the_table_costs_little_and_is_no_query(tmp_path: Path) -> None:
+def test_a_blank_far_below_the_table_costs_little_and_is_no_row(tmp_path: Path) -> None:
     started = time.process_time()
     found, _ = rows(tmp_path, [*ANN, "1st"], *([None] for _ in range(100_000)), [" "])
     assert len(found) == 1

@@ -202,12 +202,12 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
     ("copied from Markdown", b"```json\n[5.1, 3.5, 1.4, 0.2]\n```\n", FOUR, "begins with ```"),
     ("a text with a footnote", b"[1] See the note\nIt is good\n", TEXT, ["[1] See the note", "It is good"]),
     ("save_to_disk() of datasets", written(stream, table), FOUR, ROWS),
-    ("to_feather(version=1)", b"FEA1" + bytes(64), FOUR, "the first version of Feather"),
+    ("to_feather(version=1)", b"FEA1" + bytes(64), FOUR, "Feather version 1"),
     ("to_excel()", xlsx([[None, *NAMES], *([at, *row] for at, row in enumerate(ROWS))]), FOUR, ROWS),
     ("to_excel(index=False)", xlsx([list(NAMES), *ROWS]), FOUR, ROWS),
     ("to_string()", FRAME.to_string().encode(), FOUR, ROWS),
     ("to_markdown()", b"| a | b | c | d |\n|---|---|---|---|\n| 5.1 | 3.5 | 1.4 | 0.2 |\n", FOUR, ROWS[:1]),
-    ("to_pickle()", b"\x80\x05\x95" + bytes(40), FOUR, "is no text"),
+    ("to_pickle()", b"\x80\x05\x95" + bytes(40), FOUR, "neither text"),
     (
         "to_csv() with two rows of names",
         b"Price,Close,High\nTicker,AAPL,AAPL\nDate,,\n2024-01-02,4,3\n2024-01-03,5,4\n",
@@ -360,7 +360,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
         "a first row with a wrong quotation mark",
         b'job,city\n"12" cook",Rom\nsmith,Ulm\n',
         JOBS,
-        ["is no record that", [["smith"], ["Ulm"]]],
+        ["is not a valid record", [["smith"], ["Ulm"]]],
     ),
     (
         "two texts with a blank in each row",
@@ -564,7 +564,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
         "a column of texts with a late odd mark",
         b'text\n"Great, loved it"\nBad one\n' + b'"Great, loved it"\n' * 1200 + b'"Wow, so\nfar\n"Great, it is"\n',
         TEXT,
-        ["Great, loved it", "Bad one"] + ["Great, loved it"] * 1200 + ["is no record that", "far", "Great, it is"],
+        ["Great, loved it", "Bad one"] + ["Great, loved it"] * 1200 + ["is not a valid record", "far", "Great, it is"],
     ),
     (
         "lines, and late one that a table may have quoted",
@@ -602,7 +602,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
         "texts of joined files",
         b"id,text\n1,yes\nid,text\n2,no\n",
         TEXT,
-        ["yes", "is the header once more", "no"],
+        ["yes", "repeats the header", "no"],
     ),
     # names
     ("a header that ends with a separator", b"c,b,a,\n1,2,3\n", THREE, [[3, 2, 1]]),
@@ -700,14 +700,14 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
         PHOTOS,
         ["send the images, not their names"] * 2,
     ),
-    ("a text for such a model", b"I love it\n", TOKENS, "tokenize the texts first"),
-    ("lines of text for such a model", b"I love it\nI hate it\n", TOKENS, "tokenize the texts first"),
-    ("lines of text for one of input_ids alone", b"I love it\nI hate it\n", IDS_ONLY, "tokenize the texts first"),
+    ("a text for such a model", b"I love it\n", TOKENS, "tokenize the"),
+    ("lines of text for such a model", b"I love it\nI hate it\n", TOKENS, "tokenize the"),
+    ("lines of text for one of input_ids alone", b"I love it\nI hate it\n", IDS_ONLY, "tokenize the"),
     (
         "a column of text for input_ids alone",
         b"text\nI love it, too\nI hate it\n",
         IDS_ONLY,
-        "tokenize the texts first",
+        "tokenize the",
     ),
     ("texts in a table for such a model", b"text,stars\nhello,5\n", TOKENS, "give what the tokenizer returns"),
     (
@@ -788,7 +788,7 @@ def test_a_saved_table_is_read_right_or_refused_with_its_cause(
         return
     assert len(found) == len(expected), found
     for row, right in zip(found, expected, strict=True):
-        refused = isinstance(right, str) and right.startswith(("holds", "has", "is ", "give"))
+        refused = isinstance(right, str) and right.startswith(("holds", "has", "is ", "send", "repeats"))
         assert (right in row) if refused else row == right
 
 
@@ -798,7 +798,7 @@ NOTES = [
     (b"5,21\n2,47\n", ONE, "one column with decimal commas"),
     (b"1.500\n2.250\n", ONE, "1.500 was read with a decimal point"),
     (b"Customer opinions\nI liked the film a lot, really\nIt was far too long for my children\n", TEXT, "'Customer op"),
-    (b"x,y\ncook,Rom\n", signature(port((None, 2), "text")), "(x, y) was read as a query"),
+    (b"x,y\ncook,Rom\n", signature(port((None, 2), "text")), "(x, y) was read as a row"),
 ]
 
 

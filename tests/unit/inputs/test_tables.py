@@ -238,7 +238,7 @@ def test_what_is_packed_too_often_is_refused() -> None:
     for _ in range(3):
         content = gzip.compress(content)
         assert outcome(PATH, content, FOUR) == [[1.5, 2, 3, 4]]
-    assert "packed more than 3 times" in outcome(PATH, gzip.compress(content), FOUR)
+    assert "compressed more than 3 times" in outcome(PATH, gzip.compress(content), FOUR)
 
 
 def test_a_worker_that_has_not_counted_passes_by_the_same_rows_only_once() -> None:

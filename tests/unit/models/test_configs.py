@@ -1,4 +1,4 @@
-# Config files as Hugging Face and timm publish them, and what pictures become by them.
+# Config files as Hugging Face and timm publish them, and what images become by them.
 from __future__ import annotations
 
 import json

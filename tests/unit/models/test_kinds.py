@@ -124,13 +124,13 @@ def test_only_a_bento_in_its_store_takes_models_from_outside_its_folder(tmp_path
         ({"m.bento": "x"}, "bentoml export"),
         ({"bento.yaml": "models:\n- tag: iris:abc\n"}, "lacks the model iris:abc"),
         ({"bentofile.yaml": "x"}, "bentoml build"),
-        ({"bentoml.yml": BUNDLE}, "entry points table, clipper, one: name one"),
+        ({"bentoml.yml": BUNDLE}, "entry points table, clipper, one: select one"),
         ({"model-settings.json": "{"}, "is not JSON"),
         ({"model-settings.json": settings("mlserver_sklearn.SKLearnModel", uri="s3://a/b")}, "not in its folder"),
         ({"a/model-settings.json": "", "b/model-settings.json": ""}, "deploy each of these folders"),
     ],
 )
-def test_what_cannot_be_served_is_refused_with_the_way_out(tmp_path, files, way_out):
+def test_what_cannot_be_served_is_refused_with_a_workaround(tmp_path, files, way_out):
     with pytest.raises(InvalidArgument, match=way_out):
         find_model(write(tmp_path, files))
 

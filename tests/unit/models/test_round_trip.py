@@ -1,4 +1,4 @@
-# What a model.toml says comes back whole: a file is read, its contract written, and that read
+# What a model.toml says comes back whole: a file is read, its signature written, and that read
 # again.
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# Which axis is the queries, by the shapes that a model declares.
+# Which axis is the rows, by the shapes that a model declares.
 from __future__ import annotations
 
 import pytest
@@ -55,7 +55,7 @@ def test_the_axis_of_inputs(inputs: list[Shape], axes: list[int | None]) -> None
         ([1, 3], [2], 0),
     ],
 )
-def test_steps_of_one_query_are_no_queries(shape: Shape, output: Shape, axis: int | None) -> None:
+def test_steps_of_one_row_are_no_rows(shape: Shape, output: Shape, axis: int | None) -> None:
     assert input_axes([shape], [output]) == [axis]
 
 

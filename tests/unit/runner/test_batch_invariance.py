@@ -1,4 +1,4 @@
-# Whether queries run together: what made-up queries prove, and what real ones decide. A query's
+# Whether rows run together: what synthetic rows prove, and what real ones decide. A query's
 # answer is the same whatever its neighbours are.
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ MODELS = {
         ("exported", True, [0]),
     ],
 )
-def test_made_up_queries_prove_it_when_a_model_is_loaded(
+def test_synthetic_rows_prove_it_when_a_model_is_loaded(
     tmp_path: Path, name: str, batched: bool, axes: list[int | None]
 ) -> None:
     signature = made(tmp_path, MODELS[name]).signature
@@ -81,7 +81,7 @@ ROWS = [[0, 0, 0, 0], [5, 0, 0, 0], [1, 2, 3, 400], [0, 7, 0, 8]]
 @pytest.mark.parametrize(
     "name", sorted(set(MODELS) - {"random", "one picture", "scaled", "time first", "unnamed steps", "unnamed queries"})
 )
-def test_a_query_has_the_same_answer_alone_and_with_others(tmp_path: Path, name: str) -> None:
+def test_a_row_has_the_same_answer_alone_and_with_others(tmp_path: Path, name: str) -> None:
     model = made(tmp_path, MODELS[name])
     alone = [answers(model, [row])[0] for row in ROWS]
     assert answers(model, ROWS) == alone
@@ -117,7 +117,7 @@ def test_outputs_of_each_kind(tmp_path: Path) -> None:
         ("g (float[2] x) => (float[2] y) <float[2] p = {10,20}> { y = Add(x, p) }", [1, 2], [11, 22]),
     ],
 )
-def test_rows_of_a_fixed_number_that_hang_together_are_one_query(
+def test_rows_of_a_fixed_number_that_hang_together_are_one_row(
     tmp_path: Path, text: str, query: Any, answer: Any
 ) -> None:
     model = made(tmp_path, text)
@@ -127,21 +127,21 @@ def test_rows_of_a_fixed_number_that_hang_together_are_one_query(
     assert "the model's input is x" in refused
 
 
-def test_rows_of_a_fixed_number_that_do_not_are_queries(tmp_path: Path) -> None:
+def test_rows_of_a_fixed_number_that_do_not_are_rows(tmp_path: Path) -> None:
     for text in ("g (float[3] x) => (float[3] y) { y = Neg(x) }", "g (int64[3] x) => (int64[3] y) { y = Neg(x) }"):
         model = made(tmp_path, text)
         assert model.signature.batch == 3
         assert answers(model, [1, 2, 3, 4]) == [-1, -2, -3, -4]
 
 
-# -- real queries ----------------------------------------------------------------------------------
+# -- real rows ----------------------------------------------------------------------------------
 
 PICKY = "<int64[2] s = {-1, 6}> { w = Reshape(x, s) y = %s }"
 """Takes only queries of six numbers, although its input says nothing about that."""
 
 
 @pytest.mark.parametrize(("how", "batched"), [("Relu(w)", True), ("Softmax<axis=0>(w)", False)])
-def test_real_queries_decide_where_made_up_ones_do_not_run(tmp_path: Path, how: str, batched: bool) -> None:
+def test_real_rows_decide_where_synthetic_ones_do_not_run(tmp_path: Path, how: str, batched: bool) -> None:
     model = made(tmp_path, f"g (float[N,M] x) => (float[A,B] y) {PICKY % how}")
     assert model.signature.batched is None
     assert "made-up queries cannot be run" in model.signature.why
@@ -174,7 +174,7 @@ def test_a_model_goes_on_by_the_signature_that_is_stored(tmp_path: Path) -> None
     assert load_model("onnx", str(tmp_path), 1, other).signature == other
 
 
-def test_made_up_queries_are_never_large() -> None:
+def test_synthetic_rows_are_never_large() -> None:
     port = TensorSpec("film", "float32", (None,) * 5, 0)
     sizes = []
 

@@ -23,7 +23,7 @@ from tests.support.python_models import HEAD, serve, write  # noqa: F401
         ("list[Image]", "return [picture.widht for picture in batch]", "", "no attribute 'widht'"),
     ],
 )
-def test_what_no_query_could_cause_fails_the_set_up(serve, annotation, code, toml, said):
+def test_what_no_row_could_cause_fails_the_set_up(serve, annotation, code, toml, said):
     with pytest.raises(ValueError, match=f"its code has a bug: .*{said}"):
         serve(f"def predict(batch: {annotation}): {code}", toml)
 
@@ -44,11 +44,11 @@ def test_what_no_query_could_cause_fails_the_set_up(serve, annotation, code, tom
         ("list[dict]", "import types; return [types.SimpleNamespace(**row).age for row in batch]", {"age": 1}),
     ],
 )
-def test_a_model_may_dislike_made_up_queries(serve, annotation, code, query):
+def test_a_model_may_dislike_synthetic_rows(serve, annotation, code, query):
     assert serve(f"def predict(batch: {annotation}):\n    {code}")(query) == [1]
 
 
-def test_an_example_finds_what_made_up_queries_cannot(serve, tmp_path):
+def test_an_example_finds_what_synthetic_rows_cannot(serve, tmp_path):
     def deploy(code, rows="age,fare\n1,2\n"):
         files = {"dog.py": f"{HEAD}def predict(batch: list[dict]): {code}", "dog.toml": 'example = "rows.csv"'}
         return serve(write(tmp_path / "given", files | ({"rows.csv": rows} if rows else {})) / "dog.py")

@@ -69,7 +69,7 @@ def test_the_annotation_says_what_a_batch_is(serve, annotation, seen, given, ans
     assert serve(f"def predict(batch: {annotation}):\n    return {seen}")(given) == answers
 
 
-def test_a_table_keeps_texts_numbers_and_gaps_of_columns_that_nobody_names(serve):
+def test_a_table_keeps_texts_numbers_and_missing_values_of_columns_that_nobody_names(serve):
     table = "zip;age;name\n01067;1,5;Ann\n10115;;\n"
     rows = [{"zip": "01067", "age": 1.5, "name": "Ann"}, {"zip": "10115", "age": None, "name": None}]
     for annotation in ("pd.DataFrame", "list[dict]"):
@@ -118,7 +118,7 @@ def test_arrays_by_name(serve):
 
 
 @pytest.mark.parametrize("annotation", ["np.ndarray", "list[Any]"])
-def test_a_model_whose_queries_change_each_other_gets_one_at_a_time(serve, annotation):
+def test_a_model_whose_rows_change_each_other_gets_one_at_a_time(serve, annotation):
     model = serve(f"def predict(batch: {annotation}):\n    return np.array(batch) - np.mean(batch, axis=0) + batch")
     assert model([[1, 2], [3, 5]]) == [[1, 2], [3, 5]]
     assert model.signature.batched is False
@@ -218,7 +218,7 @@ def test_a_pickle_finds_the_classes_of_a_module_that_ran_as_a_script(serve):
     assert serve(code)([1, 2]) == [6]
 
 
-def test_half_a_character_costs_only_its_own_query(serve):
+def test_half_a_character_costs_only_its_own_row(serve):
     found = serve("def predict(batch: list[str]): return [text.replace('x', '\\ud800') for text in batch]")(["ä", "x"])
     assert found[0] == "ä"
     assert "surrogate" in found[1]

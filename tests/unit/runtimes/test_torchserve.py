@@ -18,4 +18,4 @@ def test_a_body_does_not_decide_in_which_form_its_neighbours_come() -> None:
 
     service = MagicMock(_entry_point=handler)
     service.context.get_response_status.return_value = 200, ""
-    assert loader._answers(service, [b"{}", b"[1]"]) == ["dict", "bytearray"]
+    assert loader._outputs(service, [b"{}", b"[1]"]) == ["dict", "bytearray"]

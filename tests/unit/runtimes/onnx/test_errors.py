@@ -123,7 +123,7 @@ def test_a_long_text_is_cut_in_the_middle() -> None:
     assert one_line("a\nb\tc\x00 d" + " " * 10_000, characters_max=10) == "a b c d"
 
 
-def test_a_type_that_onnxruntime_lacks_has_a_way_out(tmp_path: Path) -> None:
+def test_a_type_that_onnxruntime_lacks_has_a_workaround(tmp_path: Path) -> None:
     doubles = (TensorProto.DOUBLE, ["N", 4])
     save_model(tmp_path, [helper.make_node("Elu", ["x"], ["y"], "it")], {"x": doubles}, {"y": doubles})
     assert said(str(tmp_path)).endswith(

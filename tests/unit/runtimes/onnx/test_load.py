@@ -164,7 +164,7 @@ def zeros_and_ones(path: Path) -> Model:
     )
 
 
-def test_a_query_that_the_model_rejects_gets_the_models_own_words_and_costs_no_other(tmp_path: Path) -> None:
+def test_a_row_that_the_model_rejects_gets_the_models_own_words_and_costs_no_other(tmp_path: Path) -> None:
     model = zeros_and_ones(tmp_path / "m")
     assert outputs(model, [[1]]) == [[1.5]]
     bad = {3, 4, 77}
@@ -178,7 +178,7 @@ def test_a_query_that_the_model_rejects_gets_the_models_own_words_and_costs_no_o
         assert "\n" not in answers[at]
 
 
-def test_a_large_batch_that_is_rejected_all_alike_is_not_searched_query_by_query(
+def test_a_large_batch_that_is_rejected_all_alike_is_not_searched_row_by_row(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     model = zeros_and_ones(tmp_path / "m")
@@ -195,7 +195,7 @@ def test_a_large_batch_that_is_rejected_all_alike_is_not_searched_query_by_query
     assert tried == [20_000] + [1] * ALONE_MAX
 
 
-def test_queries_that_the_model_rejects_do_not_decide_how_others_run(tmp_path: Path) -> None:
+def test_rows_that_the_model_rejects_do_not_decide_how_others_run(tmp_path: Path) -> None:
     folder = tmp_path / "m"
     zeros_and_ones(folder)
     model = load_model("onnx", str(folder), 1, prove=False)
@@ -296,7 +296,7 @@ def test_text_is_made_small_where_the_system_knows_no_english(tmp_path: Path, mo
     assert outputs(load_model("onnx", str(tmp_path), 1), ["GRÜSSE aus Köln", "ПРИВЕТ"]) == ["grüsse aus köln", "привет"]
 
 
-def test_the_best_labels_are_named_for_a_query_and_for_each_token(tmp_path: Path) -> None:
+def test_the_best_labels_are_named_for_a_row_and_for_each_token(tmp_path: Path) -> None:
     tokens = (TensorProto.FLOAT, ["N", "tokens", 2])
     save_model(tmp_path, [helper.make_node("Identity", ["x"], ["y"])], {"x": tokens}, {"y": tokens})
     (tmp_path / "model.toml").write_text('labels = ["no", "yes"]\ntop_k = 1\n')

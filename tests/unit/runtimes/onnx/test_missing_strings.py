@@ -26,7 +26,7 @@ def codes(model: Model, chunk: Chunk) -> list[Any]:
     return [np.ravel(one.output).tolist() if isinstance(one, RowOutput) else one for one in answers]
 
 
-def test_a_gap_in_a_text_table_is_the_category_that_the_encoder_has_for_it(tmp_path: Path) -> None:
+def test_a_missing_value_in_a_text_table_is_the_category_that_the_encoder_has_for_it(tmp_path: Path) -> None:
     model = encoder(tmp_path, port=["S", "nan"], deck=["", "A"], sex=["f", "m"], state=["missing", "new"], land=["NA"])
     assert [port.missing for port in model.signature.inputs] == ["nan", "", None, "missing", None]
     (tmp_path / "t.csv").write_text("port,deck,sex,state,land\nS,A,f,,\n,,m,,\nNA,NA,m,,\n")
@@ -36,18 +36,18 @@ def test_a_gap_in_a_text_table_is_the_category_that_the_encoder_has_for_it(tmp_p
     assert found == [[[1, 0], [1]], [[0, 1], [0]], [[0, 1], [0]]]
 
 
-def test_a_missing_value_of_a_program_is_a_gap_and_a_text_is_not(tmp_path: Path) -> None:
+def test_a_missing_value_of_a_program_is_a_missing_value_and_a_text_is_not(tmp_path: Path) -> None:
     model = encoder(tmp_path, port=["S", "nan"])
     assert codes(model, Chunk([0, 1, 2, 3], ["S", None, "", "NA"])) == [[1, 0], [0, 1], [0, 1], [0, 0]]
 
 
-def test_model_toml_names_a_gap_for_one_input_or_for_all(tmp_path: Path) -> None:
+def test_model_toml_names_a_missing_value_for_one_input_or_for_all(tmp_path: Path) -> None:
     (tmp_path / "model.toml").write_text('missing = "?"\n[[inputs]]\nname = "b"\nmissing = "none"\n')
     model = encoder(tmp_path, a=["x", "nan"], b=["x", "none"])
     assert [port.missing for port in model.signature.inputs] == ["?", "none"]
 
 
-def test_where_two_categories_may_be_a_gap_the_user_is_told(tmp_path: Path) -> None:
+def test_where_two_categories_may_be_a_missing_value_the_user_is_told(tmp_path: Path) -> None:
     signature = encoder(tmp_path, port=["", "S", "nan"]).signature
     assert signature.inputs[0].missing is None
     assert any("port knows the categories '', 'nan'" in line for line in deploy_notices("m", signature))
@@ -96,7 +96,7 @@ def test_the_names_of_classes_are_no_categories_of_the_text() -> None:
     assert categories_known(encoder_after("Reshape"), ["text"]) == {"text": frozenset(("None", "spam"))}
 
 
-def test_numbers_have_no_word_for_a_gap(tmp_path: Path) -> None:
+def test_numbers_have_no_word_for_a_missing_value(tmp_path: Path) -> None:
     graph = helper.make_graph(
         [helper.make_node("Relu", ["x"], ["y"])],
         "numbers",

@@ -1,5 +1,4 @@
-# The contract of an ONNX model: what its signature, a model.toml and the configuration files in its
-# folder settle.
+# The signature of an ONNX model, from its graph, a model.toml and the config files in its folder.
 from __future__ import annotations
 
 import json
@@ -46,7 +45,7 @@ def test_a_model_toml_names_columns_and_labels(tmp_path: Path) -> None:
     ]
 
 
-def test_the_first_axis_of_an_input_can_be_other_than_the_queries(tmp_path: Path) -> None:
+def test_the_first_axis_of_an_input_can_be_other_than_the_rows(tmp_path: Path) -> None:
     text = "g (float[3,M] x) => (float[3,M] y) { y = Relu(x) }"
     assert signature(tmp_path / "a", text, {}).inputs[0].batch_axis is None
     (tmp_path / "b").mkdir()
@@ -56,7 +55,7 @@ def test_the_first_axis_of_an_input_can_be_other_than_the_queries(tmp_path: Path
 
 
 @pytest.mark.parametrize("batch", ["true", "false"])
-def test_the_user_may_say_whether_queries_run_together(tmp_path: Path, batch: str) -> None:
+def test_the_user_may_say_whether_rows_run_together(tmp_path: Path, batch: str) -> None:
     text = "g (float[N,4] x) => (float[N,4] y) { m = ReduceMean<axes=[0]>(x) y = Sub(x, m) }"
     found = signature(tmp_path, text, {"model.toml": f"batch = {batch}"})
     assert (found.batched, found.sources["batch"]) == (batch == "true", "model.toml")
@@ -73,7 +72,7 @@ def test_the_user_may_say_whether_queries_run_together(tmp_path: Path, batch: st
         (ROWS, 'labels = ["a"]\ntop_k = 1', "has 1 labels, but the outputs are y float32[N, 4]"),
         (ROWS, 'labels = "l.txt"', "has no file l.txt"),
         (ROWS, "top_k = 1", "there are no labels"),
-        (ROWS, '[picture]\nchannels = "L"', "pictures do not fit"),
+        (ROWS, '[picture]\nchannels = "L"', "images do not fit"),
         (IMAGES, "[picture]\nmean = 123.7", "pixels are scaled to 0 to 1: give scale = 1"),
         (IMAGES, "[picture]\nscale = 1\nmean = 0.5\ndeviation = 0.2", "write scale = 0.00392156862745098"),
         (IMAGES, "[picture]\nscale = 1\nmean = 0.5\ndeviation = 0.2", "or multiply mean and std by 255"),
@@ -165,7 +164,7 @@ def test_a_signature_that_is_written_as_model_toml_makes_the_same_signature(tmp_
     assert same(again) == same(first)
 
 
-def test_an_output_that_has_not_always_one_row_a_query_is_told_how_to_be_named(tmp_path: Path) -> None:
+def test_an_output_that_has_not_always_one_row_a_row_is_told_how_to_be_named(tmp_path: Path) -> None:
     """Made-up queries have one find each here: the largest value, unless it is above 1,000."""
     text = """g (float[N,4] x) => (int64[found,2] y) <float t = {1000}>
         { m = ReduceMax<axes=[1]>(x) l = Less(m, t) n = NonZero(l) y = Transpose(n) }"""

@@ -1,4 +1,4 @@
-# What a job's first queries hold that the model was not trained on: the user hears it with the
+# What a job's first rows hold that the model was not trained on: the user hears it with the
 # count.
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def tree(folder: Path, *, gaps: int, before: str = "") -> None:
 
 
 @pytest.mark.parametrize(("gaps", "before", "told"), [(0, "", True), (1, "", False), (0, "Imputer", False)])
-def test_gaps_are_told_where_trees_never_saw_one(tmp_path: Path, gaps: int, before: str, told: bool) -> None:
+def test_missing_values_are_told_where_trees_never_saw_one(tmp_path: Path, gaps: int, before: str, told: bool) -> None:
     tree(tmp_path, gaps=gaps, before=before)
     assert note(tmp_path, "x,z\n0.5,1\n2.5,2\n") == "the model expects one column: x was taken"
     assert ("lack numbers (x)" in note(tmp_path, "x,z\n0.5,1\nNA,2\n")) is told
