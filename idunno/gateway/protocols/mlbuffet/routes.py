@@ -51,6 +51,7 @@ GET    /api/test, /metrics
 EXTENSIONS: Final = [".onnx", ".pb"]
 HEARD_S: Final = 2.0
 WHOLE_PIXELS: Final = b"[picture]\nscale = 1\n"
+"""With the old name of [image], which workers of earlier releases require during an upgrade."""
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 """All other requests wait while it is read."""
 TRAINING_FILES: Final = {

@@ -92,7 +92,7 @@ def test_a_worker_can_tell_the_model_from_its_data(tmp_path: Path) -> None:
         ("model.ckpt", "put a model.py"),
         ("model.safetensors", "optimum-cli"),
         ("model.gguf", "not served yet"),
-        ("notes.txt", "use a format"),
+        ("notes.txt", "known kind"),
     ],
 )
 def test_models_of_other_kinds_are_refused_with_the_way_out(tmp_path: Path, name: str, how: str) -> None:
