@@ -75,6 +75,7 @@ ANY_CLUSTER = [
     table("repair", r"n2 +present"),
     Step("scrub n2", "started on n2"),
     Step("grep . --limit 1 --node n2", r"n2:\d+: "),
+    Step("logs --limit 1 --node n2", r"n2:\d+: "),
     Step("dashboard", r"http://127.0.0.1:\d+/\?key="),
     Step("token new --role user", r"(?P<token>idunno-\w+)\ntoken (?P<token_id>\w+)"),
     Step("login 127.0.0.1:{port} --token {token} --name {unique}", "logged in .* as {unique}"),

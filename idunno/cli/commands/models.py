@@ -331,7 +331,7 @@ def _cell(row: WorkerRow, column: str) -> object:
 @command("explain", section=Section.MODELS, brief="why something waits", example="idunno explain digits")
 @click.argument("what", type=ANY, metavar="MODEL|JOB|NODE")
 def explain(what: str) -> None:
-    """Explain a model, job or node: the scheduler's recent decisions about it, and what it is
+    """Explain a MODEL, JOB or NODE: the scheduler's recent decisions about it, and what it is
     waiting for."""
     from idunno.cli.common.quorum import with_quorum
 

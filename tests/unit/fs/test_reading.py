@@ -189,7 +189,7 @@ async def test_reading_ahead_is_bounded_and_stops_with_the_file(info: FileInfo) 
     reader.drop()
     others = asyncio.all_tasks() - {asyncio.current_task()}
     await asyncio.gather(*others, return_exceptions=True)
-    assert not reader._under_way
+    assert not reader._in_flight
 
 
 class BrokenClient:
