@@ -92,12 +92,12 @@ async def bulk(connection: Connection) -> tuple[float, float]:
         for _ in range(BULK_BYTES // BODY_BYTES_MAX):
             await stream.send(block)
         await stream.end()
-        await stream.answer()
+        await stream.response()
     middle = time.perf_counter()
     async with connection.open(GIVE, Empty(), timeout_s=60) as stream:
         while await stream.receive() is not None:
             pass
-        await stream.answer()
+        await stream.response()
     return BULK_BYTES / (middle - begun) / 1e6, BULK_BYTES / (time.perf_counter() - middle) / 1e6
 
 

@@ -1,12 +1,12 @@
-# Hands committed entries to the machine.
+# Hands committed entries to the state machine.
 #
 # Rule 1: entries are applied in order and once each, from index 1 or from after the snapshot. They
 #         are applied in slices of a few ms, and other tasks run between the slices.
 # Rule 2: an entry that cannot be applied ends the task, and with it this node's part in the
-#         consensus. If the node went on, its machine would differ from the others.
+#         consensus. If the node went on, its state machine would differ from the others.
 # Rule 3: an entry that no caller here waits for is left for a while, and applied with those that
 #         come in the meantime. On a follower that is the usual case. A single entry, on a cold
-#         processor, takes twice the time, and takes that time from the nodes that have yet to
+#         CPU, takes twice the time, and takes that time from the nodes that have yet to
 #         acknowledge.
 # Rule 4: before a slice begins there is room for what it brings, because a replay is faster than a
 #         disk. Only this task waits for that.
@@ -71,7 +71,7 @@ class Applying:
         self._later = None
         self._due.ring()
 
-    def begin_anew(self, index: Index) -> None:
+    def reset(self, index: Index) -> None:
         """A snapshot of `index` has replaced the machine."""
         self.index = index
 

@@ -2,7 +2,7 @@
 # log is open and after it is closed. replica.py does the work in between.
 #
 # Rule: the log says which nodes vote. The node says which others have the log, and how many copies
-#       an answer needs (set_members).
+#       a response needs (set_members).
 from __future__ import annotations
 
 import asyncio
@@ -220,7 +220,7 @@ class RaftDriver:
     @property
     def durable(self) -> tuple[Term, Index]:
         """The term, and the last entry that is synced. At the start both are as the disk has them.
-        Later the term is ahead of the disk while a flush is under way, and so is a cut of the log
+        Later the term is ahead of the disk while a flush is in progress, and so is a cut of the log
         that comes with it."""
         core = self._opened().core
         return core.term, core.synced

@@ -48,7 +48,7 @@ class Feeder:
             return
         queue = self._behind.get(order.to)
         if queue is not None:
-            queue.append(order)  # there are few: the core waits for answers (inflight_messages_max)
+            queue.append(order)  # there are few: the core waits for responses (inflight_messages_max)
             return
         self._behind[order.to] = deque([order])
         self._spawn(self._read_and_send(order.to), f"raft entries for {order.to}")

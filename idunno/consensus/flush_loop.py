@@ -106,7 +106,7 @@ class Durability:
         while True:
             await asyncio.sleep(HUNG_LOOK_S)
             if self._asked_disk_s is not None and loop.time() - self._asked_disk_s >= HUNG_S:
-                self._health.disk_refuses("write", f"its disk has not answered for {HUNG_S:.0f} s", None)
+                self._health.disk_refuses("write", f"its disk has not responded for {HUNG_S:.0f} s", None)
 
     async def _flush(self) -> bool:
         batch, self._persists = self._persists, []

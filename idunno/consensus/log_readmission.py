@@ -7,7 +7,7 @@
 #
 # Rule 1: the disk first records that the log is an old one (`log/readmission`); nothing else is
 #         done about it before. The record stays until the log is whole. A process that finds it
-#         copies the leader's log and promises nothing: its answers are marked `silent`, and no
+#         copies the leader's log and promises nothing: its responses are marked `silent`, and no
 #         majority counts them.
 # Rule 2: a leader listens to such a process only if no other process of that node has answered for
 #         QUIET_MS, and only if its boot number is above all that were seen. The leader first drops
@@ -42,11 +42,11 @@ FORMAT: Final = 1
 QUIET_MS: Final = 3_000
 """How long no other process of the node may have answered a leader. It is twenty heartbeats."""
 ASK_AGAIN_S: Final = 0.5
-ANSWER_S: Final = 5.0
+RESPONSE_S: Final = 5.0
 """How long an entry may take to be committed."""
 STANDS_STILL_S: Final = 10.0
 """If no entry came for so long, ask the leader again: it may listen to another process of this node
-by now. Twice ANSWER_S."""
+by now. Twice RESPONSE_S."""
 COPY_S: Final = 30.0
 """If another process of this node answers the leader for so long, this process is the copy."""
 
@@ -116,25 +116,25 @@ class Readmission:
         """Copy the log until nothing that was ever promised is missing. `voters`: the nodes to ask
         while no leader is known."""
         # A leader of an earlier term than this node was in cannot take it back: the node that
-        # refused this one would refuse it again. Such a leader has to be elected anew, in a later
+        # refused this one would refuse it again. Such a leader has to be elected again, in a later
         # term.
         self._driver.copy(self._term)
         log.warning("the log is outdated: it is brought up to date before it counts again", extra={"why": self.why})
         loop = asyncio.get_running_loop()
         copy_since_s: float | None = None
         while True:
-            answer = await self._ask(voters())
-            if answer.index:
-                self._say(f"it copies the log, up to entry {answer.index}: ")
-                if await self._copied(answer):
+            response = await self._ask(voters())
+            if response.index:
+                self._say(f"it copies the log, up to entry {response.index}: ")
+                if await self._copied(response):
                     break
                 continue
-            if answer.boot:
-                self._begin_again(answer.boot)
-            copy_since_s = (copy_since_s or loop.time()) if answer.alive else None
+            if response.boot:
+                self._begin_again(response.boot)
+            copy_since_s = (copy_since_s or loop.time()) if response.alive else None
             if copy_since_s is not None and loop.time() - copy_since_s >= COPY_S:
-                self._is_copy(answer.why)
-            self._say(f"{answer.why}: ")
+                self._is_copy(response.why)
+            self._say(f"{response.why}: ")
             await asyncio.sleep(ASK_AGAIN_S)
         await self._forget()
 
@@ -154,7 +154,7 @@ class Readmission:
         node = others[self._turn % len(others)]
         assert node is not None
         try:
-            return await self._peers.to(node, Lane.CONSENSUS).call(READMIT, Readmit(self._run), timeout_s=ANSWER_S)
+            return await self._peers.to(node, Lane.CONSENSUS).call(READMIT, Readmit(self._run), timeout_s=RESPONSE_S)
         except IdunnoError as error:
             if self._driver.leader is None:
                 return ReadmitResponse(
@@ -162,20 +162,20 @@ class Readmission:
                     "if there can be none (see `idunno status` on the others), stop all nodes "
                     "and run `idunno recover` with all their directories"
                 )
-            return ReadmitResponse(why=f"the leader, {self._name(node)}, does not help yet ({error})")
+            return ReadmitResponse(why=f"the leader, {self._name(node)}, has not readmitted it yet ({error})")
 
-    async def _copied(self, answer: ReadmitResponse) -> bool:
+    async def _copied(self, response: ReadmitResponse) -> bool:
         """Wait until the log has that entry. Return False to ask again: the leader has changed, so
         the entry may be cut away here, or no entries arrive."""
         loop, leader = asyncio.get_running_loop(), self._driver.leader
         durable, since_s = self._driver.durable, loop.time()
-        while not self._driver.holds(answer.term, answer.index):
+        while not self._driver.holds(response.term, response.index):
             if self._driver.durable != durable:
                 durable, since_s = self._driver.durable, loop.time()
             if self._driver.leader != leader or loop.time() - since_s >= STANDS_STILL_S:
                 return False
             await asyncio.sleep(ASK_AGAIN_S)
-            self._say(f"it copies the log, up to entry {answer.index}: ")
+            self._say(f"it copies the log, up to entry {response.index}: ")
         return True
 
     async def _forget(self) -> None:
@@ -207,7 +207,7 @@ class Readmission:
             newest = max(Run.of(self._witness.accepted(sender)).boot, self._boot_seen(sender))
             if seen.silent_ms < QUIET_MS:
                 why = (
-                    f"boot {newest} of it answered the leader, {self._name(self._me)}, within "
+                    f"boot {newest} of it responded to the leader, {self._name(self._me)}, within "
                     f"{seen.silent_ms / 1000:.1f} s: another process of this node may be running"
                 )
                 return ReadmitResponse(why=why, alive=True)
@@ -215,5 +215,5 @@ class Readmission:
                 return ReadmitResponse(why=f"others have seen boot {newest} of it", boot=newest)
             self._witness.believe(sender, run)
             log.warning("a node has returned with an outdated log", extra={"node_id": sender, "boot": run.boot})
-        term, index = await self._driver.mark_end(ANSWER_S)
+        term, index = await self._driver.mark_end(RESPONSE_S)
         return ReadmitResponse(term, index)

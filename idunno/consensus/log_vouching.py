@@ -216,7 +216,7 @@ class Vouching:
         return (
             f"it has just started, and {len(heard)} of {len(voters)} voters, itself included, "
             f"have confirmed that its log is not outdated; {majority(len(voters))} are needed; no "
-            f"answer from {missing}"
+            f"response from {missing}"
         )
 
     async def _end_claim(self) -> None:
@@ -235,21 +235,21 @@ class Vouching:
 
     async def _ask(self, node: NodeId) -> None:
         try:
-            answer = await self._peers.to(node, Lane.CONSENSUS).call(HELLO, self._hello_message(), timeout_s=HELLO_S)
+            response = await self._peers.to(node, Lane.CONSENSUS).call(HELLO, self._hello_message(), timeout_s=HELLO_S)
         except IdunnoError as error:
-            log.debug("no answer to hello", extra={"node_id": node, "problem": str(error)})
+            log.debug("no response to hello", extra={"node_id": node, "problem": str(error)})
             return
         finally:
             self._asking.discard(node)
-        if answer.why:
+        if response.why:
             if not self._why:
-                self._why = answer.why
-                self._driver.refuse(f"{self._name(node)} does not hear this node: {answer.why}")
-                self._tasks.begin(self.readmission.found_old(answer.why, answer.term), "the log was found outdated")
+                self._why = response.why
+                self._driver.refuse(f"{self._name(node)} refuses this node's messages: {response.why}")
+                self._tasks.begin(self.readmission.found_old(response.why, response.term), "the log was found outdated")
         else:
             self._accepted.add(node)
-            if answer.voters_index > self._heard_voters[0]:
-                self._heard_voters = (answer.voters_index, frozenset(answer.voters))
+            if response.voters_index > self._heard_voters[0]:
+                self._heard_voters = (response.voters_index, frozenset(response.voters))
         self._answered.set()
 
     async def _who(self, call: Call[Empty]) -> Empty:
@@ -294,7 +294,7 @@ class Vouching:
         if sender is None:
             raise Conflict("only nodes may say hello")
         if not self._started:
-            raise Unavailable("this node is starting: ask again")
+            raise Unavailable("this node is starting: try again")
         why = self.witness.judge(sender, Run.of(hello.run), Claim(hello.term, hello.index), self._boot_seen(sender))
         if why:
             log.error(

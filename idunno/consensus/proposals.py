@@ -111,7 +111,7 @@ class Callers:
         self._gather(proposal, now_s)
         self._expire_by(proposal.end_s)
         try:
-            return await proposal.answer
+            return await proposal.response
         finally:
             if proposal.index is not None and self._proposals.get(proposal.index) is proposal:
                 del self._proposals[proposal.index]
@@ -123,17 +123,17 @@ class Callers:
             raise Exhausted(f"{len(self._reads)} reads are waiting at the leader, which is its limit; try again later")
         self._read_number += 1
         read = self._read_number
-        answer = self._reads[read] = self._loop.create_future()
+        response = self._reads[read] = self._loop.create_future()
         self._step(Read(read))
         # asyncio.timeout costs five times as much.
-        timer = self._loop.call_later(timeout_s, _give_up, answer)
+        timer = self._loop.call_later(timeout_s, _give_up, response)
         try:
-            index: Index = await answer
+            index: Index = await response
             return index
         except TimeoutError:
             self.leading()
             raise DeadlineExceeded(
-                f"no read index after {timeout_s:g} s: {core.answering(3)} of {len(core.voters)} voters answer, "
+                f"no read index after {timeout_s:g} s: {core.answering(3)} of {len(core.voters)} voters respond, "
                 f"committed {core.commit}, this term began at {core.term_start}"
             ) from None
         finally:
@@ -172,7 +172,7 @@ class Callers:
         lost = "start the others, or see `idunno recover` if they are lost for good"
         voters, needed = len(core.voters), majority(len(core.voters))
         if core.accepts_proposals:
-            return NoQuorum(f"{core.answering(3)} of {voters} voters answer, {needed} are needed; {lost}")
+            return NoQuorum(f"{core.answering(3)} of {voters} voters respond, {needed} are needed; {lost}")
         silent_ms = core.leaderless_ms(int(self._loop.time() * 1000))
         if self._health.problem is None and silent_ms > 2 * self._config.election_ms_max:
             return NoQuorum(
@@ -184,19 +184,19 @@ class Callers:
 
     def _check_applies(self) -> None:
         if self._health.stuck:
-            raise Unavailable(f"{self._me} cannot apply the log: {self._health.problem}; ask another node")
+            raise Unavailable(f"{self._me} cannot apply the log: {self._health.problem}; use another node")
 
     # -- what happened -----------------------------------------------------------------------------
 
     def read_ready(self, reads: tuple[int, ...], index: Index) -> None:
         for read in reads:
-            if (answer := self._reads.get(read)) is not None and not answer.done():
-                answer.set_result(index)
+            if (response := self._reads.get(read)) is not None and not response.done():
+                response.set_result(index)
 
     def read_failed(self, reads: tuple[int, ...]) -> None:
         for read in reads:
-            if (answer := self._reads.get(read)) is not None and not answer.done():
-                answer.set_exception(NotLeader(f"{self._me} lost the leadership; ask the new leader"))
+            if (response := self._reads.get(read)) is not None and not response.done():
+                response.set_exception(NotLeader(f"{self._me} lost the leadership; use the new leader"))
 
     def was_applied(self, index: Index, value: Any) -> None:
         self.applied_index = index
@@ -228,8 +228,8 @@ class Callers:
             # An entry is never on more nodes than the one before it.
             while synced[copies - 1] < index:
                 copies -= 1
-            if not proposal.answer.done():
-                proposal.answer.set_result((index, copies, proposal.value))
+            if not proposal.response.done():
+                proposal.response.set_result((index, copies, proposal.value))
                 answered += 1
             if not self._proposals:
                 break
@@ -245,13 +245,13 @@ class Callers:
         for index, proposal in proposals.items():
             state = "is committed" if index <= commit else "was appended"
             proposal.fail(
-                Unconfirmed(f"{why}: entry {index} {state}, so the change may have happened; look before trying again")
+                Unconfirmed(f"{why}: entry {index} {state}, so the change may have happened; check before trying again")
             )
 
     def fail_awaited(self) -> None:
         """This node applies nothing any more."""
         self.applied_more()  # answers those whose entry was applied before
-        self._awaited.fail(Unavailable(f"{self._me} cannot apply the log: {self._health.problem}; ask another node"))
+        self._awaited.fail(Unavailable(f"{self._me} cannot apply the log: {self._health.problem}; use another node"))
 
     # ----------------------------------------------------------------------------------------------
 
@@ -287,7 +287,7 @@ class Callers:
             return
         payloads, index = list[bytes](), core.terms.last
         for proposal in new:
-            if not proposal.answer.done():
+            if not proposal.response.done():
                 index = proposal.index = Index(index + 1)
                 self._proposals[index] = proposal
                 payloads.append(proposal.payload)
@@ -311,9 +311,9 @@ class Callers:
         for proposal in proposals:
             if proposal.end_s > now_s:
                 next_s = min(next_s, proposal.end_s)
-            elif not proposal.answer.done():
+            elif not proposal.response.done():
                 story = self._story(proposal)
-                proposal.fail(DeadlineExceeded(f"no answer after {proposal.timeout_s:g} s: {story}"))
+                proposal.fail(DeadlineExceeded(f"no response after {proposal.timeout_s:g} s: {story}"))
         if next_s < math.inf:
             self._expire_by(max(next_s, now_s + len(proposals) * EXPIRE_REST_S))
 
@@ -338,16 +338,16 @@ class Callers:
         )
 
 
-def _give_up(answer: asyncio.Future[Index]) -> None:
-    if not answer.done():
-        answer.set_exception(TimeoutError())
+def _give_up(response: asyncio.Future[Index]) -> None:
+    if not response.done():
+        response.set_exception(TimeoutError())
 
 
 class Proposal(msgspec.Struct, eq=False):
-    """A payload on its way into the log, and the answer that its caller waits for."""
+    """A payload on its way into the log, and the response that its caller waits for."""
 
     payload: bytes
-    answer: asyncio.Future[tuple[Index, int, Any]]
+    response: asyncio.Future[tuple[Index, int, Any]]
     timeout_s: float
     end_s: float  # by the loop's clock
     index: Index | None = None  # None: not appended yet
@@ -355,8 +355,8 @@ class Proposal(msgspec.Struct, eq=False):
     value: Any = None  # what apply returned
 
     def fail(self, error: IdunnoError) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(error)
+        if not self.response.done():
+            self.response.set_exception(error)
 
 
 @dataclass(slots=True)

@@ -217,8 +217,8 @@ class Replica:
             case Committed():
                 self._ordered = True
             case Persist():
-                if output.anew is not None:
-                    self._begin_anew(output.anew)
+                if output.reset is not None:
+                    self._reset(output.reset)
                 self.durability.persist(output)
                 self._ordered = True
             case SendSnapshot(to, term):
@@ -242,13 +242,13 @@ class Replica:
                 if not self.core.is_leader:
                     self._lost_leadership()
 
-    def _begin_anew(self, index: Index) -> None:
+    def _reset(self, index: Index) -> None:
         """A snapshot has replaced this node's log and machine."""
         assert self.snapshots is not None
         assert self.snapshots.incoming is not None
-        self.log.begin_anew(index)
+        self.log.reset(index)
         self.snapshots.incoming.install()
-        self.applying.begin_anew(index)
+        self.applying.reset(index)
         self.callers.applied_index = index
         self.callers.applied_more()
 

@@ -1,14 +1,14 @@
 # Takes snapshots, sends them to followers that need one, and
 # receives them.
 #
-# Rule 1: the machine is captured between two entries and encoded in slices of a few ms. A snapshot
-#         counts when its file is synced and has its final name. After that the log drops the
-#         entries that the snapshot covers, except a tail for slow followers.
-# Rule 2: the machine refers to small contents that a snapshot does not hold. They are durable here
-#         before the log is cut, and before a received snapshot counts.
+# Rule 1: the state machine is captured between two entries and encoded in slices of a few ms. A
+#         snapshot counts when its file is synced and has its final name. After that the log drops
+#         the entries that the snapshot covers, except a tail for slow followers.
+# Rule 2: the state machine refers to small contents that a snapshot does not hold. They are durable
+#         here before the log is cut, and before a received snapshot counts.
 # Rule 3: only one snapshot is taken or put in place at a time. None is taken while one is being
 #         sent to a node that answers, unless the log grows too long.
-# Rule 4: a transfer has a window of pieces under way. Each piece is answered with the offset that
+# Rule 4: a transfer has a window of pieces in progress. Each piece is answered with the offset that
 #         is wanted next, and a lost one is sent again after a second. A follower that still works
 #         on what it got says so at least every second. A silent follower costs one piece a second.
 # Rule 5: a node that cannot get what a snapshot refers to gives up after some minutes and is silent
@@ -40,11 +40,11 @@ from idunno.consensus.storage.log import Log
 log = logging.getLogger("idunno.consensus")
 
 WINDOW_BYTES: Final = 4 * INSTALL_BYTES_MAX
-"""How much is under way to one follower: 8 ms of a gigabit link, more than its round trip with a
+"""How much is in progress to one follower: 8 ms of a gigabit link, more than its round trip with a
 write."""
 RESEND_S: Final = 1.0
 AWAY_RESENDS: Final = 3
-"""After so many resends without an answer a follower counts as away."""
+"""After so many resends without a response a follower counts as away."""
 RETRY_S: Final = 10.0
 """The pause before the next snapshot, after one that could not be written or a received one that
 was invalid."""
@@ -188,7 +188,7 @@ class Snapshots:
         tail_bytes = config.keep_bytes + 2 * config.segment_bytes
         self._log_bytes = min(log.size_bytes, tail_bytes) if self.index else 0
         self._sending: dict[NodeId, asyncio.Event] = {}  # set when the follower answered
-        self._answers: dict[NodeId, InstallResponse] = {}
+        self._responses: dict[NodeId, InstallResponse] = {}
         self._silent: set[NodeId] = set()  # receivers that did not answer AWAY_RESENDS resends
         self._inbox: deque[TakeInstall] = deque(maxlen=INBOX_MAX)
         self._receiving = False
@@ -346,9 +346,9 @@ class Snapshots:
             self._sending[to] = asyncio.Event()
             self._spawn(self._send_to(to, term), f"raft snapshot for {to}")
 
-    def answered(self, sender: NodeId, answer: InstallResponse) -> None:
+    def answered(self, sender: NodeId, response: InstallResponse) -> None:
         if sender in self._sending:
-            self._answers[sender] = answer
+            self._responses[sender] = response
             self._silent.discard(sender)
             self._sending[sender].set()
 
@@ -364,9 +364,7 @@ class Snapshots:
         try:
             reader = await files.Reader.open(self._disk, files.PATH)
             try:
-                log.info(
-                    "snapshot begun to be sent", extra={"to": to, "index": reader.head.index, "bytes": reader.size}
-                )
+                log.info("sending a snapshot", extra={"to": to, "index": reader.head.index, "bytes": reader.size})
                 await self._send_file(to, term, reader)
             finally:
                 await reader.close()
@@ -375,7 +373,7 @@ class Snapshots:
             await asyncio.sleep(RESEND_S)
         finally:
             del self._sending[to]
-            self._answers.pop(to, None)
+            self._responses.pop(to, None)
             self._silent.discard(to)
         if self._is_wanted(to, term):
             # The disk failed, the log was cut further, or there is a newer snapshot: send the
@@ -410,11 +408,11 @@ class Snapshots:
                     # This asks whether the follower is still at work.
                     sent = max(0, reader.size - INSTALL_BYTES_MAX)
                 continue
-            answer, timeouts = self._answers[to], 0
-            if answer.index == head.index and not answer.done:
-                if answer.offset < acked:
-                    sent = answer.offset
-                acked, window = min(answer.offset, reader.size), WINDOW_BYTES
+            response, timeouts = self._responses[to], 0
+            if response.index == head.index and not response.done:
+                if response.offset < acked:
+                    sent = response.offset
+                acked, window = min(response.offset, reader.size), WINDOW_BYTES
 
     # -- taking in ---------------------------------------------------------------------------------
 
@@ -436,7 +434,7 @@ class Snapshots:
                 except IdunnoError as error:
                     rest_s = INCOMPLETE_RETRY_S if isinstance(error, Unavailable) else RETRY_S
                     self._not_before_s = asyncio.get_running_loop().time() + rest_s
-                    log.warning("snapshot not taken in", extra={"from": order.sender, "problem": str(error)})
+                    log.warning("snapshot not installed", extra={"from": order.sender, "problem": str(error)})
                     await self._drop_part_if_possible()
         finally:
             self._receiving = False
@@ -447,14 +445,14 @@ class Snapshots:
             if message.offset == 0 and 0 < message.size <= files.BYTES_MAX:
                 await self._begin_part(order)
             else:
-                self._answer(order, 0)
+                self._respond(order, 0)
                 return
         part = self._part
         assert part is not None
         if message.offset == part.have < message.size and 0 < len(message.data) <= message.size - part.have:
             await part.file.write(part.have, [message.data])
             part.have += len(message.data)
-        self._answer(order, part.have)
+        self._respond(order, part.have)
         if part.have == message.size:
             await part.file.sync()
             await self._take_whole(order)
@@ -478,7 +476,7 @@ class Snapshots:
         # All of it at once, so that a transfer that does not fit is not even begun:
         await file.allocate(order.message.size)
 
-    def _answer(self, order: TakeInstall, offset: int) -> None:
+    def _respond(self, order: TakeInstall, offset: int) -> None:
         self._send(order.sender, InstallResponse(order.message.term, order.message.index, offset))
 
     async def _drop_part(self) -> None:
@@ -517,7 +515,7 @@ class Snapshots:
                 self.incoming = None
         finally:
             alive.cancel()
-        log.info("snapshot taken in", extra={"index": head.index, "bytes": message.size, "from": order.sender})
+        log.info("snapshot installed", extra={"index": head.index, "bytes": message.size, "from": order.sender})
 
     async def _complete(self, restore: Restore, order: TakeInstall) -> bool:
         """Returns False if another node leads now: it may have what is missing, or a newer
@@ -538,7 +536,7 @@ class Snapshots:
 
     async def _say_alive(self, order: TakeInstall) -> None:
         while True:
-            self._answer(order, order.message.size)
+            self._respond(order, order.message.size)
             await asyncio.sleep(RESEND_S / 2)
 
 

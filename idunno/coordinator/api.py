@@ -15,8 +15,8 @@ from idunno.wire.calls import Empty, Method, Role
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """The first message of a client without a certificate. It trusts the answer only if the CA has
-    the token's fingerprint."""
+    """The first message of a client without a certificate. It trusts the response only if the CA
+    has the token's fingerprint."""
 
     # A certificate's fingerprint, to ask whether it still belongs to a member. A node that the
     # others turn away sends it.
@@ -154,7 +154,7 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     version: str
     slots: int
     zone: str
-    problem: str = ""  # not a failure, but worth mending: blocked UDP, or a wrong clock
+    problem: str = ""  # not a failure, but worth fixing: blocked UDP, or a wrong clock
     paused: str = ""  # as in NodePause
     http: str = ""  # HOST:PORT where it answers over HTTP; "": nowhere
 
@@ -179,7 +179,7 @@ class MemberEvents(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    # Ask only for what the node itself knows: the leader is not asked to complete the answer.
+    # Ask only for what the node itself knows: the leader is not asked to complete the response.
     own: bool = False
 
 
@@ -188,7 +188,7 @@ NO_QUORUM: Final = "The cluster has no quorum"
 
 
 class Attention(msgspec.Struct, AsDataclass, frozen=True):
-    """Something that needs a decision of a person."""
+    """Something that needs a decision of a user."""
 
     level: str  # now | soon
     title: str
@@ -224,12 +224,12 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     # Why the asked node takes no part in the consensus, or what it waits for before it can.
     problem: str = ""
     machine_version: int = 0
-    # Problems that do not make the cluster unhealthy, but should be mended.
+    # Problems that do not make the cluster unhealthy, but should be fixed.
     warnings: list[str] = []
     # Blocks of files without a copy on a present node, the first 100. Only the leader knows.
     blocks_lost: list[str] = []
     disk_problems: dict[str, str] = {}  # node -> why it takes no blocks; only the leader knows
-    # node -> blocks that it found rotten or unreadable since its start; only the leader knows
+    # node -> blocks that it found corrupt or unreadable since its start; only the leader knows
     blocks_rotten: dict[str, int] = {}
     set_aside: dict[str, str] = {}  # worker -> why it gets no tasks now; only the leader knows
     jobs_wait: dict[str, str] = {}  # model -> why jobs of it stand still; only the leader knows
@@ -250,15 +250,15 @@ class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):
 
 
 class Upgrade(msgspec.Struct, frozen=True):
-    """Raise the machine version to the newest that all nodes know. `check`: only say whether that
-    is possible."""
+    """Raise the state machine version to the newest that all nodes know. `check`: only say whether
+    that is possible."""
 
     check: bool
     request: str = ""
 
 
 class UpgradeResponse(msgspec.Struct, AsDataclass, frozen=True):
-    version: int  # the cluster's machine version, as it is now
+    version: int  # the cluster's state machine version, as it is now
     next: int  # the newest version that any node knows
     ready: bool  # all nodes know the newest version
     raised: bool  # this request raised the version
@@ -299,7 +299,7 @@ STATUS: Final = Method("cluster.status", Status, StatusResponse, Role.READER)
 
 
 class TakeBackup(msgspec.Struct, frozen=True):
-    """Take a backup. The answer's stream has items whose notes are kinds of records
+    """Take a backup. The response's stream has items whose notes are kinds of records
     (coordinator/backup_file.py). Each carries its payload or, for keys, a piece of it. Keys come
     unsealed; the asker must seal them."""
 
@@ -317,8 +317,8 @@ TAKE_BACKUP: Final = Method("cluster.snapshot", TakeBackup, BackupTaken, Role.AD
 
 
 class Dump(msgspec.Struct, frozen=True):
-    """Collect the state for a bug report. The answer's stream has items with a DumpPart as note and
-    a piece of that file as body."""
+    """Collect the state for a bug report. The response's stream has items with a DumpPart as note
+    and a piece of that file as body."""
 
     own: bool = False  # only what the asked node itself has, without the machine
 

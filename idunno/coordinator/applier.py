@@ -1,10 +1,10 @@
-# Passes committed entries to the machine, and the effects of these
+# Passes committed entries to the state machine, and the effects of these
 # entries to the followers.
 #
-# Rule 1: The machine comes first. Followers are told after the entry is applied, in the order of
-#         the log, and cannot refuse it.
+# Rule 1: The state machine comes first. Followers are told after the entry is applied, in the order
+#         of the log, and cannot refuse it.
 # Rule 2: A follower's error is a bug of the follower. It is logged with its traceback, and the log
-#         goes on. Otherwise one bad follower would stop the node's whole machine.
+#         goes on. Otherwise one bad follower would stop the node's whole state machine.
 from __future__ import annotations
 
 import logging

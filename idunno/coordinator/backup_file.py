@@ -11,8 +11,8 @@
 # Layout: the magic bytes, then records. A record has a kind (1 byte), a length (u32, big-endian), a
 # CRC-32 (u32) and a payload. The CRC-32 covers kind, length and payload, and starts from the CRC-32
 # of the record before.
-# Kinds: H head, M a piece of the machine's stream (snapshot.py), S small contents, K keys, E end:
-# the BLAKE3 of all bytes before it.
+# Kinds: H head, M a piece of the state machine's stream (snapshot.py), S small contents, K keys, E
+# end: the BLAKE3 of all bytes before it.
 from __future__ import annotations
 
 import hashlib
@@ -143,7 +143,7 @@ def seal_keys(keys: bytes, passphrase: str, head: Head, random: Callable[[int], 
 
 def check_passphrase(passphrase: str) -> None:
     if len(passphrase) < PASSPHRASE_MIN:
-        raise InvalidArgument(f"a passphrase has at least {PASSPHRASE_MIN} characters")
+        raise InvalidArgument(f"a passphrase must have at least {PASSPHRASE_MIN} characters")
 
 
 def _derive(passphrase: str, salt: bytes, n: int, r: int, p: int) -> bytes:
@@ -166,14 +166,14 @@ def records(read: Callable[[int], bytes], what: str) -> Iterator[tuple[bytes, by
     while True:
         head = read(_RECORD.size)
         if len(head) < _RECORD.size:
-            raise Corrupt(f"{what} is cut off at byte {at + len(head)}: copy the backup again from its original")
+            raise Corrupt(f"{what} is truncated at byte {at + len(head)}: copy the backup again from its original")
         kind, length, wanted = _RECORD.unpack(head)
         if kind not in BYTES_MAX or not 0 < length <= BYTES_MAX[kind] or (kind == HEAD) != (at == len(MAGIC)):
             raise Corrupt(f"{what} is damaged at byte {at}: copy the backup again from its original")
         payload = read(length)
         if len(payload) < length:
             raise Corrupt(
-                f"{what} is cut off at byte {at + _RECORD.size + len(payload)}: copy the backup again from its original"
+                f"{what} is truncated at byte {at + _RECORD.size + len(payload)}: copy the backup again from its original"
             )
         crc = zlib.crc32(payload, zlib.crc32(head[:5], crc))
         if crc != wanted:
@@ -183,7 +183,7 @@ def records(read: Callable[[int], bytes], what: str) -> Iterator[tuple[bytes, by
                 raise Corrupt(f"{what} does not end as it was written: copy the backup again from its original")
             return
         if seen == KEYS:
-            raise Corrupt(f"{what} goes on after its keys, at byte {at}")
+            raise Corrupt(f"{what} has extra data after its keys, at byte {at}")
         hasher.update(head + payload)
         at, seen = at + _RECORD.size + length, kind
         yield kind, payload

@@ -4,9 +4,9 @@
 # Rule 1: A command goes to the leader. While there is no leader, or the leader changes, the asker
 #         waits for that event and tries again until its deadline.
 # Rule 2: A command that may have happened is sent again only if a second time changes nothing
-#         (`is_idempotent`). Then the machine finds it by the id of its put, job or token, or by the
-#         request id, or the command sets what is set already. If the second try is refused, the
-#         first may still take effect.
+#         (`is_idempotent`). Then the state machine finds it by the id of its put, job or token, or
+#         by the request id, or the command sets what is set already. If the second try is refused,
+#         the first may still take effect.
 # Rule 3: An asker that gives up says what it waited for: NoQuorum when certainly nothing happened,
 #         DeadlineExceeded when something may have.
 from __future__ import annotations
@@ -105,7 +105,7 @@ class Coordinator:
         self.driver, self.machine, self.me, self.now_ms = driver, machine, me, now_ms
         self._peers, self._crowded = peers, crowded
         self._waiters: set[asyncio.Future[None]] = set()
-        # Calls to a leader that are under way; each ends when another node leads.
+        # Calls to a leader that are in progress; each ends when another node leads.
         self._asked: dict[asyncio.Timeout, NodeId] = {}
         self._rounds = ReadRounds(self._read_index)
         self._reads_alone = False
@@ -135,13 +135,13 @@ class Coordinator:
             return self._peers.to(leader).call(PROPOSE, asked, timeout_s=left_s, actor=actor)
 
         again = is_idempotent(command, request)
-        answer = await self._at_leader(PROPOSE.name, here, there, timeout_s=timeout_s, again=again, changes=True)
-        result = answer.result
-        return result if isinstance(result, msgspec.Struct) else convert(type(command), result), answer.copies
+        response = await self._at_leader(PROPOSE.name, here, there, timeout_s=timeout_s, again=again, changes=True)
+        result = response.result
+        return result if isinstance(result, msgspec.Struct) else convert(type(command), result), response.copies
 
     async def propose_here(self, command: c.Command, *, actor: Actor, request: str, timeout_s: float) -> Proposed:
-        """The leader's part of `propose`. The answer's `result` is a struct here. Raises NotLeader
-        too."""
+        """The leader's part of `propose`. The response's `result` is a struct here. Raises
+        NotLeader too."""
         if self.driver.leader != self.me:
             raise NotLeader(f"{self.me} is not the leader; the leader is {self.driver.leader or 'not known'}")
         check_lengths(command, request)
@@ -167,7 +167,7 @@ class Coordinator:
         entry = c.Entry(c.FORMAT, max(0, self.now_ms()), actor.name, actor.role.value, request, command)
         index, copies, applied = await self.driver.propose(c.encode_entry(entry), timeout_s)
         if not isinstance(applied, Applied):
-            raise InternalError(f"entry {index} was applied by something that is not a machine: {applied!r:.80}")
+            raise InternalError(f"entry {index} was applied by something that is not a state machine: {applied!r:.80}")
         if applied.error is not None:
             raise applied.error
         return Proposed(index, copies, applied.result)
@@ -211,8 +211,8 @@ class Coordinator:
         return ReadIndexResponse(await self.driver.read_index(timeout_s), self.driver.term)
 
     async def _read_index(self, timeout_s: float) -> Index:
-        answer = await self.ask_leader(READ_INDEX, ReadIndex(), self.read_index_here, timeout_s=timeout_s, again=True)
-        return Index(answer.index)
+        response = await self.ask_leader(READ_INDEX, ReadIndex(), self.read_index_here, timeout_s=timeout_s, again=True)
+        return Index(response.index)
 
     # -- finding the leader ------------------------------------------------------------------------
 
@@ -242,7 +242,7 @@ class Coordinator:
 
         return self._at_leader(method.name, here, there, timeout_s=timeout_s, again=again, changes=method.changes)
 
-    async def answer_at_leader(
+    async def respond_at_leader(
         self, method: Method[Q, A], call: Call[Q], here: Callable[[float], Awaitable[A]], request: Q | None = None
     ) -> A:
         """For a handler: have the leader answer with `here`, on behalf of the same actor. Use this
@@ -295,11 +295,11 @@ class Coordinator:
             raise NoQuorum(
                 "no leader is known: too few voters are up, or one is being elected; see `idunno status`; " + WHEN_LOST
             )
-        text = f"{what} was not done within {timeout_s:g} s: {attempts.last}; see `idunno status`"
+        text = f"{what} did not finish within {timeout_s:g} s: {attempts.last}; see `idunno status`"
         raise DeadlineExceeded(text) if attempts.unsure else NoQuorum(f"{text}; {WHEN_LOST}")
 
     async def _while_led_by(self, leader: NodeId, call: Awaitable[A]) -> A:
-        """The call's answer. Raises ConnectionLost as soon as another node is known to lead,
+        """The call's response. Raises ConnectionLost as soon as another node is known to lead,
         because a frozen leader never answers."""
         # A change of leader ends this timeout. To wait for call and change in tasks of their own
         # would cost a tenth of a put's time.
@@ -311,7 +311,7 @@ class Coordinator:
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise ConnectionLost(f"{leader} lost the leadership before it answered") from None
+            raise ConnectionLost(f"{leader} lost the leadership before it responded") from None
         finally:
             self._asked.pop(limit, None)
 

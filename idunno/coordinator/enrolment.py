@@ -6,7 +6,7 @@
 # Rule 2: Only the leader decides what a certificate says. It uses the key of the request, but not
 #         the names in it.
 # Rule 3: If the same key asks again, it gets the first certificate from the roster, because the
-#         answer may have been lost. A user with a token for a higher role gets a new certificate,
+#         response may have been lost. A user with a token for a higher role gets a new certificate,
 #         because the key proves that it is the same user.
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Enrolment:
             added = await self._propose(AddNode(new, token.token), timeout_s)
             assert isinstance(added, NodeAdded)
             record = added.node
-        return self._answer(
+        return self._response(
             record.certificate, Role.NODE.value, record.name, self._coordinator.machine.roster.cluster_key
         )
 
@@ -107,7 +107,7 @@ class Enrolment:
                     f"{record.name} has the role {record.role} here, and can get the role "
                     f"{token.role} only after `idunno upgrade`; log in under another name"
                 )
-        return self._answer(record.certificate, record.role, record.name, b"")
+        return self._response(record.certificate, record.role, record.name, b"")
 
     async def _propose(self, command: AddNode | AddUser, timeout_s: float) -> object:
         me = Actor(self._coordinator.me, Role.NODE)
@@ -122,7 +122,7 @@ class Enrolment:
             )
         return certificates.sign(self._ca_pem, ca_key_pem, csr_pem, common_name=common_name, role=role)
 
-    def _answer(self, certificate: bytes, role: str, name: str, cluster_key: bytes) -> EnrollResponse:
+    def _response(self, certificate: bytes, role: str, name: str, cluster_key: bytes) -> EnrollResponse:
         if not certificate:
             raise InvalidArgument(f"{name} was there from the beginning; its certificate is in its own directory")
         roster = self._coordinator.machine.roster

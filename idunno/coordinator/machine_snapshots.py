@@ -1,5 +1,5 @@
-# The machine as consensus sees it: how it becomes a
-# snapshot, and how a snapshot becomes the machine.
+# The state machine as consensus sees it: how it becomes a
+# snapshot, and how a snapshot becomes the state machine.
 #
 # Rule 1: A snapshot does not hold the contents of small files. All contents to which it refers must
 #         be synced in this node's own store before the log that brought them is cut, and before a
@@ -7,10 +7,11 @@
 #         contents to which neither the snapshot nor any later entry refers. If the store could not
 #         take a content when its entry came, it takes the content from the log before that is cut.
 #         Only a content that is neither there nor on another node is lost.
-# Rule 2: All parts of the node keep the same machine object. A restored machine replaces what is
-#         inside it. Followers are told of all that may differ, as if it had just changed.
-# Rule 3: A machine may hold a million files. So a new one is made, and the old one is freed, in a
-#         thread and in steps that give other threads their turn (in_slices.py). The garbage
+# Rule 2: All parts of the node keep the same state machine object. A restored state machine
+#         replaces what is inside it. Followers are told of all that may differ, as if it had just
+#         changed.
+# Rule 3: A state machine may hold a million files. So a new one is made, and the old one is freed,
+#         in a thread and in steps that give other threads their turn (in_slices.py). The garbage
 #         collector does not search either of them, because what they hold is not garbage.
 from __future__ import annotations
 
@@ -124,7 +125,7 @@ class Keeper:
         async with aclosing(payloads):
             if self._lacking:
                 try:
-                    await self._keep_anew(self._lacking, payloads)
+                    await self._keep_again(self._lacking, payloads)
                 except _Unread as error:  # other nodes have them
                     log.warning("log not read for small contents", extra={"problem": str(error)})
         await self.smalls.flush()
@@ -135,7 +136,7 @@ class Keeper:
                 "small contents were found unreadable since the snapshot was begun: the next one has them fetched"
             )
 
-    async def _keep_anew(self, lacking: dict[BlockId, None], payloads: AsyncGenerator[bytes]) -> None:
+    async def _keep_again(self, lacking: dict[BlockId, None], payloads: AsyncGenerator[bytes]) -> None:
         """Store the contents of `lacking` that entries of the log brought, and take them out of
         `lacking`."""
         async for payload in _read(payloads):
@@ -154,7 +155,7 @@ class Keeper:
 
     def install(self, machine: ClusterStateMachine) -> None:
         was = self.applier.replace(machine)
-        self._freeing.begin(self._free(was), "free the old machine")
+        self._freeing.begin(self._free(was), "free the old state machine")
 
     async def _free(self, was: ClusterStateMachine) -> None:
         await self.offload(was.free)
@@ -187,12 +188,12 @@ class Restoring:
     async def complete(self, leader: NodeId) -> None:
         assert self._machine is not None
         if self._losses != self._keeper.smalls.losses:
-            await self._ask_anew(self._machine)
+            await self._ask_again(self._machine)
         await self._keeper.fetch(list(self._lacking), [leader, *holders(self._machine)])
         if self._losses != self._keeper.smalls.losses:
             raise Unavailable("small contents were found unreadable meanwhile: they are fetched at the next attempt")
 
-    async def _ask_anew(self, machine: ClusterStateMachine) -> None:
+    async def _ask_again(self, machine: ClusterStateMachine) -> None:
         """Ask the store again what it lacks of all that the machine refers to."""
         self._losses = self._keeper.smalls.losses
         self._lacking = await all_lacking(machine, self._keeper.smalls)

@@ -22,7 +22,7 @@ class Propose(msgspec.Struct, frozen=True):
 
 
 class Proposed(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The result of apply, and the number of nodes on which the entry was synced when this answer
+    """The result of apply, and the number of nodes on which the entry was synced when this response
     left."""
 
     index: int
@@ -90,7 +90,7 @@ class Knows(msgspec.Struct, frozen=True):
     """What a node's own release is and knows."""
 
     software: str
-    supports: int  # the newest machine version it knows
+    supports: int  # the newest state machine version it knows
     problem: str = ""  # why it takes no part in the consensus
 
 

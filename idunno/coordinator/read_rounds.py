@@ -1,7 +1,7 @@
 # Many reads share one round to the leader.
 #
 # Rule 1: A read may only use an index that was asked for after the read began (Raft thesis, 6.4).
-#         So a read that comes while a round is under way takes part in the next one.
+#         So a read that comes while a round is in progress takes part in the next one.
 # Rule 2: If a round fails for a reason that passes, another one begins for the reads that still
 #         wait. Each read waits until its own deadline.
 from __future__ import annotations
@@ -47,20 +47,20 @@ class ReadRounds:
         Exhausted."""
         if len(self._waiting) >= READERS_MAX:
             raise Exhausted(f"{READERS_MAX} reads are waiting for the leader; try again later")
-        answer: asyncio.Future[Index] = asyncio.get_running_loop().create_future()
-        self._waiting.append(answer)
+        response: asyncio.Future[Index] = asyncio.get_running_loop().create_future()
+        self._waiting.append(response)
         if self._round is None:
             self._round = asyncio.create_task(self._run(), name="read rounds")
             self._round.add_done_callback(self._ended)
         try:
             async with asyncio.timeout(timeout_s):
-                return await answer
+                return await response
         except TimeoutError:
             if isinstance(self._last, NoQuorum):
                 # Its text says what to do, and its time means more than the last attempt's.
                 raise NoQuorum(f"no consistent read was possible: {self._last}") from None
-            why = str(self._last) if self._last is not None else "the leader has not answered yet"
-            # On a busy machine, less than a round without an answer is no sign of lost voters.
+            why = str(self._last) if self._last is not None else "the leader has not responded yet"
+            # On a busy machine, less than a round without a response is not a sign of lost voters.
             step = "give a longer timeout" if self._last is None and timeout_s < ROUND_S else WHEN_LOST
             raise NoQuorum(
                 f"no consistent read was possible within {timeout_s:g} s: {why}; see `idunno status`; {step}"
@@ -77,7 +77,7 @@ class ReadRounds:
 
     async def _run(self) -> None:
         while self._waiting:
-            batch, self._waiting = [answer for answer in self._waiting if not answer.done()], []
+            batch, self._waiting = [response for response in self._waiting if not response.done()], []
             if not batch:
                 continue
             try:
@@ -92,15 +92,15 @@ class ReadRounds:
                 raise
             else:
                 self._last = None
-                for answer in batch:
-                    if not answer.done():
-                        answer.set_result(index)
+                for response in batch:
+                    if not response.done():
+                        response.set_result(index)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._round = None
         waiting, self._waiting = self._waiting, []
         if task.cancelled():
-            _fail(waiting, Unavailable("this node is stopping; ask another one"))
+            _fail(waiting, Unavailable("this node is stopping; use another one"))
         elif (error := task.exception()) is not None:
             log.error("read round failed", exc_info=error)
             _fail(waiting, InternalError(f"a read round failed: {error!r}"))
@@ -111,6 +111,6 @@ class ReadRounds:
 
 
 def _fail(waiting: list[asyncio.Future[Index]], error: IdunnoError) -> None:
-    for answer in waiting:
-        if not answer.done():
-            answer.set_exception(error)
+    for response in waiting:
+        if not response.done():
+            response.set_exception(error)

@@ -1,12 +1,12 @@
-# Turns a machine into the first state of a new cluster, with a
+# Turns a state machine into the first state of a new cluster, with a
 # new identity and roster and the same metadata.
 #
-# Rule 1: Use this only for a machine that nothing else holds. The result is written as the snapshot
-#         with which all first nodes begin.
+# Rule 1: Use this only for a state machine that nothing else holds. The result is written as the
+#         snapshot with which all first nodes begin.
 # Rule 2: Nothing of the old identity is left: no cluster id, key, tokens, users or certificates.
 #         Only the names of users stay, in what they own.
 # Rule 3: Work that waits for clients or nodes that are gone is ended: always the open puts, and
-#         unfinished jobs if the machine is an older state.
+#         unfinished jobs if the state machine is an older state.
 # Rule 4: Everything in the trash is kept for its whole time once more. After days without a
 #         cluster, or from an older backup, it would otherwise be purged at the first check,
 #         although the backup was perhaps restored for it.
@@ -32,7 +32,7 @@ class Founding:
     users: tuple[UserRecord, ...] = ()
 
 
-def found_anew(machine: ClusterStateMachine, founding: Founding, at_ms: int, *, jobs_go_on: bool) -> int:
+def refound(machine: ClusterStateMachine, founding: Founding, at_ms: int, *, jobs_go_on: bool) -> int:
     """Make `machine` the first state of the new cluster, at the index after its last entry. Returns
     how many jobs were cancelled."""
     old = machine.roster

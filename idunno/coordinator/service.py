@@ -4,7 +4,7 @@
 # Rule 1: Any node answers. What only the leader can do is passed on to the leader, but only once. A
 #         node that does not lead any more answers NotLeader to the node that asked, and that node
 #         looks for the new leader.
-# Rule 2: Commands come only from nodes, on behalf of the actor that they name. People use the calls
+# Rule 2: Commands come only from nodes, on behalf of the actor that they name. Users use the calls
 #         of the other parts, which check more.
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ from idunno.wire.tokens import make_token
 log = logging.getLogger("idunno.coordinator")
 
 TTL_MAX_S: Final = 366 * 24 * 3600
-"""A token lets somebody in; it is not meant to be kept."""
+"""A token lets a user in; it is not meant to be kept."""
 REQUESTS_PER_S_MAX: Final = 1_000_000
 MEMBER_S: Final = 1.0
-"""Time for a majority to confirm the roster. The asker wants the rest of the answer even without
+"""Time for a majority to confirm the roster. The asker wants the rest of the response even without
 that."""
 
 
@@ -112,7 +112,7 @@ class CoordinatorService:
         async def here(timeout_s: float) -> api.EnrollResponse:
             return await self._enrolment.enroll(request, timeout_s)
 
-        return await self._coordinator.answer_at_leader(api.ENROLL, call, here)
+        return await self._coordinator.respond_at_leader(api.ENROLL, call, here)
 
     # -- tokens and users --------------------------------------------------------------------------
 
@@ -136,7 +136,7 @@ class CoordinatorService:
 
         # A repeated request makes two tokens. Nobody has seen the text of the first, so it lets
         # nobody in.
-        return await self._coordinator.answer_at_leader(api.TOKEN_NEW, call, here)
+        return await self._coordinator.respond_at_leader(api.TOKEN_NEW, call, here)
 
     async def _http_key_new(self, call: Call[api.NewHttpKey]) -> api.NewHttpKeyResponse:
         request, actor = call.request, call.actor
@@ -157,7 +157,7 @@ class CoordinatorService:
             await self._coordinator.propose_here(command, actor=actor, request=request.request, timeout_s=timeout_s)
             return api.NewHttpKeyResponse(key, text, request.user, role)
 
-        return await self._coordinator.answer_at_leader(api.HTTP_KEY_NEW, call, here)
+        return await self._coordinator.respond_at_leader(api.HTTP_KEY_NEW, call, here)
 
     async def _token_list(self, call: Call[Empty]) -> api.TokenRows:
         machine = await self._coordinator.read(left_s(call))

@@ -1,4 +1,4 @@
-# How the machine's records look to people.
+# How the state machine's records look to users.
 from __future__ import annotations
 
 from idunno.base.times import iso_time

@@ -191,4 +191,4 @@ async def _search_peer(
         await stream.end()
         while (item := await stream.receive()) is not None:
             await emit(item.note)
-        return await stream.answer()
+        return await stream.response()

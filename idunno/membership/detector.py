@@ -72,7 +72,7 @@ EVENTS_MAX: Final = 1_024
 
 
 class MemberAddress(Protocol):
-    """A member as the roster or an introducer's answer names it."""
+    """A member as the roster or an introducer's response names it."""
 
     @property
     def node(self) -> NodeId: ...
@@ -115,7 +115,7 @@ class Membership:
 
     `seal` and `open` are those of wire/sealed_datagrams.py. `open` returns (sender, boot, payload)
     or raises DecodeError. `allowed` says which nodes are in the roster. `now_ms` is the wall clock,
-    and only for people (`since_ms`, skew). All decisions use the loop's own time. `tcp_probe` and
+    and only for display (`since_ms`, skew). All decisions use the loop's own time. `tcp_probe` and
     `exchange` carry the two things that go over TCP (tcp_fallback.py). Both are optional.
     """
 
@@ -201,7 +201,7 @@ class Membership:
 
     def seeds(self, members: Iterable[MemberAddress]) -> None:
         """Members to know of: the whole roster, at the start and after each change of it, or an
-        introducer's answer."""
+        introducer's response."""
         seeds = tuple(Seed(member.node, member.name, member.address) for member in members)
         if self._transport is None:
             self._waiting_seeds = seeds
@@ -258,7 +258,7 @@ class Membership:
         return list(self._events)
 
     def skew(self) -> dict[NodeId, int]:
-        """Each member's wall clock minus this node's, in ms, as estimated from its answers. Only
+        """Each member's wall clock minus this node's, in ms, as estimated from its responses. Only
         members that this node has probed are in it."""
         return self._core.skew()
 

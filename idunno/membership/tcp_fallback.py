@@ -47,7 +47,7 @@ class Talks:
                 async with asyncio.timeout(timeout_ms / 1000):
                     alive = await ask(node)
             except (IdunnoError, OSError, TimeoutError) as error:
-                log.debug("no answer over TCP", extra={"node_id": node, "error": str(error)})
+                log.debug("no response over TCP", extra={"node_id": node, "error": str(error)})
                 return
             if alive:
                 answered()
@@ -85,7 +85,7 @@ class Talks:
                 await talk()
             except Exception:
                 # A bug in a given function must not stop the detector, and must be seen.
-                log.exception("talk over TCP failed", extra={"kind": kind, "node_id": node})
+                log.exception("exchange over TCP failed", extra={"kind": kind, "node_id": node})
             finally:
                 self._tasks.pop((kind, node), None)
 

@@ -7,8 +7,8 @@
 # Rule 2: a version is committed only when each of its blocks has a quorum of synced copies on nodes
 #         of the roster. The nodes themselves attest the copies (attestation.py); a client's word
 #         does not count.
-# Rule 3: every call carries the id of its put or request. A repeated call gets the same answer, at
-#         this node or at another one.
+# Rule 3: every call carries the id of its put or request. A repeated call gets the same response,
+#         at this node or at another one.
 from __future__ import annotations
 
 import logging
@@ -54,7 +54,7 @@ from idunno.sdfs.core.api import (
 from idunno.sdfs.core.block_id import block_id, check_block_id
 from idunno.sdfs.core.config import FILE_BLOCKS_MAX, SdfsConfig
 from idunno.sdfs.core.messages import Inventory
-from idunno.sdfs.core.write_quorum import check_reachable, put_answer, quorum
+from idunno.sdfs.core.write_quorum import check_reachable, put_response, quorum
 from idunno.sdfs.leader.leader import Leading
 from idunno.sdfs.node.attestation import Witness
 from idunno.sdfs.node.block_finder import Where
@@ -154,7 +154,7 @@ class FileService:
         # allowed when the user sent the block through this node, or when no file has it: then
         # nobody else knows its name yet.
         mine = [put.put for put in machine.namespace.open_puts() if put.owner == user.name]
-        # The answer to `stat` carries small contents, so nobody has to read them as blocks.
+        # The response to `stat` carries small contents, so nobody has to read them as blocks.
         unknown = block not in machine.references and block not in self._small
         if (mine and unknown) or any(self.witness.knows(put, block) for put in mine):
             return
@@ -243,7 +243,7 @@ class FileService:
             command, actor=call.actor, request=request.put, timeout_s=left_s(call)
         )
         assert isinstance(done, PutDone)
-        if made_before:  # the copies were proven then, so the answer may repeat the client's claim
+        if made_before:  # the copies were proven then, so the response may repeat the client's claim
             copies = _claimed(request.blocks, machine.roster)
             if _fewest(copies) == 0:
                 # An earlier process of the client made the put: it knows no holders.
@@ -252,7 +252,7 @@ class FileService:
             self.witness.forget(request.put)
             await self._tell_leader([BlockCopies(b.block, b.size, copies[b.block]) for b in request.blocks], call)
         holders = [machine.roster.name(node) for node in _by_share(copies)]
-        return put_answer(
+        return put_response(
             machine.roster, done.name, done.version, done.size, len(blocks), holders, _fewest(copies), left_out
         )
 
@@ -297,11 +297,11 @@ class FileService:
         assert isinstance(done, PutDone)
         roster = self._coordinator.machine.roster
         # Every node gets the log entry, and `copies` of them have synced it by now. Raft does not
-        # say which ones, so the answer names nodes that are present, this one first.
+        # say which ones, so the response names nodes that are present, this one first.
         present = [n for n in roster.nodes() if n.presence == "present"]
         mine = [n.name for n in present if n.node == self._me]
         others = [n.name for n in present if n.node != self._me]
-        return put_answer(roster, done.name, done.version, done.size, 1, (mine + others)[:copies], copies)
+        return put_response(roster, done.name, done.version, done.size, 1, (mine + others)[:copies], copies)
 
     async def abort(self, call: Call[Abort]) -> Empty:
         command = AbortPut(call.request.put, call.request.reason)

@@ -35,8 +35,8 @@ class Attempts:
                 attempts.failed(error, passes=may_pass(error))
         raise attempts.late()
 
-    `changes`: a lost answer leaves it open what has happened. `left_s` says how much time is left.
-    `pause` may end before the seconds it is given are over.
+    `changes`: a lost response leaves it open what has happened. `left_s` says how much time is
+    left. `pause` may end before the seconds it is given are over.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class Attempts:
         self.last: IdunnoError | None = None
         """The error of the last attempt that failed."""
         self.unsure = False
-        """Whether an attempt may have happened without an answer."""
+        """Whether an attempt may have happened without a response."""
         self._what, self._left_s, self._changes = what, left_s, changes
         self._rng, self._pause, self._pause_max_s = rng, pause, pause_max_s
         self._first_s = round(left_s(), 3)  # users read it
@@ -82,7 +82,7 @@ class Attempts:
         if not passes:
             if self.unsure and undecided(error):
                 raise DeadlineExceeded(
-                    f"{self._what} was sent, but its answer was lost, and a second try was refused: {error}"
+                    f"{self._what} was sent, but its response was lost, and a retry was refused: {error}"
                 ) from error
             raise error
         self.last = error
@@ -95,7 +95,7 @@ class Attempts:
             return DeadlineExceeded(f"no time left for {self._what}: give a longer timeout")
         if not self.unsure or isinstance(self.last, Unconfirmed):
             return self.last
-        late = DeadlineExceeded(f"{self._what} was sent, but no answer came within {self._first_s:g} s ({self.last})")
+        late = DeadlineExceeded(f"{self._what} was sent, but no response came within {self._first_s:g} s ({self.last})")
         late.__cause__ = self.last
         return late
 

@@ -22,14 +22,14 @@ from idunno.base.ids import NodeId
 BODY_BYTES_MAX: Final = 512 * 1024
 """One frame's body. A heartbeat waits for at most one of these to pass: 4 ms on a gigabit link.
 Each frame costs both ends about 150 us, whatever its size: with half of this a put took a tenth
-more processor time."""
+more CPU time."""
 BODY_BYTES_ASSUMED: Final = 256 * 1024
 """What the other side accepts until its greeting has come."""
 HEADER_BYTES_MAX: Final = 1024 * 1024
 """One frame's MessagePack header: a batch of log entries, or a page of a listing."""
 STREAM_CREDIT_BYTES: Final = 2 * 1024 * 1024
-"""How much of one stream a sender may have under way that the reader has not taken yet. It is 16 ms
-at 1 Gbit/s, and it bounds the memory."""
+"""How much of one stream a sender may have in progress that the reader has not taken yet. It is 16
+ms at 1 Gbit/s, and it bounds the memory."""
 
 
 class Role(enum.Enum):
@@ -81,7 +81,7 @@ class Method(Generic[Q, A]):
 
     name: str
     request: type[Q]
-    answer: type[A]
+    response: type[A]
     access: Role
     also_changes: bool = False
     """True if the method sometimes changes something although readers may call it."""
@@ -89,15 +89,15 @@ class Method(Generic[Q, A]):
     """True if the method's effect counts for nothing until another call completes it."""
     known_by: str = ""
     """The request's field that identifies a repeated request. A second copy does nothing and gets
-    the first answer. "": there is no such field."""
+    the first response. "": there is no such field."""
 
     @property
     def changes(self) -> bool:
-        """Whether a lost answer leaves it open what has happened."""
+        """Whether a lost response leaves it open what has happened."""
         return self.also_changes or (self.access is not Role.READER and not self.provisional)
 
     def may_repeat(self, request: Q) -> bool:
-        """Whether the request may be sent again if its answer was lost."""
+        """Whether the request may be sent again if its response was lost."""
         return not self.changes or (self.known_by != "" and bool(getattr(request, self.known_by)))
 
 
@@ -116,9 +116,9 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Reply(Generic[A]):
-    """An answer with a body. A handler without a body returns the answer itself."""
+    """A response with a body. A handler without a body returns the response itself."""
 
-    answer: A
+    response: A
     body: Buffer = b""
 
 
@@ -146,7 +146,7 @@ class Call(Protocol[Q_co]):
         ...
 
     async def send(self, body: Buffer = b"", note: bytes = b"") -> None:
-        """Send an item of the answer's stream. Waits while the reader has STREAM_CREDIT_BYTES to
+        """Send an item of the response's stream. Waits while the reader has STREAM_CREDIT_BYTES to
         take."""
         ...
 
@@ -170,8 +170,8 @@ class Stream(Protocol[A_co]):
         """The next item from the other side; None after its end. Raises what the handler raised."""
         ...
 
-    async def answer(self) -> A_co:
-        """The handler's answer. Items that were not received yet are dropped. Raises what the
+    async def response(self) -> A_co:
+        """The handler's response. Items that were not received yet are dropped. Raises what the
         handler raised."""
         ...
 
@@ -199,8 +199,8 @@ class Caller(Protocol):
     def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]: ...
 
     def notify(self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
-        """Send without an answer, now or never. Returns False if there is no connection yet (one is
-        begun) or it is full.
+        """Send without a response, now or never. Returns False if there is no connection yet (one
+        is begun) or it is full.
 
         A request that goes to several nodes may be encoded once (codec.encode) and passed as
         Raw."""

@@ -92,7 +92,7 @@ def make_csr(key_pem: bytes, common_name: str) -> bytes:
     except (ValueError, TypeError) as error:
         raise InvalidArgument(f"this is not a private key: {error}") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise InvalidArgument("this private key is not of a kind that idunno makes")
+        raise InvalidArgument("this private key is not of a type that idunno creates")
     request = x509.CertificateSigningRequestBuilder().subject_name(_name(common_name)).sign(key, hashes.SHA256())
     return request.public_bytes(serialization.Encoding.PEM)
 
@@ -208,7 +208,7 @@ def server_context(cert_path: str, key_path: str, ca_pem: bytes) -> ssl.SSLConte
 
 def client_context(cert_path: str | None, key_path: str | None, ca_pem: bytes | None) -> ssl.SSLContext:
     """The context for connecting to nodes. Without a certificate the client is anonymous. Without
-    `ca_pem` no node is verified: use that only for the first Hello, whose answer proves itself by
+    `ca_pem` no node is verified: use that only for the first Hello, whose response proves itself by
     the token. Raises InvalidArgument as server_context does.
     """
     context = _context(ssl.PROTOCOL_TLS_CLIENT, cert_path, key_path, ca_pem)
@@ -247,7 +247,7 @@ def _load_csr(csr_pem: bytes) -> x509.CertificateSigningRequest:
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise InvalidArgument(f"not a certificate request: {error}") from None
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise InvalidArgument("the certificate request holds another kind of key than P-256")
+        raise InvalidArgument("the certificate request has a key that is not P-256")
     if not proven:
         raise InvalidArgument("the certificate request is not signed with its own key")
     return request

@@ -33,7 +33,7 @@ from idunno.wire.frames import Frame, Kind
 from idunno.wire.streams import Inbox, Outbox, cost, framed, parts
 
 CALLS_MAX: Final = 1024
-"""Calls under way on one connection. The serving side has the same bound."""
+"""Calls in progress on one connection. The serving side has the same bound."""
 NOTIFY_BYTES_MAX: Final = 4 * 1024 * 1024
 """Notifications are refused while this much is unsent. That is 32 ms at 1 Gbit/s; after that they
 would be stale anyway."""
@@ -42,7 +42,7 @@ _REQUESTS: Final = 2**32
 
 
 class _Pending:
-    """A call under way, as the connection sees it."""
+    """A call in progress, as the connection sees it."""
 
     __slots__ = ("deadline", "number", "what")
     is_stream = False
@@ -59,7 +59,7 @@ class _Pending:
 
 
 class _Unary(_Pending):
-    """A call that waits only for its answer. Items that the handler sends are dropped."""
+    """A call that waits only for its response. Items that the handler sends are dropped."""
 
     __slots__ = ("future",)
 
@@ -102,13 +102,13 @@ class Connection:
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A:
         frame = await self._exchange(method, request, timeout_s, body, actor)
-        return self.read_answer(method, frame)
+        return self.read_response(method, frame)
 
     async def call_with_body(
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> tuple[A, bytes]:
         frame = await self._exchange(method, request, timeout_s, body, actor)
-        return self.read_answer(method, frame), bytes(frame.body)
+        return self.read_response(method, frame), bytes(frame.body)
 
     def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]:
         return ClientStream(self, method, request, timeout_s, actor)
@@ -122,7 +122,7 @@ class Connection:
         return True
 
     async def close(self) -> None:
-        """Close. Calls under way raise ConnectionLost. Returns when everything sent has left,
+        """Close. Calls in progress raise ConnectionLost. Returns when everything sent has left,
         within 2 s."""
         if self._link is not None:
             self._link.close()
@@ -158,12 +158,12 @@ class Connection:
 
     def received(self, frame: Frame) -> None:
         kind, number = frame.kind, frame.request
-        if kind is Kind.ANSWER or (kind is Kind.ERROR and number):
+        if kind is Kind.RESPONSE or (kind is Kind.ERROR and number):
             # This comes first, because `lost` ends what is pending.
             error = decode_error(frame.header) if kind is Kind.ERROR else None
             pending = self._pending.pop(number, None)
             if pending is None:
-                return  # it was cancelled here while the answer was on its way
+                return  # it was cancelled here while the response was on its way
             if error is None:
                 pending.answered(frame)
             else:
@@ -202,7 +202,7 @@ class Connection:
         if link is None or self.closed:
             raise Unavailable(f"{self.label}: the connection is closed: {self._why or 'it was never opened'}")
         if len(self._pending) >= CALLS_MAX:
-            raise Exhausted(f"{what}: {CALLS_MAX} calls are under way to {self.label}; let some of them end first")
+            raise Exhausted(f"{what}: {CALLS_MAX} calls are in flight to {self.label}; let some of them end first")
         left_ms = int((pending.deadline - self.loop.time()) * 1000)
         if left_ms <= 0:
             raise Unavailable(f"{what} was not sent to {self.label}: there was no time left")
@@ -218,13 +218,13 @@ class Connection:
         self._deadlines.added(pending.deadline)
         link.send(Kind.REQUEST, number, header, content)
 
-    def read_answer(self, method: Method[Q, A], frame: Frame) -> A:
-        """Raises Unconfirmed for an answer that cannot be read, because the request was carried out
-        all the same."""
+    def read_response(self, method: Method[Q, A], frame: Frame) -> A:
+        """Raises Unconfirmed for a response that cannot be read, because the request was carried
+        out all the same."""
         try:
-            return decode(frame.header, method.answer)
+            return decode(frame.header, method.response)
         except DecodeError as error:
-            raise Unconfirmed(f"{method.name}: the answer of {self.label} cannot be read: {error}") from None
+            raise Unconfirmed(f"{method.name}: the response of {self.label} cannot be read: {error}") from None
 
     def abandon(self, pending: _Pending) -> None:
         """The caller does not wait for this call any more: cancel it at the other end, unless it
@@ -268,7 +268,7 @@ class Connection:
 
     def _expire(self, pending: _Pending) -> None:
         self.abandon(pending)
-        pending.failed(DeadlineExceeded(f"{pending.what}: no answer from {self.label} in the time given"))
+        pending.failed(DeadlineExceeded(f"{pending.what}: timed out waiting for {self.label}"))
 
     def _next_number(self) -> int:
         number = (self._last + 1) % _REQUESTS
@@ -308,9 +308,9 @@ class ClientStream(_Pending, Generic[A]):
         self._inbox = Inbox(lambda size: connection.send(self, Kind.CREDIT, encode(size)))
         self._outbox = Outbox()
         self._ended = False
-        self._answer: Frame | None = None
+        self._respond: Frame | None = None
         self._error: IdunnoError | None = None
-        self._over: asyncio.Future[None] | None = None  # done when the answer or an error is there
+        self._over: asyncio.Future[None] | None = None  # done when the response or an error is there
 
     async def __aenter__(self) -> Stream[A]:
         loop = self._connection.loop
@@ -349,14 +349,14 @@ class ClientStream(_Pending, Generic[A]):
     async def receive(self) -> Item | None:
         return await self._inbox.receive()
 
-    async def answer(self) -> A:
+    async def response(self) -> A:
         self._inbox.drop()
         assert self._over is not None, "answer() outside `async with`"
         await asyncio.shield(self._over)
         if self._error is not None:
             raise self._error
-        assert self._answer is not None
-        return self._connection.read_answer(self._method, self._answer)
+        assert self._respond is not None
+        return self._connection.read_response(self._method, self._respond)
 
     # -- what the connection calls -----------------------------------------------------------------
 
@@ -370,7 +370,7 @@ class ClientStream(_Pending, Generic[A]):
             self._outbox.grant(decode(frame.header, int))
 
     def answered(self, frame: Frame) -> None:
-        self._answer = frame
+        self._respond = frame
         self._inbox.end()
         self._finish(None)
 

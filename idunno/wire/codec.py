@@ -16,7 +16,7 @@ from idunno.wire.frames import VERSION
 T = TypeVar("T")
 
 DEADLINE_MS_MAX: Final = 7 * 24 * 3600 * 1000
-"""The longest time that a call may be under way: a week. That is longer than any long poll or
+"""The longest time that a call may be in progress: a week. That is longer than any long poll or
 transfer, and short enough for any timer."""
 _ERROR_TEXT_MAX: Final = 4096  # characters; an error is a line or a few
 
@@ -90,7 +90,7 @@ def encode_request(
 
 
 def encode_error(error: IdunnoError) -> bytes:
-    # A lone surrogate in a name must not break the answer.
+    # A lone surrogate in a name must not break the response.
     text = str(error).encode("utf-8", "replace").decode()
     return encode(ErrorHead(error.code, text[:_ERROR_TEXT_MAX]))
 

@@ -89,7 +89,7 @@ class Wire(asyncio.BufferedProtocol):
     """The Link over a transport.
 
     With `hold_reading` it reads nothing while its own writes are held up, because a peer that asks
-    and never reads the answers must not fill memory. Only one side of a connection may do so (the
+    and never reads the responses must not fill memory. Only one side of a connection may do so (the
     server), or both could wait for each other.
     """
 
@@ -234,7 +234,7 @@ class Wire(asyncio.BufferedProtocol):
 
     def _part(self, transport: asyncio.Transport) -> None:
         """Close so that everything sent arrives. A socket that is closed with unread data in it
-        takes back what is still under way."""
+        takes back what is still in progress."""
         if transport.is_closing() or not transport.can_write_eof():  # TLS takes care of it itself
             transport.close()
             return

@@ -15,7 +15,7 @@ from typing import Generic, Protocol, TypeVar
 
 
 class Timed(Protocol):
-    """A call under way."""
+    """A call in progress."""
 
     @property
     def deadline(self) -> float:

@@ -36,11 +36,11 @@ copy."""
 
 class Kind(enum.IntEnum):
     """The purpose of a frame. The caller sends REQUEST, CANCEL and NOTIFY. The handler's side sends
-    ANSWER and ERROR. Both send the others. 9 and 10 stay unused: releases up to commit c815427
+    RESPONSE and ERROR. Both send the others. 9 and 10 stay unused: releases up to commit c815427
     leave TLS by them."""
 
     REQUEST = 1
-    ANSWER = 2
+    RESPONSE = 2
     ERROR = 3
     CANCEL = 4
     ITEM = 5
@@ -54,7 +54,7 @@ _KINDS: Final = {int(kind): kind for kind in Kind}
 
 class Frame(msgspec.Struct, frozen=True, gc=False):
     kind: Kind
-    # The caller chooses the number. It is unique among the caller's requests under way; 0 is the
+    # The caller chooses the number. It is unique among the caller's requests in progress; 0 is the
     # connection itself.
     request: int
     header: bytes = b""
@@ -79,7 +79,7 @@ def frozen(body: Buffer) -> bytes | memoryview:
     """`body` as bytes that no code writes to. That is `body` itself if it is bytes or a read-only
     view, and otherwise a copy.
 
-    Data may wait in a buffer after `send` returned, so a writable body could change under way.
+    Data may wait in a buffer after `send` returned, so a writable body could change in progress.
     """
     if isinstance(body, bytes):
         return body
@@ -171,7 +171,7 @@ class FrameDecoder:
         if header_bytes > self.header_bytes_max or body_bytes > self.body_bytes_max:
             raise DecodeError(
                 f"{kind.name} frame of {header_bytes} + {body_bytes} bytes: "
-                f"at most {self.header_bytes_max} + {self.body_bytes_max} are taken here"
+                f"at most {self.header_bytes_max} + {self.body_bytes_max} are accepted here"
             )
         return kind, request, header_bytes, body_bytes
 

@@ -8,8 +8,8 @@
 # Rule 3: the node at the other end must show the certificate that the roster holds, or nothing is
 #         sent.
 # Rule 4: no caller waits for a node that the detector calls failed. The kernel of a frozen process
-#         keeps its connections open, and accepts new ones. Calls under way end with the detector's
-#         verdict. A later call has FAILED_CONNECT_S to find that the verdict was wrong.
+#         keeps its connections open, and accepts new ones. Calls in progress end with the
+#         detector's verdict. A later call has FAILED_CONNECT_S to find that the verdict was wrong.
 from __future__ import annotations
 
 import asyncio
@@ -147,7 +147,7 @@ class PeerPool:
     def endpoint(self, node: NodeId) -> Endpoint:
         endpoint = self._resolve(node)
         if endpoint is None:
-            raise Unavailable(f"node {node} is not in the roster: it was removed, or this node has not heard of it yet")
+            raise Unavailable(f"node {node} is not in the roster: it was removed, or this node does not know it yet")
         return endpoint
 
     def is_at(self, node: NodeId, endpoint: Endpoint | None) -> bool:
@@ -211,8 +211,8 @@ class _Line:
         return self.connection
 
     def begin(self) -> asyncio.Task[None] | None:
-        """The attempt under way. Begins one if there is none. None: the back-off of the last one is
-        not over."""
+        """The attempt in progress. Begins one if there is none. None: the back-off of the last one
+        is not over."""
         loop = asyncio.get_running_loop()
         if self._attempt is None and not self._dropped and loop.time() >= self._not_before:
             self._error, self._begun_s = None, loop.time()
@@ -336,8 +336,8 @@ class _PeerStream(Generic[A]):
     async def receive(self) -> Item | None:
         return await self._inner.receive()
 
-    async def answer(self) -> A:
-        return await self._inner.answer()
+    async def response(self) -> A:
+        return await self._inner.response()
 
     @property
     def _inner(self) -> Stream[A]:

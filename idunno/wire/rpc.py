@@ -35,8 +35,8 @@ async def connect_tcp(
     """A connection to a node. `expect` gets the SHA-256 of its certificate and raises
     Unauthenticated if that is wrong.
 
-    Raises Unavailable (no answer in time), Unauthenticated (either side refused the other), or the
-    error that the node sent.
+    Raises Unavailable (no response in time), Unauthenticated (either side refused the other), or
+    the error that the node sent.
     """
     where = f"{host}:{port}"
 
@@ -86,7 +86,7 @@ async def _connected(
     except TimeoutError:
         wire.abort()
         raise Unavailable(
-            f"{where} did not answer within {timeout_s:g} s: is the node running and reachable?"
+            f"{where} did not respond within {timeout_s:g} s: is the node running and reachable?"
         ) from None
     except ssl.SSLError as error:
         wire.abort()
@@ -102,7 +102,7 @@ async def _connected(
         raise Unavailable(f"cannot reach {where}: {reason(error)}{step}") from cause
     except ValueError:  # a host with an empty or too long part, a path with a zero byte
         wire.abort()
-        raise Unavailable(f"cannot reach {where}: this cannot be the name of a host") from None
+        raise Unavailable(f"cannot reach {where}: this is not a valid host name") from None
     except BaseException:
         wire.abort()
         raise

@@ -177,7 +177,7 @@ class Server:
                     channel.serving.peer = peer
 
     async def close(self, grace_s: float) -> None:
-        """Accept no more requests, let those under way end for `grace_s`, cancel the rest, and
+        """Accept no more requests, let those in progress end for `grace_s`, cancel the rest, and
         close all connections."""
         self._dispatch.stopping = True
         for listening in self._listening:
@@ -194,7 +194,7 @@ class Server:
         for one in serving:
             # Not `Cancelled`, which says that a user wanted this end: these callers should ask
             # another node.
-            one.stop(ConnectionLost(f"node {self.name} is stopping: ask another node"))
+            one.stop(ConnectionLost(f"node {self.name} is stopping: use another node"))
         channels = list(self._channels)
         for channel in channels:
             if channel.link is not None:
@@ -217,10 +217,10 @@ class Server:
     def admit(self, channel: _Channel, link: Link, transport: asyncio.BaseTransport) -> Serving:
         """Raises IdunnoError with the text that the peer is told."""
         if self._dispatch.stopping:
-            raise Unavailable(f"node {self.name} is stopping: ask another node")
+            raise Unavailable(f"node {self.name} is stopping: use another node")
         if len(self._channels) >= self._limits.connections_max:
             raise Exhausted(
-                f"node {self.name} has {len(self._channels)} connections, which is its limit: ask another node"
+                f"node {self.name} has {len(self._channels)} connections, which is its limit: use another node"
             )
         if channel.known is not None:
             peer = channel.known()
@@ -244,7 +244,7 @@ class Server:
             clients = sum(1 for other in self._channels if other.client)
             if clients >= self._limits.clients_max:
                 raise Exhausted(
-                    f"node {self.name} has {clients} connections of clients, which is its limit: ask another node"
+                    f"node {self.name} has {clients} client connections, which is its limit: use another node"
                 )
             channel.client = True
         self._channels[channel] = None

@@ -39,7 +39,7 @@ from idunno.wire.streams import Inbox, Outbox, cost, frame_fits, framed, parts
 log = logging.getLogger("idunno.wire")
 
 CALLS_MAX: Final = 1024
-"""Requests under way on one connection."""
+"""Requests in progress on one connection."""
 CALLS_ANONYMOUS_MAX: Final = 4
 """The same for a peer without a certificate. It has two methods to call, one after the other."""
 ANONYMOUS_S: Final = 60.0
@@ -173,7 +173,7 @@ class Serving:
         if kind is Kind.NOTIFY:
             self._told(frame)
             return
-        if kind is Kind.ANSWER or kind is Kind.ERROR:
+        if kind is Kind.RESPONSE or kind is Kind.ERROR:
             raise DecodeError(f"{kind.name} frame from the calling side")
         call = self.calls.get(frame.request)
         if call is None or call.answered:
@@ -225,7 +225,7 @@ class Serving:
         if not number:
             raise DecodeError("request number 0 is the connection's own")
         if number in self.calls:
-            raise DecodeError(f"request number {number} is under way already")
+            raise DecodeError(f"request number {number} is already in flight")
 
     def _heard(self, frame: Frame) -> bool:
         """Whether a listener took this notification. Raises IdunnoError if it is refused."""
@@ -251,9 +251,9 @@ class Serving:
         """Raises IdunnoError if the request must not run."""
         dispatch, number, size = self._dispatch, frame.request, len(frame.header) + len(frame.body)
         if dispatch.stopping:
-            raise Unavailable(f"node {dispatch.name} is stopping: ask another node")
+            raise Unavailable(f"node {dispatch.name} is stopping: use another node")
         if len(self.calls) >= self._calls_max:
-            raise Exhausted(f"node {dispatch.name} has {self._calls_max} requests of this connection under way")
+            raise Exhausted(f"node {dispatch.name} has {self._calls_max} requests of this connection in flight")
         if self.held + size > HELD_BYTES_MAX:
             raise Exhausted(
                 f"node {dispatch.name} holds {self.held} bytes of this connection, at most {HELD_BYTES_MAX}"
@@ -310,7 +310,7 @@ class Serving:
                     header, body = self._encoded(call.method, result)
                     while self.link.paused:
                         await self.link.writable()
-                    self._answer(call, Kind.ANSWER, header, body)
+                    self._respond(call, Kind.RESPONSE, header, body)
         except asyncio.CancelledError:
             self._fail(call, call.stopped or Cancelled(f"{call.method.name} was stopped on node {self._dispatch.name}"))
         except IdunnoError as error:
@@ -330,19 +330,19 @@ class Serving:
             self._end(call)
 
     def _encoded(self, method: Method[Any, Any], result: Any) -> tuple[bytes, bytes | memoryview]:
-        answer, body = (result.answer, frozen(result.body)) if isinstance(result, Reply) else (result, b"")
-        assert isinstance(answer, method.answer), f"{method.name} answered with {type(answer).__name__}"
-        header = encode(answer)
+        response, body = (result.response, frozen(result.body)) if isinstance(result, Reply) else (result, b"")
+        assert isinstance(response, method.response), f"{method.name} answered with {type(response).__name__}"
+        header = encode(response)
         assert frame_fits(header, body), f"{method.name}: {len(header)} + {len(body)} bytes; answer with a stream"
         return header, body
 
-    def _answer(self, call: ServerCall[Any], kind: Kind, header: bytes, body: bytes | memoryview = b"") -> None:
+    def _respond(self, call: ServerCall[Any], kind: Kind, header: bytes, body: bytes | memoryview = b"") -> None:
         if not call.answered:
             call.answered = True
             self.link.send(kind, call.number, header, body)
 
     def _fail(self, call: ServerCall[Any], error: IdunnoError) -> None:
-        self._answer(call, Kind.ERROR, encode_error(error))
+        self._respond(call, Kind.ERROR, encode_error(error))
 
     def _stop(self, call: ServerCall[Any], error: IdunnoError) -> None:
         """Cancel the handler. Its caller gets the error at once, however long the handler takes to
@@ -358,7 +358,7 @@ class Serving:
 
     def _expire(self, call: ServerCall[Any]) -> None:
         self._stop(
-            call, DeadlineExceeded(f"{call.method.name}: node {self._dispatch.name} was not done in the time given")
+            call, DeadlineExceeded(f"{call.method.name}: node {self._dispatch.name} did not finish before the timeout")
         )
 
     def _end(self, call: ServerCall[Any]) -> None:
@@ -389,5 +389,5 @@ def _denied(method: Method[Any, Any], actor: Actor) -> PermissionDenied:
     has = f"{actor.name!r} has the role {actor.role.value}" if actor.name else "you have no role"
     text = f"{method.name} needs the role {needed}, but {has}"
     if method.access is not Role.NODE:  # no command gives anybody that role
-        text += f"; an admin gives it: log in with a token of `idunno token new --role {needed}`"
+        text += f"; ask an admin for a token from `idunno token new --role {needed}`"
     return PermissionDenied(text)

@@ -1,7 +1,7 @@
 # The two ends of a stream of items, with flow control by credit.
 #
 # Rule 1: an item costs its bytes plus ITEM_OVERHEAD_BYTES. A sender never has more than
-#         STREAM_CREDIT_BYTES of cost under way that the reader has not taken. A peer that sends
+#         STREAM_CREDIT_BYTES of cost in progress that the reader has not taken. A peer that sends
 #         more, or grants more, breaks the protocol (DecodeError).
 # Rule 2: the reader gives credit back in eighths of the window. So a sender always gets at least
 #         seven eighths of it. That is more than the largest item costs, so no item waits for ever.

@@ -4,7 +4,7 @@
 #         sends the secret.
 # Rule 2: the cluster stores only the hash of the secret. The secret has 256 random bits, so a plain
 #         SHA-256 is enough.
-# Rule 3: the checksum tells a mistyped token from an unknown one, without a question to any node.
+# Rule 3: the checksum tells a mistyped token from an unknown one, without a request to any node.
 from __future__ import annotations
 
 import base64
@@ -53,7 +53,7 @@ def parse_token(text: str) -> ParsedToken:
     plain = "".join(text[:_TEXT_MAX].split()).lower()
     if plain.startswith("idunno_http_"):
         raise InvalidArgument(
-            "this is a key for HTTP: to log in or join, get a token of `idunno token new --role ROLE`"
+            "this is a key for HTTP: to log in or join, get a token from `idunno token new --role ROLE`"
         )
     if not plain.startswith(PREFIX):
         raise InvalidArgument(f"a token begins with {PREFIX!r}: copy it whole, or make one with `idunno token new`")

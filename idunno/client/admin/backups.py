@@ -98,7 +98,7 @@ class Backups(Base):
                         f"the snapshot has an item of unknown kind {item.note[:8]!r}: does the "
                         "node run a newer version?"
                     )
-            taken: BackupTaken = await stream.answer()
+            taken: BackupTaken = await stream.response()
         if head is None or bool(keys) != (passphrase is not None):
             raise Corrupt("the node's response is incomplete: try again")
         if passphrase is not None:

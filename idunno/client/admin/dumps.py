@@ -62,7 +62,7 @@ class Dumps(Base):
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
             async with self.session.open(DUMP, Dump(), timeout_s=deadline.left_s("dump")) as stream:
                 await _receive(stream, archive)
-                made: Dumped = await stream.answer()
+                made: Dumped = await stream.response()
             manifest = {
                 "format": FORMAT,
                 "client": VERSION,

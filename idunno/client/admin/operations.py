@@ -297,7 +297,7 @@ class Operations(Base):
                         f"{len(item.note)} bytes of grep's response are not valid lines: {error}"
                     ) from error
                 (matches.extend if by_time or heard is None else heard)(batch.lines)
-            response = await stream.answer()
+            response = await stream.response()
         if by_time:
             matches = merged(matches)
             if heard is not None:

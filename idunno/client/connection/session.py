@@ -303,8 +303,8 @@ class _SessionStream(Stream[A]):
     async def receive(self) -> Item | None:
         return await self._entered().receive()
 
-    async def answer(self) -> A:
-        return await self._entered().answer()
+    async def response(self) -> A:
+        return await self._entered().response()
 
     def _entered(self) -> Stream[A]:
         assert self._inner is not None, "use a stream inside `async with`"

@@ -107,7 +107,7 @@ class Predictions(Applications):
         request = replace(request, traceparent=traceparent, may_wait=self._timeout_s is None)
         async with AsyncExitStack() as call:
             stream, item = await self._begin(call, request, content, deadline)
-            if item is None and (needs_s := (await stream.answer()).needs_s):
+            if item is None and (needs_s := (await stream.response()).needs_s):
                 deadline = self._deadline(needs_s)
                 stream, item = await self._begin(call, replace(request, may_wait=False), content, deadline)
             lines = bytearray()
@@ -117,7 +117,7 @@ class Predictions(Applications):
                     yield msgspec.json.decode(lines)
                     lines.clear()
                 item = await _receive(stream, deadline.total_s)
-            done = await stream.answer()
+            done = await stream.response()
         outputs = [msgspec.json.decode(line) for line in lines.splitlines()]
         yield Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
 

@@ -1,6 +1,6 @@
 # Decides when proposals become an append.
 #
-# Rule 1: an append costs every node a sync, a message and an answer, whatever is in it. A caller
+# Rule 1: an append costs every node a sync, a message and a response, whatever is in it. A caller
 #         that was answered a moment ago mostly asks again at once (a folder that is copied, a job's
 #         results). So while COMPANY_MIN or more of these callers have not come back, a proposal
 #         waits for theirs, and they share one append. PostgreSQL calls this commit_delay and
@@ -17,7 +17,7 @@ COMPANY_MIN: Final = 4
 QUIET_S: Final = 0.001
 """The shortest time that a loop's timer knows, and less than an append with its syncs takes."""
 WAIT_MAX_S: Final = 0.01
-"""By then the leader's processor is done with a hundred callers. Their own work is most of what
+"""By then the leader's CPU is done with a hundred callers. Their own work is most of what
 their append costs."""
 STALE_S: Final = 0.01
 """A caller that was answered longer ago is not expected back. It had other things to do, or is

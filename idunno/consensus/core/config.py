@@ -34,7 +34,7 @@ class RaftConfig:
     inflight_messages_max: int = 64
     """The same in messages. It bounds what a lost connection makes us send again."""
     inflight_small_max: int = 2
-    """With so many appends under way to a follower, a further one waits until it has gathered
+    """With so many appends in progress to a follower, a further one waits until it has gathered
     `gather_bytes`, or until one of them is acknowledged. Many small messages cost a busy leader
     more than the entries in them. It is two, because one is synced while one travels."""
     gather_bytes: int = 64 * 1024
@@ -42,7 +42,7 @@ class RaftConfig:
     message."""
     proposals_max: int = 10_000
     """How many proposals may wait at the leader, and how many reads. It is ten times what a busy
-    cluster has under way."""
+    cluster has in progress."""
     persists_max: int = 1_024
     """How many promises may wait for a disk that does not answer. Further messages that need one
     are dropped, as if they were lost."""

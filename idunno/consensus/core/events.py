@@ -41,7 +41,7 @@ class Tick(_Value, frozen=True):
 
 class Received(_Value, frozen=True):
     """`counts` is false if the sender only copies the log, because its own was an old one. Its
-    answers then decide nothing."""
+    responses then decide nothing."""
 
     sender: NodeId
     message: RaftMessage
@@ -174,7 +174,7 @@ class Persist(_Value, frozen=True):
     """Sync the hard state, if given, and the entries; then send `then`, and tell the core
     Persisted(seq).
 
-    Entries replace whatever the log holds from `first` on. `anew`: nothing that the log holds
+    Entries replace whatever the log holds from `first` on. `reset`: nothing that the log holds
     counts any more, and it goes on after the snapshot of this index.
     """
 
@@ -183,7 +183,7 @@ class Persist(_Value, frozen=True):
     first: Index
     entries: tuple[Entry, ...]
     then: tuple[Send, ...]
-    anew: Index | None = None
+    reset: Index | None = None
 
 
 class SendSnapshot(_Value, frozen=True):

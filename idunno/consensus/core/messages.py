@@ -42,7 +42,7 @@ class VoteRequest(msgspec.Struct, frozen=True, tag="vote"):
     (9.6).
 
     `term` is the term that the asker wants to lead: one above its own if `pre`. `transfer`: the old
-    leader asked for it (3.10), so hearing from that leader is no reason to refuse.
+    leader asked for it (3.10), so hearing from that leader is not a reason to refuse.
     """
 
     term: Term

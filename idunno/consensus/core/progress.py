@@ -2,9 +2,9 @@
 # send ahead.
 #
 # Rule 1: `match` only rises. The follower has acknowledged that much, synced, in this term.
-# Rule 2: `next` is ahead of `match` by what is under way (pipelining, Raft thesis 10.2.1), within
+# Rule 2: `next` is ahead of `match` by what is in progress (pipelining, Raft thesis 10.2.1), within
 #         bounds. A rejection or a gap brings it back. Until the place of agreement is found, one
-#         append at a time is under way (probing).
+#         append at a time is in progress (probing).
 from __future__ import annotations
 
 from collections import deque
@@ -19,8 +19,8 @@ from idunno.consensus.core.terms import Terms
 class Progress:
     next: int
     match: int = 0
-    # Heartbeats since its last answer. They are counted, not timed, so that a pause of this process
-    # accuses no follower.
+    # Heartbeats since its last response. They are counted, not timed, so that a pause of this
+    # process accuses no follower.
     unanswered: int = 0
     probing: bool = True
     probe_sent: bool = False
@@ -28,7 +28,7 @@ class Progress:
     silent: bool = False  # it copies the log and promises nothing: no majority counts it
     installing: bool = False  # the log does not hold what it needs any more: it gets a snapshot
     commit_sent: int = 0  # the highest commit index it can have taken from what was sent
-    # (last index, bytes) of appends under way.
+    # (last index, bytes) of appends in progress.
     inflight: deque[tuple[int, int]] = field(default_factory=deque)
     inflight_bytes: int = 0
 
@@ -62,14 +62,14 @@ class Progress:
         self.installing = False
         self.acknowledged(index)
 
-    def rejected(self, answer: AppendResponse, terms: Terms) -> None:
+    def rejected(self, response: AppendResponse, terms: Terms) -> None:
         """Go back to where the logs may agree. A rejection that is older than what is known does
         nothing."""
-        if answer.index <= self.match or (self.probing and answer.index != self.next - 1):
+        if response.index <= self.match or (self.probing and response.index != self.next - 1):
             return
-        hint, _ = terms.last_agreeing(answer.hint_index, answer.hint_term)
+        hint, _ = terms.last_agreeing(response.hint_index, response.hint_term)
         self._restart(probing=True)
-        self.next = max(self.match + 1, min(int(answer.index), hint + 1))
+        self.next = max(self.match + 1, min(int(response.index), hint + 1))
 
     def _restart(self, *, probing: bool) -> None:
         self.probing, self.probe_sent = probing, False

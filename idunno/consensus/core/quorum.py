@@ -16,7 +16,7 @@ def reached(values: Iterable[int], count: int) -> int:
     if there are fewer.
 
     With the synced index of each voter and a majority as `count`, it is the index up to which a
-    majority has the log (Raft thesis, 3.5). With the times of each voter's last answer, it is the
+    majority has the log (Raft thesis, 3.5). With the times of each voter's last response, it is the
     time when a majority was last heard.
     """
     ordered = sorted(values, reverse=True)

@@ -111,7 +111,7 @@ class Raft:
         self._vote_seq = 0  # the Persist that holds this candidate's own vote
         self._seq = self._saved_seq = self._hard_seq = 0
         self._hard_dirty = False
-        # (seq, last index) of Persists with entries under way.
+        # (seq, last index) of Persists with entries in progress.
         self._unsynced: deque[tuple[int, int]] = deque()
         self._term_start = 0  # on a leader: the index of its no-op
         self._heartbeat_ms = self._election_ms = now_ms
@@ -252,11 +252,11 @@ class Raft:
         if message.term > self.term:
             self._follow(message.term, None)
         elif message.term < self.term:
-            # The answer tells a deposed leader, or one that lags behind our term.
+            # The response tells a deposed leader, or one that lags behind our term.
             if isinstance(message, Append):
-                self._answer(sender, AppendResponse(self.term, False, message.prev_index, message.round))
+                self._respond(sender, AppendResponse(self.term, False, message.prev_index, message.round))
             elif isinstance(message, Install):
-                self._answer(sender, InstallResponse(self.term, message.index, 0))
+                self._respond(sender, InstallResponse(self.term, message.index, 0))
             return
         match message:
             case Append():
@@ -341,8 +341,8 @@ class Raft:
         last, last_term = self.terms.last, self.terms.last_term
         self._broadcast(VoteRequest(Term(self.term + 1), last, last_term, pre=True))
 
-    def _pre_vote_granted(self, sender: NodeId, answer: VoteResponse) -> None:
-        if self.role is RaftRole.PRE_CANDIDATE and answer.term == self.term + 1 and sender in self.voters:
+    def _pre_vote_granted(self, sender: NodeId, response: VoteResponse) -> None:
+        if self.role is RaftRole.PRE_CANDIDATE and response.term == self.term + 1 and sender in self.voters:
             self._votes.add(sender)
             if self._is_majority(self._votes):
                 self._stand()
@@ -379,7 +379,7 @@ class Raft:
         # 9.6: it only asks whether a vote would be granted, and nothing changes here.
         if request.pre:
             granted = request.term > self.term and theirs >= mine
-            self._answer(sender, VoteResponse(request.term if granted else self.term, granted, pre=True))
+            self._respond(sender, VoteResponse(request.term if granted else self.term, granted, pre=True))
             return
         if request.term > self.term:
             self._follow(request.term, None)
@@ -387,7 +387,7 @@ class Raft:
         if granted and self.voted_for is None:
             self.voted_for, self._hard_dirty = sender, True
             self._restart_election_timer()
-        self._answer(sender, VoteResponse(self.term, granted))
+        self._respond(sender, VoteResponse(self.term, granted))
 
     def _follow(self, term: Term, leader: NodeId | None) -> None:
         if term > self.term:
@@ -451,7 +451,7 @@ class Raft:
             first = Index(p.next)
             last, size = self.terms.batch_end(first, APPEND_BYTES_MAX, APPEND_ENTRIES_MAX)
             if len(p.inflight) >= self.config.inflight_small_max and size < self.config.gather_bytes:
-                break  # these entries wait for more, until an append under way is acknowledged
+                break  # these entries wait for more, until an append in progress is acknowledged
             p.sent(last, size)
             if p.commit_sent < self.commit:
                 p.commit_sent = max(p.commit_sent, min(self.commit, last))
@@ -459,8 +459,8 @@ class Raft:
 
     def _heartbeat(self, node: NodeId, p: Progress, *, notice: bool = False, like: Append | None = None) -> Append:
         """Send an Append without entries, just before `next`. If the follower lacks something, its
-        answer says so. `like`: what another follower was sent just now. That message is sent again
-        if this one would equal it."""
+        response says so. `like`: what another follower was sent just now. That message is sent
+        again if this one would equal it."""
         prev = max(p.next - 1, self.terms.base)
         p.commit_sent = max(p.commit_sent, min(self.commit, p.next - 1))
         if like is None or like.prev_index != prev:
@@ -476,7 +476,7 @@ class Raft:
             append = self._heartbeat(node, p, like=append)
 
     def _heeded(self, sender: NodeId, counts: bool, *, less: bool = False, index: Index = _NONE) -> Progress | None:
-        """What is known of the sender of an answer. None: this node is not the leader any more, or
+        """What is known of the sender of a response. None: this node is not the leader any more, or
         the sender is not a member any more. `counts`: whether the sender's answers count. If its
         log has turned out to be an old one, nothing is known of it. `less`: the sender says that
         its log agrees up to `index` at most, which may be less than it once had."""
@@ -490,18 +490,18 @@ class Raft:
             p.silent = False
         return p
 
-    def _append_answered(self, sender: NodeId, p: Progress, answer: AppendResponse) -> None:
+    def _append_answered(self, sender: NodeId, p: Progress, response: AppendResponse) -> None:
         if not p.silent:
             p.unanswered = 0
-            if answer.round > p.round:
-                p.round = answer.round
+            if response.round > p.round:
+                p.round = response.round
             if self._reads.answered is not None and sender in self.voters:
                 self._reads.heard(sender, self._others_needed())
-        if answer.ok:
-            p.acknowledged(answer.index)
+        if response.ok:
+            p.acknowledged(response.index)
             p.installing = p.installing and p.next <= self.terms.base
         else:
-            p.rejected(answer, self.terms)
+            p.rejected(response, self.terms)
         if p.match > self.commit:
             self._advance_commit()
             if not self.is_leader:
@@ -510,7 +510,7 @@ class Raft:
             self._replicate(sender, p)
         if self._notice_ms is None and min(self.commit, p.match) > p.commit_sent:
             self._notice_ms = self._now + self.config.commit_notice_ms
-        if self._reads.under_way is not None:
+        if self._reads.in_flight is not None:
             self._finish_reads()
         if self._transfer is not None and sender == self._transfer[0]:
             self._hand_over()
@@ -573,7 +573,7 @@ class Raft:
             return
         if not agrees:
             hint, hint_term = self.terms.last_agreeing(append.prev_index, append.prev_term)
-            self._answer(sender, AppendResponse(self.term, False, append.prev_index, append.round, hint, hint_term))
+            self._respond(sender, AppendResponse(self.term, False, append.prev_index, append.round, hint, hint_term))
             return
         new = self._take_over(append)
         if new is None:
@@ -581,10 +581,10 @@ class Raft:
         last = append.prev_index + len(append.entries)
         if new:
             first = Index(last - len(new) + 1)
-            answer = AppendResponse(self.term, True, Index(last), append.round)
-            self._persist(Send(sender, answer), first=first, entries=new)
+            response = AppendResponse(self.term, True, Index(last), append.round)
+            self._persist(Send(sender, response), first=first, entries=new)
         elif not append.notice:
-            self._answer(sender, AppendResponse(self.term, True, Index(min(last, self.synced)), append.round))
+            self._respond(sender, AppendResponse(self.term, True, Index(min(last, self.synced)), append.round))
         self._commit_to(min(append.commit, last))
 
     def _use_up_vote(self, leader: NodeId) -> None:
@@ -641,16 +641,16 @@ class Raft:
         elif self.halted:
             return
         if offer.index <= self.commit:
-            self._answer(sender, InstallResponse(self.term, Index(min(offer.index, self.synced)), offer.size, True))
+            self._respond(sender, InstallResponse(self.term, Index(min(offer.index, self.synced)), offer.size, True))
         else:
             self._out.append(TakeInstall(sender, offer))
 
-    def _install_answered(self, sender: NodeId, p: Progress, answer: InstallResponse) -> None:
+    def _install_answered(self, sender: NodeId, p: Progress, response: InstallResponse) -> None:
         if not p.silent:
             p.unanswered = 0
-        self._out.append(InstallAnswered(sender, answer))
-        if answer.done:
-            p.installed(answer.index)
+        self._out.append(InstallAnswered(sender, response))
+        if response.done:
+            p.installed(response.index)
             self._advance_commit()
             if self.is_leader:
                 self._replicate(sender, p)
@@ -667,7 +667,7 @@ class Raft:
         self.named = Voters(event.voters, event.voters_index)
         self.commit = self.synced = event.index
         self._unsynced.clear()
-        self._persist(then, anew=event.index)
+        self._persist(then, reset=event.index)
 
     # -- reads (6.4) -------------------------------------------------------------------------------
 
@@ -702,7 +702,7 @@ class Raft:
                 append = self._heartbeat(node, p, like=append)
 
     def _finish_reads(self) -> None:
-        if self._reads.under_way is None:
+        if self._reads.in_flight is None:
             return
         me, peers, voters, round_ = self.me, self.peers, self.voters, self._reads.round
         rounds = [round_ if node == me else peers[node].round for node in voters]
@@ -714,7 +714,7 @@ class Raft:
     # -- durability (3.8) --------------------------------------------------------------------------
 
     def _persist(
-        self, *then: Send, first: Index = _NONE, entries: tuple[Entry, ...] = (), anew: Index | None = None
+        self, *then: Send, first: Index = _NONE, entries: tuple[Entry, ...] = (), reset: Index | None = None
     ) -> None:
         self._seq += 1
         hard = HardState(self.term, self.voted_for) if self._hard_dirty else None
@@ -722,11 +722,11 @@ class Raft:
             self._hard_dirty, self._hard_seq = False, self._seq
         if entries:
             self._unsynced.append((self._seq, first + len(entries) - 1))
-        self._out.append(Persist(self._seq, hard, first, entries, then, anew))
+        self._out.append(Persist(self._seq, hard, first, entries, then, reset))
 
-    def _answer(self, to: NodeId, message: RaftMessage) -> None:
-        """Send now if the term and vote that the answer speaks of are synced. Otherwise send after
-        their sync."""
+    def _respond(self, to: NodeId, message: RaftMessage) -> None:
+        """Send now if the term and vote that the response speaks of are synced. Otherwise send
+        after their sync."""
         if not self._hard_dirty and self._hard_seq <= self._saved_seq:
             self._out.append(Send(to, message))
         elif self._hard_dirty or self._seq - self._saved_seq < self.config.persists_max:

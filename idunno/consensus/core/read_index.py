@@ -3,7 +3,7 @@
 #
 # Source: the Raft thesis, 6.4. Nothing here changes term, vote, role, log or commit: raft.py does
 # that.
-# Rule 1: one round of heartbeats serves all reads that wait. A round under way began before later
+# Rule 1: one round of heartbeats serves all reads that wait. A round in progress began before later
 #         reads came, and proves nothing for them.
 # Rule 2: a round asks the voters that were the first to answer the last heartbeat, and no more than
 #         make a majority with the leader. If they are silent for `read_wait_ms`, it asks all.
@@ -18,10 +18,10 @@ class ReadIndex:
     """The reads in one leader's term. They are the numbers that the driver gave them."""
 
     def __init__(self) -> None:
-        # Goes out with every append; an answer that bears it was sent after the round began.
+        # Goes out with every append; a response that bears it was sent after the round began.
         self.round = 0
         self.ask_all_ms: int | None = None  # when a round that asked only a few voters asks all
-        self.under_way: tuple[Index, tuple[int, ...]] | None = None
+        self.in_flight: tuple[Index, tuple[int, ...]] | None = None
         self.waiting: list[int] = []
         self._quick: frozenset[NodeId] = frozenset()
         self.answered: set[NodeId] | None = None  # since the last heartbeat, until they are enough
@@ -35,23 +35,23 @@ class ReadIndex:
 
     def begin(self, commit: Index) -> bool:
         """Begin a round for the reads that wait, for the machine as of `commit`. Returns False if
-        there are none, or if a round is under way."""
-        if self.under_way is not None or not self.waiting:
+        there are none, or if a round is in progress."""
+        if self.in_flight is not None or not self.waiting:
             return False
         self.round += 1
-        self.under_way = (commit, self.take_waiting())
+        self.in_flight = (commit, self.take_waiting())
         return True
 
     def finish(self) -> tuple[Index, tuple[int, ...]]:
         """A majority has answered in the round. Returns as of which index reads may be answered,
         and which reads."""
-        assert self.under_way is not None, "no round is under way"
-        found, self.under_way, self.ask_all_ms = self.under_way, None, None
+        assert self.in_flight is not None, "no round is under way"
+        found, self.in_flight, self.ask_all_ms = self.in_flight, None, None
         return found
 
     def all(self) -> tuple[int, ...]:
-        """The reads under way and those that wait."""
-        return (*(self.under_way[1] if self.under_way is not None else ()), *self.waiting)
+        """The reads in progress and those that wait."""
+        return (*(self.in_flight[1] if self.in_flight is not None else ()), *self.waiting)
 
     # -- quick voters ------------------------------------------------------------------------------
 

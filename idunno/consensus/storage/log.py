@@ -14,7 +14,7 @@
 #         far behind.
 # Rule 5: what a snapshot covers is removed in whole segments, oldest first. A log that ends before
 #         the snapshot, or differs from it there, gives way to it: at once when a snapshot is
-#         installed (`begin_anew`), otherwise at opening.
+#         installed (`reset`), otherwise at opening.
 # Rule 6: a reserve is kept beside the log (disk_reserve.py). When the disk is full, the next
 #         segments and hard states take its place, and so do the files that a start writes. So
 #         deletes are still written, and leaders are still elected. `short` says whether a segment
@@ -103,7 +103,7 @@ class Log:
         # A write failed: records that do not count yet may lie after the tail.
         self._refused = False
         self._file: File | None = None
-        # None as entry: the log begins anew after that index.
+        # None as entry: the log restarts after that index.
         self._staged: deque[tuple[Index, Entry | None]] = deque()
         self._staged_first = _NOTHING  # the lowest index among them
         self._staged_hard: HardState | None = None
@@ -180,7 +180,7 @@ class Log:
                 f"{DIRECTORY} begins after entry {terms.base}, but the snapshot holds {index} entries; {REJOIN}"
             )
         if terms.last < index or (index > terms.base and terms.term(index) != term):
-            self.begin_anew(index)
+            self.reset(index)
             await self.flush()
             terms.reset(index, term)
             self.named = {}
@@ -258,7 +258,7 @@ class Log:
             self._cache_bytes += size
         self._evict()
 
-    def begin_anew(self, index: Index) -> None:
+    def reset(self, index: Index) -> None:
         """With the next flush, nothing that was staged or written before counts any more. The log
         goes on after the snapshot of `index`, which is durable."""
         self._staged.append((index, None))
@@ -278,7 +278,7 @@ class Log:
                 self._staged_hard = None
         while count:
             if self._staged[0][1] is None:
-                await self._begin_anew(self._staged[0][0])
+                await self._reset(self._staged[0][0])
                 self._staged.popleft()
                 count -= 1
                 continue
@@ -346,8 +346,8 @@ class Log:
         self._file = await self._disk.open(segment_path(self._segment))
         return self._file
 
-    async def _begin_anew(self, index: Index) -> None:
-        await self._begin_segment(self._segment + 1, index + 1, anew=True)
+    async def _reset(self, index: Index) -> None:
+        await self._begin_segment(self._segment + 1, index + 1, reset=True)
         self._where, self._base = array("Q"), int(index)
         await self._remove_segments(self._segment)
 
@@ -374,7 +374,7 @@ class Log:
         DiskFailed.
         """
         if self._tail > SEGMENT_HEADER_BYTES and not self.short and not self._refused:
-            await self._make_segment(self._segment + 1, self._base + len(self._where) + 1, anew=False)
+            await self._make_segment(self._segment + 1, self._base + len(self._where) + 1, reset=False)
 
     async def forget(self, index: Index) -> Index:
         """Remove the segments that hold nothing after `index`, which a durable snapshot covers.
@@ -390,12 +390,12 @@ class Log:
             await self.keep_reserve()  # before other programs take what was freed
         return Index(self._base)
 
-    async def _begin_segment(self, segment: int, first: int, *, anew: bool = False) -> None:
+    async def _begin_segment(self, segment: int, first: int, *, reset: bool = False) -> None:
         """Reserve the next file, durably, before anything in it is promised. It takes the place of
         the reserve if need be."""
-        await self._reserve.write(self._segment_bytes, lambda: self._make_segment(segment, first, anew=anew))
+        await self._reserve.write(self._segment_bytes, lambda: self._make_segment(segment, first, reset=reset))
 
-    async def _make_segment(self, segment: int, first: int, *, anew: bool) -> None:
+    async def _make_segment(self, segment: int, first: int, *, reset: bool) -> None:
         file = await self._disk.open(segment_path(segment), create=True)
         try:
             await file.truncate(0)  # removes what an interrupted attempt left
@@ -405,7 +405,7 @@ class Log:
             # The header comes last, because it says that the segment before is whole. If this write
             # fails, it is unknown whether the header is there.
             self._ended = True
-            header = SegmentHeader(segment, Index(first), self._previous, anew)
+            header = SegmentHeader(segment, Index(first), self._previous, reset)
             await file.write(0, [encode_segment_header(header)], sync=True)
         except DiskFailed:
             with contextlib.suppress(DiskFailed):

@@ -8,7 +8,7 @@
 #         from before is not valid where it stands.
 # Rule 3: a record says where the write that it was part of began (`batch`). The write before that
 #         one was synced by then. So a valid record whose batch begins after a bad place proves that
-#         the bad place was once synced: it is rot, not a torn write.
+#         the bad place was once synced: it is corruption, not a torn write.
 from __future__ import annotations
 
 import struct
@@ -28,7 +28,7 @@ RECORD_MAGIC: Final = b"\xc5Rc\x91"  # not text, so that payloads rarely hold it
 
 # magic, format, flags, segment, first index, zero, previous checksum.
 _SEGMENT: Final = struct.Struct("<8sHHIQQI")
-_ANEW: Final = 1  # of the flags
+_RESET: Final = 1  # of the flags
 _CRC: Final = struct.Struct("<I")
 _PLACE: Final = struct.Struct("<II")
 # magic, checksum, previous checksum, payload length, batch, index, term.
@@ -92,11 +92,11 @@ class SegmentHeader:
     first: Index  # the index that its first record was expected to have
     previous: int  # checksum of the last record of the segment before; 0 for the first
     # What earlier segments hold does not count any more: a snapshot took its place.
-    anew: bool = False
+    reset: bool = False
 
 
 def encode_segment_header(header: SegmentHeader) -> bytes:
-    flags = _ANEW if header.anew else 0
+    flags = _RESET if header.reset else 0
     data = _SEGMENT.pack(SEGMENT_MAGIC, FORMAT, flags, header.segment, header.first, 0, header.previous)
     return data + _CRC.pack(zlib.crc32(data))
 
@@ -109,7 +109,7 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader | None:
     if _CRC.unpack_from(data, _SEGMENT.size)[0] != zlib.crc32(data[: _SEGMENT.size]):
         return None
     _check_format(format_, path)
-    return SegmentHeader(segment, Index(first), previous, bool(flags & _ANEW))
+    return SegmentHeader(segment, Index(first), previous, bool(flags & _RESET))
 
 
 def encode_state(state: HardState, end: int = 0) -> bytes:

@@ -103,7 +103,7 @@ def _read_segment(data: bytes, path: str, number: int, found: Recovered) -> None
             f"log segment {number - 1} is damaged at offset {found.tail}, entry {found.terms.last + 1} or so: "
             f"{path} was begun after it; {REJOIN}"
         )
-    if header.anew:
+    if header.reset:
         found.terms, found.where, found.named = Terms(header.first - 1, 0), array("Q"), {}
     found.segment, found.tail, found.batch = number, SEGMENT_HEADER_BYTES, 0
     while (record := decode_record(data, found.tail, number, found.tail)) is not None:

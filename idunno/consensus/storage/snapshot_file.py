@@ -1,5 +1,5 @@
 # The file of a snapshot: a head that says what it
-# covers, and a stream of bytes that only the machine understands.
+# covers, and a stream of bytes that only the state machine understands.
 #
 # Rule 1: a new snapshot is written to another file and synced, and then one rename puts it in the
 #         old one's place. So there is always the old one or the new one.
@@ -154,14 +154,14 @@ def decode_head(data: bytes, path: str) -> tuple[Head, int, int]:
         raise Incompatible(f"{path} has format {format_}, but this version of idunno reads {FORMAT}: use a newer one")
     end = _BEGIN.size + length
     if length > HEAD_BYTES_MAX or end + _CRC.size > len(data):
-        raise Corrupt(f"{path} is damaged at its head; {REJOIN}")
+        raise Corrupt(f"{path} has a damaged header; {REJOIN}")
     checksum = zlib.crc32(data[:end])
     if _CRC.unpack_from(data, end)[0] != checksum:
-        raise Corrupt(f"{path} is damaged at its head; {REJOIN}")
+        raise Corrupt(f"{path} has a damaged header; {REJOIN}")
     try:
         head = msgspec.msgpack.decode(data[_BEGIN.size : end], type=Head)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise Corrupt(f"{path} has a head that this version does not know ({error}); {REJOIN}") from error
+        raise Corrupt(f"{path} has a header that this version does not know ({error}); {REJOIN}") from error
     if head.index < 1 or head.term < 1 or len(head.voters) > VOTERS_MAX or head.voters_index > head.index:
         raise Corrupt(f"{path} is of entry {head.index}, term {head.term}, {len(head.voters)} voters; {REJOIN}")
     return head, end + _CRC.size, checksum

@@ -1,10 +1,10 @@
-# Compares the machines of all nodes now and then. A
-# node whose machine differs says so and stops.
+# Compares the state machines of all nodes now and then. A
+# node whose state machine differs says so and stops.
 #
-# Rule 1: A log entry says when to compare. Every node captures its machine right after this entry,
-#         and hashes it in slices, whatever is applied meanwhile.
+# Rule 1: A log entry says when to compare. Every node captures its state machine right after this
+#         entry, and hashes it in slices, whatever is applied meanwhile.
 # Rule 2: A second entry says what the digest should be: the one that most voters have. The leader
-#         asks the voters, because its own machine may be the one that differs.
+#         asks the voters, because its own state machine may be the one that differs.
 # Rule 3: From then on a node with another digest does not apply, vote or answer, and does not start
 #         again with that log.
 from __future__ import annotations
@@ -31,7 +31,7 @@ from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role
 log = logging.getLogger("idunno.coordinator")
 
 EVERY_S: Final = 300.0
-"""A digest costs as much as a snapshot: 1.2 s of processor time at a million files, which is 0.4
+"""A digest costs as much as a snapshot: 1.2 s of CPU time at a million files, which is 0.4
 %."""
 IDLE_S: Final = 3_300.0
 """The time between comparisons while no other command comes. The entry also says that the cluster
@@ -142,7 +142,7 @@ class Digests:
             try:
                 await self.check()
             except IdunnoError as error:
-                log.info("machines not compared", extra={"problem": str(error)})
+                log.info("state machines not compared", extra={"problem": str(error)})
 
     async def check(self) -> bool:
         """Have all nodes compare their machines now. Returns whether they could. Raises what
@@ -152,13 +152,13 @@ class Digests:
         index = Index(taken.index)
         digest = await self._agreed(index)
         if digest is None:
-            log.warning("machines not compared: no digest is that of most voters", extra={"index": index})
+            log.warning("state machines not compared: no digest has a majority", extra={"index": index})
             return False
         told = await self._coordinator.propose_here(
             ConfirmDigest(index, digest), actor=actor, request="", timeout_s=PROPOSE_S
         )
         self._taken = Index(told.index)
-        log.info("machines compared", extra={"index": index, "digest": digest.hex()[:16]})
+        log.info("state machines compared", extra={"index": index, "digest": digest.hex()[:16]})
         return True
 
     async def _agreed(self, index: Index) -> bytes | None:

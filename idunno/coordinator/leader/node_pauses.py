@@ -32,18 +32,18 @@ class NodePauses:
             until_ms = request.until_ms or (now_ms + request.for_ms if request.for_ms else 0)
             if until_ms and not now_ms < until_ms <= now_ms + PAUSE_MAX_MS:
                 raise InvalidArgument(
-                    f"a pause ends later than now, and within 100 years, not at {iso_time(until_ms)}: "
+                    f"a pause must end in the future, within 100 years, not at {iso_time(until_ms)}: "
                     f"the cluster's time is {iso_time(now_ms)}"
                 )
             return await self._set(request, call.actor, timeout_s, paused=True, until_ms=until_ms)
 
-        return await self._coordinator.answer_at_leader(NODE_PAUSE, call, here)
+        return await self._coordinator.respond_at_leader(NODE_PAUSE, call, here)
 
     async def _resume(self, call: Call[ResumeNode]) -> NodePause:
         async def here(timeout_s: float) -> NodePause:
             return await self._set(call.request, call.actor, timeout_s, paused=False)
 
-        return await self._coordinator.answer_at_leader(NODE_RESUME, call, here)
+        return await self._coordinator.respond_at_leader(NODE_RESUME, call, here)
 
     async def _set(
         self, request: PauseNode | ResumeNode, actor: Actor, timeout_s: float, *, paused: bool, until_ms: int = 0
@@ -51,7 +51,7 @@ class NodePauses:
         machine = await self._coordinator.read(timeout_s)
         node, version = machine.roster.resolve(request.node), machine.roster.machine_version
         if version < c.SINCE[c.PauseNode]:  # nodes of older releases would stop at the command
-            raise Conflict(f"the cluster's machine version {version} has no pauses: run `idunno upgrade`")
+            raise Conflict(f"the cluster's state machine version {version} has no pauses: run `idunno upgrade`")
         command = c.PauseNode(node.node, paused, until_ms)
         await self._coordinator.propose_here(command, actor=actor, request=request.request, timeout_s=timeout_s)
         return node_pause(machine.roster.node(node.node), self._coordinator.now_ms())

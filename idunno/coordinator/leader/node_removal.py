@@ -28,8 +28,8 @@ from idunno.wire.calls import Actor, Call, Empty, Lane, Peers, Registrar, left_s
 log = logging.getLogger("idunno.coordinator")
 
 LOOK_S: Final = 0.1
-ANSWER_S: Final = 1.0
-"""Time for an answer to get back to the asker through another node."""
+RESPONSE_S: Final = 1.0
+"""Time for a response to get back to the asker through another node."""
 TELL_S: Final = 2.0
 
 Drained = Callable[[NodeId], Awaitable[str]]
@@ -69,7 +69,7 @@ class Departures:
         async def here(timeout_s: float) -> GoneNode:
             return await self._go(node, request.request, call.actor, timeout_s, leave=True)
 
-        asked = self._coordinator.answer_at_leader(NODE_LEAVE, call, here, request)
+        asked = self._coordinator.respond_at_leader(NODE_LEAVE, call, here, request)
         return await (asked if node != self._coordinator.me else self._or_left(asked))
 
     def has_left(self) -> None:
@@ -77,8 +77,8 @@ class Departures:
         self._left.set()
 
     async def _or_left(self, asked: Coroutine[Any, Any, GoneNode]) -> GoneNode:
-        """The answer when this node itself leaves. The last step cuts its connections, so the
-        leader's answer gets lost. The leader's last message (LEFT) stands in for it."""
+        """The response when this node itself leaves. The last step cuts its connections, so the
+        leader's response gets lost. The leader's last message (LEFT) stands in for it."""
         me = self._coordinator.me
         name = self._coordinator.machine.roster.name(me)
         asking, left = asyncio.create_task(asked), asyncio.create_task(self._left.wait())
@@ -99,7 +99,7 @@ class Departures:
         async def here(timeout_s: float) -> GoneNode:
             return await self._go(node, request.request, call.actor, timeout_s, leave=False)
 
-        return await self._coordinator.answer_at_leader(NODE_REMOVE, call, here, request)
+        return await self._coordinator.respond_at_leader(NODE_REMOVE, call, here, request)
 
     async def _named(self, call: Call[Any], name: str) -> NodeId:
         """The node that an admin named. Raises NotFound, but never because this node's machine lags
@@ -118,7 +118,7 @@ class Departures:
             return GoneNode(node, node, "it is out of the cluster")
         self._check(record, leave=leave)
         # End before the asker's own timeout, so that the asker hears what the node still waits for.
-        end_s = asyncio.get_running_loop().time() + max(timeout_s - ANSWER_S, timeout_s / 2)
+        end_s = asyncio.get_running_loop().time() + max(timeout_s - RESPONSE_S, timeout_s / 2)
         moved = await self._drain(node, end_s) if leave else ""
         self._elector.begin_leaving(node)
         try:
@@ -181,4 +181,4 @@ class Departures:
         try:
             await self._peers.to(node, Lane.CONSENSUS).call(LEFT, Empty(), timeout_s=TELL_S)
         except IdunnoError as error:
-            log.info("node did not hear that it has left", extra={"node_id": node, "problem": str(error)})
+            log.info("node was not told that it has left", extra={"node_id": node, "problem": str(error)})

@@ -1,5 +1,5 @@
-# `idunno upgrade`, which raises the cluster's machine
-# version to the newest that all nodes know.
+# `idunno upgrade`, which raises the cluster's
+# state machine version to the newest that all nodes know.
 #
 # Rule 1: Each node is asked which versions it knows. The log cannot hold that, because older nodes
 #         read it too.
@@ -50,7 +50,7 @@ class Upgrades:
             found = await self.look(timeout_s)
             return found if check else await self._raise(found, call.actor, call.request.request, timeout_s)
 
-        return await self._coordinator.answer_at_leader(method, call, here)
+        return await self._coordinator.respond_at_leader(method, call, here)
 
     async def look(self, timeout_s: float) -> UpgradeResponse:
         """Ask every node which version it knows. Raises NotLeader, NoQuorum."""
@@ -62,17 +62,17 @@ class Upgrades:
             async with gate:
                 return await self._ask(record)
 
-        answers = await asyncio.gather(*(ask(record) for record in records))
-        newest = max((a.supports for a in answers if isinstance(a, Knows)), default=version)
-        nodes = [_row(record, answer, newest) for record, answer in zip(records, answers, strict=True)]
+        responses = await asyncio.gather(*(ask(record) for record in records))
+        newest = max((a.supports for a in responses if isinstance(a, Knows)), default=version)
+        nodes = [_row(record, response, newest) for record, response in zip(records, responses, strict=True)]
         held = [node for node in nodes if node.why]
         if held:
             shown = "; ".join(f"{node.name}: {node.why}" for node in held[:8])
-            why = f"{len(held)} of {len(nodes)} nodes are not ready for machine version {newest}: {shown}"
+            why = f"{len(held)} of {len(nodes)} nodes are not ready for state machine version {newest}: {shown}"
         elif newest > version:
-            why = f"all {len(nodes)} nodes know machine version {newest}: `idunno upgrade` raises it from {version}"
+            why = f"all {len(nodes)} nodes support state machine version {newest}: `idunno upgrade` raises it from {version}"
         else:
-            why = f"machine version {version} is the newest that the nodes know: there is nothing to do"
+            why = f"state machine version {version} is the newest that the nodes support: there is nothing to do"
         return UpgradeResponse(version, newest, not held, False, why, nodes)
 
     async def _ask(self, record: NodeRecord) -> Knows | IdunnoError:
@@ -91,15 +91,15 @@ class Upgrades:
         await self._coordinator.propose_here(
             RaiseVersion(found.next), actor=actor, request=request, timeout_s=timeout_s
         )
-        why = f"the machine version is {found.next} now: releases that do not know it can no longer take part"
+        why = f"the state machine version is {found.next} now: releases that do not know it can no longer take part"
         return UpgradeResponse(found.next, found.next, True, True, why, found.nodes)
 
 
-def _row(record: NodeRecord, answer: Knows | IdunnoError, newest: int) -> UpgradeNode:
-    if isinstance(answer, IdunnoError):
-        why = f"it does not answer ({answer}): start it, or `idunno remove {record.name}`"
+def _row(record: NodeRecord, response: Knows | IdunnoError, newest: int) -> UpgradeNode:
+    if isinstance(response, IdunnoError):
+        why = f"it does not respond ({response}): start it, or `idunno remove {record.name}`"
         return UpgradeNode(record.name, record.node, record.software, 0, why)
-    why = answer.problem
-    if answer.supports < newest:
-        why = f"idunno {answer.software or '(unknown)'} knows machine version {answer.supports}: upgrade it and restart it"
-    return UpgradeNode(record.name, record.node, answer.software, answer.supports, why)
+    why = response.problem
+    if response.supports < newest:
+        why = f"idunno {response.software or '(unknown)'} supports only state machine version {response.supports}: upgrade it and restart it"
+    return UpgradeNode(record.name, record.node, response.software, response.supports, why)

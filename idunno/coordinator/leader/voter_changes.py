@@ -7,7 +7,7 @@
 #         certificates.
 # Rule 3: When a node is out of the roster, and gets no more of the log, the cluster's key is
 #         renewed.
-# Rule 4: A failed step is decided anew at the next check (voter_policy.py).
+# Rule 4: A failed step is decided again at the next check (voter_policy.py).
 from __future__ import annotations
 
 import asyncio
@@ -31,7 +31,7 @@ CHECK_S: Final = 0.5
 """The time between checks. A learner is caught up if it has synced all that was committed at the
 check before. What it still lacks is then less than half an election timeout (Raft thesis,
 4.2.1)."""
-ANSWERS_MS: Final = 500
+RESPONDS_MS: Final = 500
 """A learner counts as answering if it was heard within this time."""
 STEP_S: Final = 10.0
 KEY_S: Final = 5.0
@@ -129,12 +129,12 @@ class Elector:
             if record.presence == "present"
             and (seen := followers.get(record.node)) is not None
             and not seen.installing
-            and seen.silent_ms <= ANSWERS_MS
+            and seen.silent_ms <= RESPONDS_MS
             and seen.match >= mark
             and refused.get(record.node, 0.0) <= now_s
         }
         silent = {node for node, seen in followers.items() if node in voters and seen.silent_ms >= self._silent_ms}
-        away = {node for node, seen in followers.items() if node in voters and seen.silent_ms > ANSWERS_MS}
+        away = {node for node, seen in followers.items() if node in voters and seen.silent_ms > RESPONDS_MS}
         names = [record.node for record in roster]
         return next_change(names, voters, self._me, ready=ready, silent=silent, away=away, leaving=self._leaving)
 
@@ -162,5 +162,5 @@ class Elector:
 
     async def _take(self, change: Change) -> None:
         voters = self._driver.voters
-        log.info("voter joins" if change.joins else "voter goes", extra={"node_id": change.node, "why": change.why})
+        log.info("voter joins" if change.joins else "voter leaves", extra={"node_id": change.node, "why": change.why})
         await self._driver.change_voters(voters ^ {change.node}, STEP_S)

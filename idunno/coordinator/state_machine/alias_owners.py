@@ -2,11 +2,12 @@
 # one owner, so that no user gets the requests that are meant for another.
 #
 # Rule 1: apply never calls this. The leader checks a new name before it proposes, so the rule
-#         holds at every machine version.
+#         holds at every state machine version.
 # Rule 2: a clash may exist all the same: from an older release, or of two commands at once. The
 #         gateways are told of it, and refuse the requests that could be meant for either name.
-# Rule 3: an admin's alias is no clash, because admins may replace every model anyway. Nor is that
-#         of a user whose model an admin has replaced, while one of the user's versions is kept.
+# Rule 3: an admin's alias is not a clash, because admins may replace every model anyway. Nor is
+#         that of a user whose model an admin has replaced, while one of the user's versions is
+#         kept.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

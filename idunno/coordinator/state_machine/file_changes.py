@@ -61,7 +61,7 @@ def _delete_file(machine: MachineState, command: c.DeleteFile, asked: Asked) -> 
 def _set_retention(machine: MachineState, command: c.SetRetention, asked: Asked) -> Done:
     owner = "" if asked.actor.may(Role.ADMIN) else asked.actor.name
     rule = RetentionRule(command.prefix, owner, command.versions, command.age_ms)
-    # If a retry set the rule a second time, it would undo what somebody else set in between.
+    # If a retry set the rule a second time, it would undo what another party set in between.
     return machine.once(
         command,
         command.prefix,

@@ -1,9 +1,9 @@
 # Limits for texts that a command leaves in the
-# machine, if no other part limits them.
+# state machine, if no other part limits them.
 #
-# Rule 1: Every text that the machine keeps has a limit, either in the part that keeps it or here. A
-#         text of unlimited length could make a snapshot too large to read, and a node that cannot
-#         read its snapshot does not start.
+# Rule 1: Every text that the state machine keeps has a limit, either in the part that keeps it or
+#         here. A text of unlimited length could make a snapshot too large to read, and a node that
+#         cannot read its snapshot does not start.
 # Rule 2: The leader checks before it proposes, and apply checks again.
 from __future__ import annotations
 

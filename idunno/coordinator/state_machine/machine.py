@@ -1,12 +1,12 @@
 # The replicated state machine. It applies log entries to
 # roster, namespace, registry, applications and ledger.
 #
-# Rule 1: The same entries make the same machine on every node, byte for byte. So it uses no clock,
-#         no random numbers, no floats, no iteration over sets, and no hash(). Machine time is the
-#         largest stamp seen. It goes back only by a command that says so.
+# Rule 1: The same entries make the same state machine on every node, byte for byte. So it uses no
+#         clock, no random numbers, no floats, no iteration over sets, and no hash(). Machine time
+#         is the largest stamp seen. It goes back only by a command that says so.
 # Rule 2: A command that cannot be done is answered with a typed error, and changes only machine
 #         time. An entry that this version does not know raises an error. Then the caller must stop
-#         applying, because all later entries would change an incomplete machine.
+#         applying, because all later entries would change an incomplete state machine.
 # Rule 3: A command that touches two parts is put together by its handler (*_changes.py), with the
 #         checks of both before the first change. The parts know nothing of each other's insides.
 from __future__ import annotations
@@ -55,7 +55,7 @@ def _actor(name: str, role: str) -> Actor:
 
 
 class ClusterStateMachine(MachineState):
-    """`supports`: the newest machine version that this machine knows. That is this release's
+    """`supports`: the newest state machine version that this machine knows. That is this release's
     version, or an older one in a test."""
 
     def __init__(self, supports: int = STATE_MACHINE_VERSION) -> None:
@@ -118,7 +118,7 @@ class ClusterStateMachine(MachineState):
             needed = command.version
         if needed > self.supports:
             raise Incompatible(
-                f"log entry {index} needs machine version {needed}, but this idunno knows only up "
+                f"log entry {index} needs state machine version {needed}, but this idunno knows only up "
                 f"to {self.supports}: upgrade idunno on this node, and start it again"
             )
 
@@ -128,7 +128,7 @@ class ClusterStateMachine(MachineState):
         present = self.roster.machine_version
         if needed > present:
             raise Conflict(
-                f"the cluster's machine version is {present}, but this needs {needed}: `idunno upgrade` raises it"
+                f"the state machine version is {present}, but this needs {needed}: `idunno upgrade` raises it"
             )
 
     # -- snapshots ---------------------------------------------------------------------------------
@@ -168,7 +168,7 @@ class ClusterStateMachine(MachineState):
         reader.finish()
         if reader.head.machine_version > supports:
             raise Incompatible(
-                f"the snapshot has machine version {reader.head.machine_version}, but this idunno "
+                f"the snapshot has state machine version {reader.head.machine_version}, but this idunno "
                 f"knows only up to {supports}: upgrade it"
             )
         machine = cls(supports)
@@ -197,7 +197,7 @@ class ClusterStateMachine(MachineState):
         self.references.free()
 
     def recount(self) -> References:
-        """The references, counted anew from the parts. They must equal `references`."""
+        """The references, counted again from the parts. They must equal `references`."""
         counted = References()
         for name, record in self.namespace.each():
             counted.add(stored_blocks(record), only_reader(name, record.owner))

@@ -1,4 +1,4 @@
-# The parts of the replicated machine, and what the
+# The parts of the state machine, and what the
 # handlers of its commands share.
 from __future__ import annotations
 

@@ -95,7 +95,7 @@ def _itself(command: c.UpdateNode, actor: Actor, machine: ClusterStateMachine) -
 def _put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: ClusterStateMachine) -> None:
     made = machine.namespace.made(command.put)
     if made is not None and made[0] == command.name:
-        return  # a retry gets its answer, and changes nothing
+        return  # a retry gets its response, and changes nothing
     _system_name(command.name, actor, machine)
     _file(command.name, actor, machine, "choose another name")
 

@@ -1,11 +1,11 @@
-# The whole machine as a stream of bytes, and back.
+# The whole state machine as a stream of bytes, and back.
 #
-# Rule 1: Equal machines give equal bytes. So each part gives its rows in an order that is part of
-#         its state, never in that of a set. Pages are cut by the weight of their rows and by their
-#         bytes, never by time.
-# Rule 2: A snapshot carries its format, the machine's version, a checksum for each page and one for
-#         everything. If this version does not know every field of it, the snapshot is refused,
-#         because a node must not go on with an incomplete machine.
+# Rule 1: Equal state machines give equal bytes. So each part gives its rows in an order that is
+#         part of its state, never in that of a set. Pages are cut by the weight of their rows and
+#         by their bytes, never by time.
+# Rule 2: A snapshot carries its format, the state machine's version, a checksum for each page and
+#         one for everything. If this version does not know every field of it, the snapshot is
+#         refused, because a node must not go on with an incomplete state machine.
 # Rule 3: No step is long. A page is a few ms of work. A file with many versions, or a job with many
 #         tasks, is cut into several rows of the same name, which follow each other.
 # Rule 4: All that is written can be read. A page that the reader would refuse ends the writing with
@@ -163,7 +163,7 @@ class Reader:
         self._waiting += piece
         if not self._begun:
             if bytes(self._waiting[: len(MAGIC)]) != MAGIC[: len(self._waiting)]:
-                raise DecodeError(f"{len(self._waiting)} bytes are not the beginning of a snapshot of a machine")
+                raise DecodeError(f"{len(self._waiting)} bytes are not the beginning of a state machine snapshot")
             if len(self._waiting) < len(MAGIC):
                 return []
             self._hasher.update(MAGIC)
@@ -219,8 +219,8 @@ class Reader:
             or formats[0][1] > STATE_MACHINE_VERSION
         ):
             raise Incompatible(
-                f"the snapshot has (format, machine version) {formats}, but this idunno reads "
-                f"format {FORMAT} and machine versions up to {STATE_MACHINE_VERSION}: upgrade it"
+                f"the snapshot has (format, state machine version) {formats}, but this idunno reads "
+                f"format {FORMAT} and state machine versions up to {STATE_MACHINE_VERSION}: upgrade it"
             )
         check_not_too_old(formats[0][1], "a snapshot")
         self.head = msgspec.msgpack.decode(raw, type=list[Head])[0]
@@ -228,7 +228,7 @@ class Reader:
     def finish(self) -> None:
         """Raises Corrupt when something is missing, DecodeError when everything is."""
         if not self._begun:
-            raise DecodeError(f"{len(self._waiting)} bytes are not a snapshot of a machine")
+            raise DecodeError(f"{len(self._waiting)} bytes are not a state machine snapshot")
         if not self._ended or self._waiting:
             raise Corrupt(f"a snapshot ends after {self._count} rows, without its end")
 

@@ -125,7 +125,7 @@ class DriftService:
             async with self._peers.to(node).open(PROFILES, ByModel(model), timeout_s=TIMEOUT_S) as stream:
                 while (item := await stream.receive()) is not None:
                     found.append(msgspec.msgpack.decode(item.note, type=Profile))
-                await stream.answer()
+                await stream.response()
         except (IdunnoError, msgspec.DecodeError):  # the report names the node
             return None
         return found

@@ -122,7 +122,7 @@ class DurableRequests:
                 lines += item.body
                 if len(lines) > ANSWER_BYTES_MAX:
                     raise TooLarge(f"the answer has more than {ANSWER_BYTES_MAX} bytes: use `idunno infer`")
-            done = await stream.answer()
+            done = await stream.response()
         if done.needs_s:
             return await self._ask(job, done.needs_s)
         variants = done.variants or ([] if done.default else [f"{done.model}@{done.version}"])

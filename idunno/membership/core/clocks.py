@@ -44,7 +44,7 @@ def clock_problems(me: NodeId, clocks: Mapping[NodeId, int]) -> dict[NodeId, str
 
 
 def how_long(ms: int) -> str:
-    """A duration for people: 3.0 s, 5.0 min, 8.0 h, 3,650 days."""
+    """A duration for display: 3.0 s, 5.0 min, 8.0 h, 3,650 days."""
     for unit_ms, unit, most in ((1_000, "s", 120), (60_000, "min", 120), (3_600_000, "h", 48)):
         if ms < most * unit_ms:
             return f"{ms / unit_ms:.1f} {unit}"

@@ -15,13 +15,13 @@ class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):
     """An unanswered ping is sent again after this time, and helpers are asked. Round trips in one
     site stay far below it."""
     tcp_ms: int = 250
-    """If there is still no answer after this time, the target is asked over TCP. TCP resends by
+    """If there is still no response after this time, the target is asked over TCP. TCP resends by
     itself, and passes where UDP is blocked."""
     probe_ms: int = 400
-    """Without an answer until then a probe has failed. Pings by two messages, three helpers, and
+    """Without a response until then a probe has failed. Pings by two messages, three helpers, and
     TCP were all in vain."""
     look_ms: int = 30
-    """A verdict waits so much longer, for answers that lie unread in the socket: a blocked loop
+    """A verdict waits so much longer, for responses that lie unread in the socket: a blocked loop
     runs timers before it reads."""
     helpers: int = 3
     """How many members are asked to ping for this node (k in SWIM; memberlist asks three as

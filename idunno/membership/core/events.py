@@ -21,7 +21,7 @@ class Self(msgspec.Struct, frozen=True):
 
 
 class Seed(msgspec.Struct, frozen=True):
-    """A member named by the roster, or by an introducer's answer."""
+    """A member named by the roster, or by an introducer's response."""
 
     node: NodeId
     name: str

@@ -25,14 +25,14 @@ class Farewell:
         self._end_ms: int | None = None
 
     @property
-    def is_under_way(self) -> bool:
+    def is_in_progress(self) -> bool:
         return self._end_ms is not None
 
     def due_ms(self) -> int | None:
         return None if self._end_ms is None else min(self._retell_ms, self._end_ms)
 
     def begin(self, state: State, seq: int, now_ms: int, out: list[Output]) -> None:
-        """`seq` is that of the pings that tell it. An Ack with this `seq` is an answer."""
+        """`seq` is that of the pings that tell it. An Ack with this `seq` is a response."""
         if state not in (State.STOPPED, State.LEFT):
             raise AssertionError(f"{state.value} is not a state that a member announces of itself")
         book = self._book

@@ -3,7 +3,7 @@
 #
 # Rule 1: (LHA-Probe) whatever speaks against this node raises its score: a probe to which not even
 #         a helper replied, a suspicion of this node that it had to refute, or an own timer that
-#         fired late. An answer lowers the score.
+#         fired late. A response lowers the score.
 # Rule 2: the score stretches this node's own probes, never the others'. An ill node accuses slowly,
 #         and healthy nodes still accuse a dead one quickly.
 # Rule 3: (LHA-Suspicion) the more members accuse a suspect independently, the shorter its time.

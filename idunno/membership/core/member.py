@@ -59,7 +59,7 @@ class Member(msgspec.Struct):
         found = []
         if self.detours >= DETOURS_TO_TELL:
             found.append(
-                f"UDP to {self.address} is blocked: {self.detours} pings in a row were answered only {self.detour}; "
+                f"UDP to {self.address} is blocked: {self.detours} pings in a row were acknowledged only {self.detour}; "
                 "open the port for UDP both ways"
             )
         if clock:

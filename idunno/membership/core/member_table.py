@@ -177,7 +177,7 @@ class Book:
         for node in dict.fromkeys(node for _, node in self._deadlines):
             member = self.members.get(node)
             if member is not None and member.state is State.SUSPICIOUS and member.deadline_ms is not None:
-                # This is kept beside the deadline, because another accuser sets the deadline anew,
+                # This is kept beside the deadline, because another accuser sets the deadline again,
                 # and must not take the time away again.
                 member.given_ms += late_ms
                 member.not_before_ms = now_ms + self._config.late_ms

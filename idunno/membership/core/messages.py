@@ -147,7 +147,7 @@ class PingReq(msgspec.Struct, frozen=True, tag_field="k", tag="q", omit_defaults
 
 
 class Relayed(msgspec.Struct, frozen=True, tag_field="k", tag="r", omit_defaults=True, rename=_KEYS):
-    """The result of a PingReq: an answer of `target`, or none so far. The latter is Lifeguard's
+    """The result of a PingReq: a response of `target`, or none so far. The latter is Lifeguard's
     nack, by which the asker knows that it is well itself."""
 
     seq: Number
@@ -160,7 +160,7 @@ class Relayed(msgspec.Struct, frozen=True, tag_field="k", tag="r", omit_defaults
 
 
 class Gossip(msgspec.Struct, frozen=True, tag_field="k", tag="g", omit_defaults=True, rename=_KEYS):
-    """News without a question. The pieces of a list are sent like this, too."""
+    """News without a request. The pieces of a list are sent like this, too."""
 
     name: Name
     address: Address

@@ -9,8 +9,8 @@
 #         stretch. So a process that was held up does not take the verdict for granted.
 # Rule 3: there is at most one probe of a member at a time, so a stretched probe also comes round
 #         less often.
-# Rule 4: a helper answers in any case: with the target's answer, or with a nack at 80 % of the time
-#         that it has.
+# Rule 4: a helper answers in any case: with the target's response, or with a nack at 80 % of the
+#         time that it has.
 from __future__ import annotations
 
 import random
@@ -147,7 +147,7 @@ class Prober:
             member.detour = f"through {helper}"
 
     def tcp_answered(self, member: Member, seq: int) -> bool:
-        """Returns whether the answer was still waited for."""
+        """Returns whether the response was still waited for."""
         if self._end(member, seq) is None:
             return False
         member.detours += 1

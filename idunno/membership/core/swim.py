@@ -7,7 +7,7 @@
 # Rule 2: a single silence convicts no member. A probe fails only if every way was in vain
 #         (probes.py). The accused is told first and has 1 to 2 s to refute. A verdict of a time in
 #         which this process was held up is discarded.
-# Rule 3: only the accused refutes, with a higher incarnation. An answer to a ping alone does not.
+# Rule 3: only the accused refutes, with a higher incarnation. A response to a ping alone does not.
 # Rule 4: hearsay accuses. It convicts only a member that has been suspected here for half of T_FAIL
 #         (states.py, rule 4).
 # Rule 5: lists that differ for long are exchanged as a whole. How long that is does not depend on
@@ -185,7 +185,7 @@ class Swim:
         due = self.due_ms()
         if due is None or now_ms < due:
             return
-        if self._farewell.is_under_way:
+        if self._farewell.is_in_progress:
             self._farewell.tick(now_ms, out)
             return
         if now_ms - due > self.config.late_ms:
@@ -242,7 +242,7 @@ class Swim:
         for node in list(islice(self.book.unknown, INTRODUCTIONS_MAX)):
             member = self.members[node]
             if now_ms - member.since_ms >= self.config.introduce_ms:
-                reason = f"no answer to {self.me.name} since it was named"
+                reason = f"no response to {self.me.name} since it was named"
                 member.accusers = (self.me.node,)
                 self.book.become(member, State.SUSPICIOUS, member.version, reason, now_ms, out, accuser=self.me.node)
                 continue
@@ -286,7 +286,7 @@ class Swim:
             self.book.accuse_too(member, (self.me.node,), now_ms)
         elif member.state is State.ACTIVE:
             member.accusers = (self.me.node,)
-            reason = f"no answer to {self.me.name}, directly, through others, or over TCP"
+            reason = f"no response to {self.me.name}, directly, through others, or over TCP"
             self.book.become(member, State.SUSPICIOUS, member.version, reason, now_ms, out, accuser=self.me.node)
             # The accused is told first, over UDP and over TCP.
             out.append(self._voice.gossip(member.address, member))
@@ -333,7 +333,7 @@ class Swim:
         self._farewell.acked(member.node, message.seq, out)
 
     def _compare(self, member: Member, message: Ping | Ack, now_ms: int, out: list[Output]) -> None:
-        """Exchange whole lists if this member's list differs although no change is under way."""
+        """Exchange whole lists if this member's list differs although no change is in progress."""
         book, config = self.book, self.config
         if message.digest == 0 or book.state is not State.ACTIVE:
             return

@@ -27,7 +27,7 @@ from idunno.base.version import VERSION
 from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import MemberAddress, Succession
-from idunno.coordinator.refounding import Founding, found_anew
+from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
 from idunno.coordinator.state_machine.voter_policy import voters_of
@@ -129,7 +129,7 @@ def create_identity(
         new.nodes.append(record)
     token = TokenRecord(token_id, "node", secret_hash, max(at_ms, machine.now_ms) + TOKEN_S * 1000, what)
     founding = Founding(new.cluster, new.cluster_key, tuple(new.nodes), (*chosen.tokens, token), chosen.users)
-    new.jobs_cancelled = found_anew(machine, founding, at_ms, jobs_go_on=keep_jobs)
+    new.jobs_cancelled = refound(machine, founding, at_ms, jobs_go_on=keep_jobs)
     return new
 
 

@@ -228,7 +228,7 @@ class Relay:
             await send_all(stream.send, data)
             await stream.end()
             content = await receive_all(stream.receive)
-            return await stream.answer(), content
+            return await stream.response(), content
 
 
 def _with_wait(answer: Predicted, took_s: float) -> Predicted:

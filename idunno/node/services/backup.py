@@ -71,7 +71,7 @@ class BackupService:
         async with caller.open(TAKE_BACKUP, call.request, timeout_s=call.remaining_s(), actor=call.actor) as stream:
             while (item := await stream.receive()) is not None:
                 await call.send(item.body, item.note)
-            return await stream.answer()
+            return await stream.response()
 
     async def _stream(self, call: Call[TakeBackup]) -> BackupTaken:
         machine, missing = await self._coordinator.read(min(READ_S, call.remaining_s())), 0

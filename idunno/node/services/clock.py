@@ -37,7 +37,7 @@ class ClockService:
             await self._coordinator.read(timeout_s)
             return self._response(set_back=False)
 
-        return await self._coordinator.answer_at_leader(CLOCK, call, here)
+        return await self._coordinator.respond_at_leader(CLOCK, call, here)
 
     async def _set_back(self, call: Call[SetClock]) -> ClockResponse:
         async def here(timeout_s: float) -> ClockResponse:
@@ -50,7 +50,7 @@ class ClockService:
             log.warning("the cluster's time was set back", extra={"to": iso_time(shown_ms), "by": call.actor.name})
             return self._response(set_back=True)
 
-        return await self._coordinator.answer_at_leader(SET_CLOCK, call, here)
+        return await self._coordinator.respond_at_leader(SET_CLOCK, call, here)
 
     def _response(self, *, set_back: bool) -> ClockResponse:
         skew = self._membership.skew()

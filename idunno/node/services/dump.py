@@ -124,7 +124,7 @@ class DumpService:
                     raise Exhausted(f"{size} bytes or more: truncated")
                 part = msgspec.msgpack.decode(item.note, type=DumpPart)
                 found.setdefault(part.file, bytearray()).extend(item.body)
-            await stream.answer()
+            await stream.response()
         return {file: bytes(content) for file, content in found.items()}
 
     # -- what a node has ---------------------------------------------------------------------------
@@ -231,7 +231,7 @@ def work_in_progress(
         "blocks": len(blocks),
         "blocks_buffered_bytes": blocks.buffered_bytes,
         "blocks_problem": blocks.problem,
-        "blocks_rotten": blocks.rotten,
+        "blocks_rotten": blocks.corrupt,
         "membership": membership.counters,
         "clock_skew_ms": membership.skew(),
     }

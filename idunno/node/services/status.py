@@ -159,7 +159,7 @@ class StatusService:
         missing = 0 if recovering else self._files.copies_missing
         lost = tuple(self._files.lost()[:BLOCKS_SHOWN_MAX])
         disks = {self._known.name(of): why for of, why in self._files.disk_problems().items()}
-        corrupt = {self._known.name(of): count for of, count in leading.blocks_rotten().items()}
+        corrupt = {self._known.name(of): count for of, count in leading.corrupt_blocks().items()}
         return LeaderView(
             missing,
             lag,

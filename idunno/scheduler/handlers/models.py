@@ -111,9 +111,7 @@ class ModelCalls:
         check_kind(request.runtime)
         machine = self._cluster.machine
         if request.trial is not None and (version := machine.roster.machine_version) < SINCE[Promote]:
-            raise Conflict(
-                f"the cluster's state machine version {version} has no canaries or shadows: run `idunno upgrade`"
-            )
+            raise Conflict(f"state machine version {version} has no canaries or shadows: run `idunno upgrade`")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_bounds(machine, request.model, files)
         command = Deploy(

@@ -34,7 +34,7 @@ Sink = Callable[[int, Buffer], Awaitable[None]]
 io.RawIOBase.write, the bytes belong to the caller again when it returns, so a sink must copy what
 it keeps."""
 
-BLOCKS_UNDER_WAY: Final = 4
+BLOCKS_IN_FLIGHT: Final = 4
 """One is being written locally, one is being verified, one is arriving, one is being asked for: a
 tenth faster than three."""
 BLOCK_S: Final = 60.0
@@ -48,26 +48,26 @@ SOURCES_MAX: Final = 16
 async def download(asker: Asker, blocks: Sequence[BlockCopies], sink: Sink, offload: Offload) -> None:
     """Give the blocks' bytes to `sink`, in order. Raises Unavailable, Corrupt, DeadlineExceeded,
     what `sink` raises."""
-    under_way: deque[asyncio.Task[Buffer]] = deque()
+    in_flight: deque[asyncio.Task[Buffer]] = deque()
     largest = min(BLOCK_BYTES_MAX, max((block.size for block in blocks), default=0))
     # Each is used again after its block was handed on.
-    rooms = [_memory(largest) for _ in blocks[:BLOCKS_UNDER_WAY]]
+    rooms = [_memory(largest) for _ in blocks[:BLOCKS_IN_FLIGHT]]
     offset = 0
     try:
-        for number in range(len(blocks) + BLOCKS_UNDER_WAY):
-            if number >= BLOCKS_UNDER_WAY and under_way:
-                content = await under_way.popleft()
+        for number in range(len(blocks) + BLOCKS_IN_FLIGHT):
+            if number >= BLOCKS_IN_FLIGHT and in_flight:
+                content = await in_flight.popleft()
                 await sink(offset, content)
                 asker.handed_on_s = asyncio.get_running_loop().time()
                 offset += len(content)
             if number < len(blocks):
                 block = blocks[number]
-                fetching = fetch(asker, block, offload, rooms[number % BLOCKS_UNDER_WAY])
-                under_way.append(asyncio.create_task(fetching, name=f"block {block.block[:16]}"))
+                fetching = fetch(asker, block, offload, rooms[number % BLOCKS_IN_FLIGHT])
+                in_flight.append(asyncio.create_task(fetching, name=f"block {block.block[:16]}"))
     finally:
-        for task in under_way:
+        for task in in_flight:
             task.cancel()
-        await asyncio.gather(*under_way, return_exceptions=True)
+        await asyncio.gather(*in_flight, return_exceptions=True)
 
 
 async def fetch(asker: Asker, block: BlockCopies, offload: Offload, room: memoryview | None = None) -> Buffer:
@@ -80,7 +80,7 @@ async def fetch(asker: Asker, block: BlockCopies, offload: Offload, room: memory
     if not 0 < block.size <= BLOCK_BYTES_MAX:
         raise Corrupt(
             f"{asker.what}: block {block.block[:16]} should have {block.size} bytes, which is "
-            "impossible: ask another node"
+            "impossible: use another node"
         )
     reading = _Reading(block, (room if room is not None else _memory(block.size))[: block.size])
     attempt = 0
@@ -116,7 +116,7 @@ async def fetch(asker: Asker, block: BlockCopies, offload: Offload, room: memory
 
 def _memory(size: int) -> memoryview:
     """Memory for a block. A large one gets huge pages, from which a disk writes without a copy: a
-    get of 300 MB then took 0.85 of the processor time."""
+    get of 300 MB then took 0.85 of the CPU time."""
     return memoryview(huge(size) if size >= HUGE_BYTES else bytearray(max(0, size)))
 
 
@@ -128,7 +128,7 @@ class _Reading:
         self.excluded: list[NodeId] = []  # they sent wrong bytes
         self._block = block
         self._at = self._furthest = self._runs = 0
-        self._answers = False  # whether the entry node was reached in this run
+        self._responses = False  # whether the entry node was reached in this run
         self.hope()
         self._sources: dict[NodeId, None] = {}  # of the bytes so far
 
@@ -141,9 +141,9 @@ class _Reading:
         self._runs += 1
         request = ReadBlock(block.block, self._at, block.size - self._at, relay, self.excluded)
         timeout_s = min(BLOCK_S, asker.left_s(f"reading block {block.block[:16]}"))
-        self._answers = False
+        self._responses = False
         async with asker.caller().open(READ_BLOCK, request, timeout_s=timeout_s) as stream:
-            self._answers = True
+            self._responses = True
             while True:
                 try:
                     async with asyncio.timeout(ENTRY_STALL_S):
@@ -164,12 +164,12 @@ class _Reading:
                     self.hope()
                 elif not item.body:  # an empty item: other readers have their turn first
                     self._hopeful_s = asyncio.get_running_loop().time()
-            await stream.answer()
+            await stream.response()
         if self._at != block.size:
             raise Corrupt(f"block {block.block[:16]} ended after {self._at} of {block.size} bytes")
 
     def hope(self) -> None:
-        """Begin to wait anew: more bytes came than ever before, or the node that has the block was
+        """Begin to wait again: more bytes came than ever before, or the node that has the block was
         busy.
 
         Bytes that come again after wrong ones do not count as more.
@@ -183,7 +183,7 @@ class _Reading:
         A node that cannot be reached, for example because it restarts, says nothing about the
         block.
         """
-        if not self._answers or not isinstance(error, (Unavailable, Corrupt)):
+        if not self._responses or not isinstance(error, (Unavailable, Corrupt)):
             return self._hopeful_s
         self._refused_s = min(self._refused_s, asyncio.get_running_loop().time())
         return min(self._hopeful_s, self._refused_s)

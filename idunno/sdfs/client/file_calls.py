@@ -1,4 +1,4 @@
-# Questions and orders about files that move no content. Programs
+# Lookups and changes about files that move no content. Programs
 # call them on a connected cluster (client/files/files.py), other code on a FileClient.
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from idunno.sdfs.core.api import (
     WhereResponse,
 )
 
-QUESTION_S: Final = 30.0
+REQUEST_S: Final = 30.0
 
 
 class FileCalls:
@@ -62,14 +62,14 @@ class FileCalls:
         >>> await cluster.versions("greeting.txt")
         """
         asker = self._asker(f"versions of {name}")
-        answer = await asker.ask(VERSIONS, Versions(name))
-        rows = answer.versions
-        while answer.more and answer.versions:
+        response = await asker.ask(VERSIONS, Versions(name))
+        rows = response.versions
+        while response.more and response.versions:
             try:
-                answer = await asker.ask(VERSIONS, Versions(name, before=rows[-1].version))
+                response = await asker.ask(VERSIONS, Versions(name, before=rows[-1].version))
             except NotFound:  # the file was deleted meanwhile: answer with the versions found
                 break
-            rows += answer.versions
+            rows += response.versions
         return rows
 
     async def ls(self, prefix: str = "", *, system: bool = False, long: bool = False) -> list[ListRow]:
@@ -78,7 +78,7 @@ class FileCalls:
         With `long` each row also tells the sizes of all versions, and what they take on disk.
         `system` shows the system's own files too.
 
-        >>> [row.name for row in await cluster.ls("pictures/")]
+        >>> [row.name for row in await cluster.ls("images/")]
         """
         asker = self._asker(f"ls {prefix}")
         rows: list[ListRow] = []
@@ -93,7 +93,7 @@ class FileCalls:
     async def where(self, name: str) -> WhereResponse:
         """Tell which nodes hold each block of a file. Raises NotFound.
 
-        >>> await cluster.where("pictures/cats.zip")
+        >>> await cluster.where("images/cats.zip")
         """
         return await self._asker(f"where {name}").ask(WHERE, ByName(name))
 
@@ -113,7 +113,7 @@ class FileCalls:
     async def trash(self, prefix: str = "") -> list[TrashRow]:
         """List what was deleted or has expired in the last day, the oldest first.
 
-        >>> await cluster.trash("pictures/")
+        >>> await cluster.trash("images/")
         """
         asker = self._asker(f"trash {prefix}")
         page = await asker.ask(LIST_TRASH, ListTrash(prefix))
@@ -136,15 +136,15 @@ class FileCalls:
     async def empty_trash(self, prefix: str = "") -> EmptyTrashResponse:
         """Free at once, and for good, what the trash holds of the caller's files below `prefix`.
 
-        >>> await cluster.empty_trash("pictures/holiday/")
+        >>> await cluster.empty_trash("images/holiday/")
         """
         asker = self._asker(f"emptying of the trash {prefix}")
         versions = size = last = 0
         while True:
-            answer = await asker.ask(EMPTY_TRASH, EmptyTrash(prefix, asker.new_id(), last))
-            last = answer.last
-            versions, size = versions + answer.versions, size + answer.size
-            if not answer.more:
+            response = await asker.ask(EMPTY_TRASH, EmptyTrash(prefix, asker.new_id(), last))
+            last = response.last
+            versions, size = versions + response.versions, size + response.size
+            if not response.more:
                 return EmptyTrashResponse(versions, size)
 
     async def repair(self) -> RepairResponse:

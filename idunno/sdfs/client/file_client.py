@@ -31,7 +31,7 @@ from idunno.base.errors import (
 from idunno.base.ids import check_file_name
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, SMALL_BYTES_MAX, Block
 from idunno.sdfs.client.download import Sink, download, fetch
-from idunno.sdfs.client.file_calls import QUESTION_S, FileCalls
+from idunno.sdfs.client.file_calls import REQUEST_S, FileCalls
 from idunno.sdfs.client.retry import PATIENCE_S, Asker, EntryNode, Waits
 from idunno.sdfs.client.upload import Source, Upload, check_file_size, next_block
 from idunno.sdfs.core.api import (
@@ -65,10 +65,10 @@ Progress = Callable[[int, int], None]
 TRANSFER_S: Final = 3_600.0
 """For a file: 360 GB at 100 MB/s."""
 ROWS_MAX: Final = 1_000
-"""For one page of a listing: no answer has more."""
+"""For one page of a listing: no response has more."""
 REPAIRS_MAX: Final = 100
 """A put is given up after so many commits were refused for too few copies, because nodes came while
-it was under way."""
+it was in progress."""
 
 ABORT_S: Final = 5.0
 """For ending a put that has failed: the user is still waiting for its error."""
@@ -116,12 +116,12 @@ class FileClient(FileCalls):
         waits: Waits = lambda error, waited_s: None,
     ) -> None:
         self._caller, self._offload, self._rng, self._waits = caller, offload, rng, waits
-        self._question_s = QUESTION_S
+        self._request_s = REQUEST_S
 
     def within(self, timeout_s: float) -> FileClient:
-        """The same client, whose questions (file_calls.py) have this time limit."""
+        """The same client, whose calls (file_calls.py) have this time limit."""
         limited = copy(self)
-        limited._question_s = timeout_s
+        limited._request_s = timeout_s
         return limited
 
     async def put(
@@ -157,10 +157,10 @@ class FileClient(FileCalls):
         first = [await next_block(asker, source)]
         if (length := len(first[0])) <= SMALL_BYTES_MAX:
             request = PutSmallFile(put, name, if_version, write_quorum, system)
-            answer = await asker.ask(PUT_SMALL, request, body=bytes(first[0]), patience_s=PATIENCE_S)
+            response = await asker.ask(PUT_SMALL, request, body=bytes(first[0]), patience_s=PATIENCE_S)
             if progress is not None:
                 progress(length, length)
-            return answer
+            return response
         begin = Begin(put, name, if_version, size, system)
         upload = Upload(asker, begin, self._offload, write_quorum=write_quorum, sent=_counter(progress, size or 0))
         try:
@@ -176,8 +176,8 @@ class FileClient(FileCalls):
         try:
             placed = await upload.begin()
         except IdunnoError as error:
-            # The put is opened before the leader says which nodes can take it, and the answer to a
-            # first attempt may have been lost.
+            # The put is opened before the leader says which nodes can take it, and the response to
+            # a first attempt may have been lost.
             if error.may_have_happened or isinstance(error, (Exhausted, Conflict)):
                 await self._abort(begin.put, str(error))
             raise
@@ -245,7 +245,7 @@ class FileClient(FileCalls):
         timeout_s: float = TRANSFER_S,
     ) -> FileInfo:
         """Give the bytes of a version (the latest by default), verified, to `sink`, in order. The
-        answer has no content.
+        response has no content.
 
         Raises NotFound, Unavailable (no live copy), Corrupt, DeadlineExceeded, and what `sink`
         raises.
@@ -318,7 +318,7 @@ class FileClient(FileCalls):
     # ----------------------------------------------------------------------------------------------
 
     def _asker(self, what: str, timeout_s: float | None = None) -> Asker:
-        return Asker(self._caller, what, self._question_s if timeout_s is None else timeout_s, self._rng, self._waits)
+        return Asker(self._caller, what, self._request_s if timeout_s is None else timeout_s, self._rng, self._waits)
 
     async def _commit(self, asker: Asker, upload: Upload, begin: Begin, write_quorum: int | None) -> PutResponse:
         for attempt in range(REPAIRS_MAX):
@@ -336,7 +336,7 @@ class FileClient(FileCalls):
                 asker.left_s("more copies of its blocks are needed")
                 await asker.pause(attempt)
                 placed = await upload.begin(proven=True)
-                if placed.committed is not None:  # by an earlier call whose answer was lost
+                if placed.committed is not None:  # by an earlier call whose response was lost
                     return await asker.ask(COMMIT, _commit_again(begin, placed.committed, write_quorum))
         raise NotReady(f"put of {begin.name}: nodes joined or left {REPAIRS_MAX} times during the commit; try again")
 
@@ -357,7 +357,7 @@ def _commit_again(begin: Begin, done: FileInfo, write_quorum: int | None) -> Com
 def _verified(info: FileInfo, content: bytes) -> bytes:
     """A small file's content. Raises Corrupt."""
     if len(info.blocks) != 1 or block_id(content) != info.blocks[0].block:
-        raise Corrupt(f"{info.name} version {info.version} came with the wrong content; ask another node")
+        raise Corrupt(f"{info.name} version {info.version} came with the wrong content; use another node")
     return content
 
 

@@ -56,7 +56,7 @@ class Asker:
         self.problem = ""
         self._lost: set[str] = (
             set()
-            # Methods that change something and whose answer was lost, so that they may have
+            # Methods that change something and whose response was lost, so that they may have
             # happened, or may still happen.
         )
         self._rng = rng
@@ -82,7 +82,7 @@ class Asker:
     def late(self, waiting_for: str) -> DeadlineExceeded:
         """The error of an operation whose time is over."""
         return DeadlineExceeded(
-            f"{self.what} was not done in {self.timeout_s:g} s, {self.problem or waiting_for}; give a longer timeout"
+            f"{self.what} did not finish in {self.timeout_s:g} s, {self.problem or waiting_for}; give a longer timeout"
         )
 
     def new_id(self) -> str:
@@ -105,7 +105,7 @@ class Asker:
         """Send a request until it is answered.
 
         Raises what the handler raised if a repetition cannot help, otherwise, at the end of the
-        time, the reason of the failure. After an answer was lost, a refusal becomes
+        time, the reason of the failure. After a response was lost, a refusal becomes
         DeadlineExceeded (`doubt`), unless `final` is False because the caller goes on.
 
         `patience_s`: for an operation's first request. A transfer may take an hour, but if nothing
@@ -120,7 +120,7 @@ class Asker:
         )
         async for left_s in attempts:
             try:
-                answer = await self.caller().call(method, request, timeout_s=min(left_s, ATTEMPT_S), body=body)
+                response = await self.caller().call(method, request, timeout_s=min(left_s, ATTEMPT_S), body=body)
             except IdunnoError as error:
                 if error.may_have_happened and method.changes:
                     self._lost.add(method.name)
@@ -133,21 +133,21 @@ class Asker:
             else:
                 # The lost attempt can change nothing that this one has not.
                 self._lost.discard(method.name)
-                return answer
+                return response
         last = attempts.last
         if last is not None and (last.may_have_happened or not self.lost(method)) and not self.problem:
             raise last
         said = self.problem or f"waiting for {method.name}" + (f" ({last})" if last is not None else "")
         raise DeadlineExceeded(
-            f"{self.what} was not done in {min(self.timeout_s, patience_s):g} s, {said}; give a longer timeout"
+            f"{self.what} did not finish in {min(self.timeout_s, patience_s):g} s, {said}; give a longer timeout"
         ) from last
 
     def lost(self, method: Method[Q, A]) -> bool:
-        """Whether an answer of this method was lost, and none has come since."""
+        """Whether a response of this method was lost, and none has come since."""
         return method.name in self._lost
 
     def doubt(self, method: Method[Q, A], error: IdunnoError) -> None:
-        """Raises DeadlineExceeded if `error` refuses what may have happened, because an answer of
+        """Raises DeadlineExceeded if `error` refuses what may have happened, because a response of
         `method` was lost."""
         if self.lost(method) and undecided(error):
-            raise DeadlineExceeded(f"{self.what}: an answer was lost, and a second try was refused: {error}") from error
+            raise DeadlineExceeded(f"{self.what}: a response was lost, and a retry was refused: {error}") from error

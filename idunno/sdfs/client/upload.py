@@ -34,7 +34,7 @@ from idunno.wire.calls import BODY_BYTES_MAX, Stream
 Source = Callable[[int], Awaitable[Buffer]]
 """The next bytes of the content, at most that many; empty at the end."""
 
-BLOCKS_UNDER_WAY: Final = 3
+BLOCKS_IN_FLIGHT: Final = 3
 """While one waits for four disks to sync, the others use the network. That is a twentieth faster
 than with two; a fourth gained nothing."""
 BLOCK_S: Final = 60.0
@@ -120,8 +120,8 @@ class Upload:
 
     def _left_bytes(self) -> int:
         """How much of the content has yet to be stored, as far as is known."""
-        under_way = sum(block.size for block in self.short())
-        return max(0, (self._request.size or 0) - self.size) + under_way
+        in_flight = sum(block.size for block in self.short())
+        return max(0, (self._request.size or 0) - self.size) + in_flight
 
     async def send(self, first: list[Buffer], source: Source) -> None:
         """Send the block in `first`, which is taken out, and then what `source` gives. A first
@@ -137,7 +137,7 @@ class Upload:
                     self._sent(len(content))
                 else:
                     self._stored[block] = {}
-                    while len(tasks) >= BLOCKS_UNDER_WAY:
+                    while len(tasks) >= BLOCKS_IN_FLIGHT:
                         tasks = await _one_done(tasks)
                     tasks.add(asyncio.create_task(self.store(block, content), name=f"block {block[:16]}"))
                 content = await next_block(self._asker, source) if len(content) == BLOCK_BYTES_MAX else b""
@@ -183,7 +183,7 @@ class Upload:
             self._asker.left_s(f"sending block {block[:16]}")
             if chain := self._choose(stored):
                 try:
-                    answer = await self._write_in_time(block, content, chain)
+                    response = await self._write_in_time(block, content, chain)
                 except IdunnoError as error:
                     # Nobody knows which nodes of the chain have the block, so it is sent again.
                     # Exhausted: the entry node is busy. StaleTerm: there is a new leader, which has
@@ -192,8 +192,8 @@ class Upload:
                         raise
                     why = str(error)
                 else:
-                    stored.update(dict.fromkeys(answer.stored))
-                    self._failed.update({failure.node: failure.error for failure in answer.failed if failure.reached})
+                    stored.update(dict.fromkeys(response.stored))
+                    self._failed.update({failure.node: failure.error for failure in response.failed if failure.reached})
                     if len(stored) < self._quorum() and self._choose(stored):
                         continue
             if len(stored) >= self._quorum():  # perhaps because a new placement needs fewer copies
@@ -231,10 +231,10 @@ class Upload:
         async with self._alone if self._slow else contextlib.nullcontext():
             began_s = loop.time()
             try:
-                answer = await self._write(block, content, chain, ALONE_S if self._slow else BLOCK_S)
-                if answer.stored and loop.time() - began_s < BLOCK_S / (2 * BLOCKS_UNDER_WAY):
+                response = await self._write(block, content, chain, ALONE_S if self._slow else BLOCK_S)
+                if response.stored and loop.time() - began_s < BLOCK_S / (2 * BLOCKS_IN_FLIGHT):
                     self._slow = False
-                return answer
+                return response
             finally:
                 if loop.time() - began_s > 0.9 * BLOCK_S:
                     # The nodes after the entry node have a little less time.
@@ -249,13 +249,13 @@ class Upload:
         async with self._asker.caller().open(WRITE_BLOCK, request, timeout_s=timeout_s) as stream:
             try:
                 async with asyncio.timeout(ATTEMPT_S) as silence:
-                    answer = await self._exchange(stream, memoryview(content), silence)
+                    response = await self._exchange(stream, memoryview(content), silence)
             except TimeoutError:
-                raise DeadlineExceeded(f"the node that took block {block[:16]} does not go on") from None
-        # Only nodes of the chain count, and one that the answer does not mention has failed.
-        said = {failure.node for failure in answer.failed} | set(answer.stored)
-        self._failed.update({node: "did not answer" for node in chain if node not in said})
-        return WriteBlockResponse([node for node in chain if node in answer.stored], answer.failed)
+                raise DeadlineExceeded(f"the node that took block {block[:16]} has stalled") from None
+        # Only nodes of the chain count, and one that the response does not mention has failed.
+        said = {failure.node for failure in response.failed} | set(response.stored)
+        self._failed.update({node: "did not respond" for node in chain if node not in said})
+        return WriteBlockResponse([node for node in chain if node in response.stored], response.failed)
 
     async def _exchange(
         self, stream: Stream[WriteBlockResponse], content: memoryview, silence: asyncio.Timeout
@@ -267,12 +267,12 @@ class Upload:
                     await stream.send(content[start : start + BODY_BYTES_MAX])
             await stream.end()
             await listening
-            return await stream.answer()
+            return await stream.response()
         finally:
             listening.cancel()
 
     async def _hear_of_life(self, stream: Stream[WriteBlockResponse], silence: asyncio.Timeout) -> None:
-        """Wait until the answer is there. An entry node says at once, and then every 3 s, that it
+        """Wait until the response is there. An entry node says at once, and then every 3 s, that it
         lives, however slow disks are. `silence` ends the wait for one that does not."""
         with contextlib.suppress(IdunnoError):  # `answer` raises it
             while await stream.receive() is not None:

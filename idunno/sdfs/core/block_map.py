@@ -21,7 +21,7 @@ from idunno.sdfs.core.messages import Inventory
 INVENTORY_BLOCKS_MAX: Final = 10_000
 """Blocks in one report: 660 KB, below a message header's 1 MiB."""
 LOCATE_BLOCKS_MAX: Final = 1_000
-"""Blocks in one question: with 100 nodes 100,000 look-ups, about 5 ms."""
+"""Blocks in one request: with 100 nodes 100,000 look-ups, about 5 ms."""
 
 
 class _Hints:
@@ -43,14 +43,14 @@ class Locator:
         # same result in every run.
         self._held: dict[NodeId, dict[BlockId, None]] = {}
         self._hints: dict[NodeId, _Hints] = {}
-        # Full reports under way; they replace `_held` at their end.
+        # Full reports in progress; they replace `_held` at their end.
         self._coming: dict[NodeId, dict[BlockId, None]] = {}
         self._complete: set[NodeId] = set()
         self._told: set[NodeId] = set()  # nodes that have ever been complete
         self._space: dict[NodeId, Space] = {}
         self._floor_bytes: dict[NodeId, int] = {}
         self._problem: dict[NodeId, str] = {}
-        self._rotten: dict[NodeId, int] = {}
+        self._corrupt: dict[NodeId, int] = {}
 
     def report(self, page: Inventory) -> list[BlockId]:
         """Take in a report. Returns the blocks about which something may have changed.
@@ -73,7 +73,7 @@ class Locator:
                 known.update(dict.fromkeys(page.added))
         self._space[node] = Space(page.free_bytes, page.total_bytes)
         self._floor_bytes[node] = page.floor_bytes
-        self._problem[node], self._rotten[node] = page.problem, page.rotten
+        self._problem[node], self._corrupt[node] = page.problem, page.corrupt
         changed, gone = dict.fromkeys((*page.added, *page.removed)), list[BlockId]()
         hints = self._hints.get(node)
         if hints is not None:
@@ -123,7 +123,7 @@ class Locator:
         """The node is out of the roster. Returns the blocks concerned."""
         gone = self.doubt(node)
         self._told.discard(node)
-        for known in (self._held, self._space, self._floor_bytes, self._problem, self._rotten):
+        for known in (self._held, self._space, self._floor_bytes, self._problem, self._corrupt):
             known.pop(node, None)
         return gone
 
@@ -161,8 +161,8 @@ class Locator:
     def problem(self, node: NodeId) -> str:
         return self._problem.get(node, "")
 
-    def rotten(self, node: NodeId) -> int:
-        return self._rotten.get(node, 0)
+    def corrupt(self, node: NodeId) -> int:
+        return self._corrupt.get(node, 0)
 
     def is_complete(self, node: NodeId) -> bool:
         """Whether the node has reported in full since it was last away."""

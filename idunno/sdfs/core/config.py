@@ -40,7 +40,7 @@ class SdfsConfig:
     """How long the last node of a chain may take nothing before it counts as failed. A node with k
     more nodes after it gets k times as long, so that the stalled one is blamed and not those before
     it."""
-    answer_s: float = 10.0
+    response_s: float = 10.0
     """How long the last node of a chain may take to sync a block: 8 MiB on a slow SD card take 2 s.
     Times k as above."""
     idle_s: float = 30.0
@@ -62,7 +62,7 @@ class SdfsConfig:
     """How much of its time a node spends on taking the copies that repair orders, so that users
     keep the rest."""
     repair_copies_max: int = 64
-    """Copies under way in the whole cluster."""
+    """Copies in progress in the whole cluster."""
     repair_copies_per_node: int = 2
     """... and at one node, which takes one copy and already has the order for the next."""
     repair_early_bytes: int = 256_000_000
@@ -91,8 +91,8 @@ class SdfsConfig:
     """Between looks for blocks that nothing refers to; the first follows a second after something
     was freed."""
     scrub_bytes_per_s: int = 10_000_000
-    """How fast a node reads its own blocks to find rot: a hundredth of what a disk can do. 0:
-    never."""
+    """How fast a node reads its own blocks to find corruption: a hundredth of what a disk can do.
+    0: never."""
     scrub_period_s: float = 86_400.0
     """All blocks are read at most once in this time."""
     probe_s: float = 30.0

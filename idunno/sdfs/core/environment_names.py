@@ -2,7 +2,7 @@
 #
 # Rule 1: the folder of an environment follows from the blocks of requirements.txt and wheels/. So
 #         the leader knows which ones are needed without reading a file, and nobody's wheels can get
-#         into the environment of somebody who has not sent them.
+#         into the environment of a user who has not sent them.
 from __future__ import annotations
 
 import hashlib

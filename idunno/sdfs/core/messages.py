@@ -91,8 +91,8 @@ class Inventory(msgspec.Struct, frozen=True):
     free_bytes: int = 0
     total_bytes: int = 0
     problem: str = ""  # why the node takes no blocks at all now: its disk fails
-    # Blocks, and contents of small files, that it found rotten or unreadable since its start.
-    rotten: int = 0
+    # Blocks, and contents of small files, that it found corrupt or unreadable since its start.
+    corrupt: int = msgspec.field(default=0, name="rotten")
     floor_bytes: int = 0
     """What the node keeps free. Each node has its own setting."""
 

@@ -2,9 +2,9 @@
 #
 # Rule 1: a block is pinned for its put before its first byte is taken, or before the node says that
 #         it has the block.
-# Rule 2: a put that is not open here may be open all the same, because this node's machine may not
-#         have heard of it yet. So a pin is removed only when its put is not open after a barrier (a
-#         linearizable read) that began after the pin was taken.
+# Rule 2: a put that is not open here may be open all the same, because this node's state machine
+#         may not have heard of it yet. So a pin is removed only when its put is not open after a
+#         barrier (a linearizable read) that began after the pin was taken.
 # Rule 3: there are no pins for blocks that were written before this process began. So any block may
 #         be needed while a put is open that was open at the first barrier.
 from __future__ import annotations

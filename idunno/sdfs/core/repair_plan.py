@@ -6,7 +6,7 @@
 # Rule 2: blocks with the fewest copies come first, then those that have been short for the longest
 #         time. Blocks with 2 copies or fewer are copied at once, and so are the first 256 MB of the
 #         others. The rest waits for 60 s, so that a reboot does not cause a storm of copies. The
-#         256 MB are counted anew when nothing is short, and when none of the others was copied for
+#         256 MB are counted again when nothing is short, and when none of the others was copied for
 #         60 s. So a block that can never be copied does not make the others wait for good, and
 #         several reboots in a row cause 256 MB a minute. While 3 copies are left, a node that
 #         announced `stopped` is waited for.
@@ -125,14 +125,14 @@ class RepairCore:
         self._lost: dict[BlockId, None] = {}
         self._surplus: dict[BlockId, int] = {}  # since when
         self._busy: dict[BlockId, Copying | Trimming] = {}
-        self._load: dict[NodeId, int] = {}  # copies under way by node, as target or first source
+        self._load: dict[NodeId, int] = {}  # copies in progress by node, as target or first source
         self._avoid: dict[NodeId, int] = {}  # targets that failed: until when they get nothing
         # Nodes that refuse to remove copies: until when they are not asked.
         self._keeps: dict[NodeId, int] = {}
         self._early_made, self._early_begun = (
             0,
             0,
-        )  # bytes of blocks that had 3 copies: copied since the count last began; under way
+        )  # bytes of blocks that had 3 copies: copied since the count last began; in progress
         self._early_made_ms = 0  # when the last of these was copied
         # (when, bytes) of copies made lately, after the time when they were begun.
         self._done: deque[tuple[int, int]] = deque()
@@ -427,8 +427,8 @@ class RepairCore:
         return bool(self._walks) or block in self._short or block in self._dirty or block in self._held_back
 
     def begins_s(self, now_ms: int) -> float:
-        """Seconds until the next copy is begun. More than 0 only when nothing is under way, and all
-        that is left has 3 copies and waits."""
+        """Seconds until the next copy is begun. More than 0 only when nothing is in progress, and
+        all that is left has 3 copies and waits."""
         waiting = self._queues[-1]
         if self._busy or self.unjudged or not waiting or any(self._queues[:-1]):
             return 0.0

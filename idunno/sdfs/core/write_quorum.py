@@ -1,4 +1,4 @@
-# Decides how many copies a write needs, and writes the answer for
+# Decides how many copies a write needs, and writes the response for
 # one that has fewer than it should.
 #
 # Rule 1: these numbers follow the roster, never gossip, so that all nodes count alike.
@@ -40,7 +40,7 @@ def check_reachable(roster: Roster, needed: int) -> None:
         )
 
 
-def put_answer(
+def put_response(
     roster: Roster,
     name: str,
     version: int,

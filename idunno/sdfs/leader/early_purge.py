@@ -121,5 +121,5 @@ class Clearing:
                 await self._coordinator.propose(Purge(numbers), actor=self._actor, timeout_s=PROPOSE_S)
                 log.info("trash purged early", extra={"entries": len(numbers), "reason": reason})
                 del left[: len(numbers)]
-        finally:  # a command whose answer got lost may have been carried out
+        finally:  # a command whose response got lost may have been carried out
             self._since_s = self._loop.time() + choice.blocks / SWEPT_PER_S

@@ -7,8 +7,8 @@
 #         decides what is due. Ages do not grow while the cluster is off, nor when a clock is set
 #         (leaps.py).
 # Rule 3: a file that was put for a job or a model is removed a day later if neither holds it.
-#         Nothing else would ever free it. The same holds for the contract of a model's version that
-#         is gone, and for packages that no kept version needs.
+#         Nothing else would ever free it. The same holds for the signature of a model's version
+#         that is gone, and for packages that no kept version needs.
 # Rule 4: a finished job is removed when its time is over, whether or not its results were fetched.
 #         That takes several commands, because a job may have a million files.
 # Rule 5: a look is bounded: so many proposals, and so many names in one turn of the loop. The next
@@ -51,7 +51,7 @@ day."""
 FILES_MAX: Final = 500
 """Of a job, in one command: 5 ms on every node."""
 JOBS_S: Final = 3_600.0
-"""Between looks for old jobs and orphans. Each look passes every job: 100,000 take 2 s of processor
+"""Between looks for old jobs and orphans. Each look passes every job: 100,000 take 2 s of CPU
 time, in slices."""
 
 
@@ -211,7 +211,7 @@ async def _orphans(machine: ClusterStateMachine, before_ms: int) -> AsyncIterato
 
 
 async def _signatures(machine: ClusterStateMachine, before_ms: int) -> AsyncIterator[DeleteFile]:
-    """The contracts that were written up to `before_ms` for versions of models that are gone."""
+    """The signatures that were written up to `before_ms` for versions of models that are gone."""
     after, more = "", True
     while more:
         names, more = machine.namespace.names(SIGNATURES, after, NAMES_SLICE)

@@ -4,7 +4,7 @@
 # Rule 1: a node answers these calls only while it leads (NotLeader otherwise). All that it knows
 #         belongs to its term (block_map.py).
 # Rule 2: it aborts open puts of which it no longer hears, because their clients are gone.
-#         Everything else about puts is in the machine.
+#         Everything else about puts is in the state machine.
 # Rule 3: it proposes which versions expire and which trash is purged (expiry.py; early_purge.py
 #         when disks are full), and keeps up the number of copies (repair.py).
 from __future__ import annotations
@@ -166,11 +166,11 @@ class Leading:
         found = [(c.node, unable(c, self._config, 0)) for c in self._repairing.candidates() if c.presence == "present"]
         return {node: why for node, why in found if why}
 
-    def blocks_rotten(self) -> dict[NodeId, int]:
-        """Nodes that found blocks rotten or unreadable since their start, and how many."""
+    def corrupt_blocks(self) -> dict[NodeId, int]:
+        """Nodes that found blocks corrupt or unreadable since their start, and how many."""
         if self._repairing is None or self._locator is None:
             return {}
-        found = {candidate.node: self._locator.rotten(candidate.node) for candidate in self._repairing.candidates()}
+        found = {candidate.node: self._locator.corrupt(candidate.node) for candidate in self._repairing.candidates()}
         return {node: count for node, count in found.items() if count}
 
     async def drain(self, node: NodeId) -> str:
@@ -260,7 +260,7 @@ class Leading:
         locator, blocks = self._leading(), call.request.blocks
         if len(blocks) > LOCATE_BLOCKS_MAX:
             raise InvalidArgument(
-                f"{len(blocks):,} blocks are too many for one question, at most {LOCATE_BLOCKS_MAX:,} are possible"
+                f"{len(blocks):,} blocks are too many for one request, at most {LOCATE_BLOCKS_MAX:,} are allowed"
             )
         recovering = locator.recovering(self._present())
         return LocateResponse([locator.holders(block) for block in blocks], recovering)
@@ -285,13 +285,15 @@ class Leading:
         return Empty()
 
     async def repair(self, call: Call[Repair]) -> RepairResponse:
-        """Any node can be asked. The leader knows the answer."""
+        """Any node can be asked. The leader knows the response."""
         if self._repairing is None:
             leader = self._coordinator.driver.leader
             if leader is None or leader == self._me:
-                raise NoQuorum(f"no leader is known: an election is under way, or too many nodes are away; {WHEN_LOST}")
+                raise NoQuorum(
+                    f"no leader is known: an election is in progress, or too many nodes are away; {WHEN_LOST}"
+                )
             return await self._peers.to(leader).call(REPAIR, call.request, timeout_s=left_s(call))
-        return await self._repairing.answer()
+        return await self._repairing.response()
 
     # -- looking after -----------------------------------------------------------------------------
 

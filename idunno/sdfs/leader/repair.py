@@ -130,8 +130,8 @@ class Repairing:
                 self.touch(self._locator.doubt(node))
 
     def made(self, blocks: Iterable[Block]) -> None:
-        """A new version refers to these blocks. Reports about them are under way, except for small
-        contents, which no node reports."""
+        """A new version refers to these blocks. Reports about them are in progress, except for
+        small contents, which no node reports."""
         references = self._coordinator.machine.references
         stored = [block.block for block in blocks if block.block in references]
         if stored:
@@ -184,7 +184,7 @@ class Repairing:
         if node in self.draining:
             return "it is leaving"
         if silent_s := self._silent_s(node):
-            return f"it has not reported its blocks for {silent_s} s: its disk may not answer"
+            return f"it has not reported its blocks for {silent_s} s: its disk may be hung"
         return self._locator.problem(node)
 
     def _roster(self) -> list[NodeRecord]:
@@ -262,21 +262,21 @@ class Repairing:
         request = Copy(order.block, order.size, list(order.sources), self._locator.term)
         began_ms = self._now_ms()
         try:
-            answer = await self._peers.to(order.target).call(COPY, request, timeout_s=COPY_S)
+            response = await self._peers.to(order.target).call(COPY, request, timeout_s=COPY_S)
         except IdunnoError as error:
             log.warning("copy not made", extra={**extra, "code": error.code, "error": str(error)})
             self.core.not_copied(order, self._now_ms(), blame_target=not isinstance(error, Conflict))
             self._wake.set()
             return
-        for node in answer.lacking:
+        for node in response.lacking:
             self._locator.lacks(order.block, node)
-        if answer.made:
+        if response.made:
             self._locator.stored(order.block, [order.target])
             self.core.copied(order, self._now_ms())
             took_ms = self._now_ms() - began_ms
             log.info("copy made", extra={**extra, "copies": order.copies + 1, "bytes": order.size, "ms": took_ms})
         else:
-            log.warning("copy not made", extra={**extra, "code": "no-source", "error": answer.why})
+            log.warning("copy not made", extra={**extra, "code": "no-source", "error": response.why})
             self.core.not_copied(order, self._now_ms(), blame_target=False)
         self._wake.set()
 
@@ -299,18 +299,18 @@ class Repairing:
     async def _verified(self, order: Trimming) -> bool:
         """Whether each node that is to keep the block has read it again, under this term."""
         request = HaveBlock(order.block, "", self._locator.term)
-        answers = await asyncio.gather(
+        responses = await asyncio.gather(
             *(self._peers.to(node).call(HAVE_BLOCK, request, timeout_s=ORDER_S) for node in order.keep)
         )
-        for node, answer in zip(order.keep, answers, strict=True):
-            if not answer.have:
+        for node, response in zip(order.keep, responses, strict=True):
+            if not response.have:
                 log.warning("copy is not what was reported", extra={"block": order.block, "holder": node})
                 self._locator.lacks(order.block, node)
-        return all(answer.have for answer in answers)
+        return all(response.have for response in responses)
 
     # -- what is told ------------------------------------------------------------------------------
 
-    async def answer(self) -> RepairResponse:
+    async def response(self) -> RepairResponse:
         core, machine, locator = self.core, self._coordinator.machine, self._locator
         recovering, now_ms = self.recovering, self._now_ms()
         lost = [] if recovering else core.lost()
@@ -320,7 +320,7 @@ class Repairing:
             why = unable(candidate, self._config, BLOCK_BYTES_MAX) if candidate.presence == "present" else ""
             free = space.free_bytes if space is not None else 0
             nodes.append(
-                StoreNode(candidate.name, candidate.presence, locator.count(node), free, locator.rotten(node), why)
+                StoreNode(candidate.name, candidate.presence, locator.count(node), free, locator.corrupt(node), why)
             )
         return RepairResponse(
             blocks=core.short,
@@ -363,7 +363,7 @@ class Repairing:
         self.draining.add(node)
         self._drains[node] = self._drains.get(node, 0) + 1
         self._drained_ms.pop(node, None)
-        # A long look may be under way, which would still count the copies on this node.
+        # A long look may be in progress, which would still count the copies on this node.
         self._see_nodes()
         try:
             await asyncio.sleep(DRAIN_FIRST_S)

@@ -30,16 +30,16 @@ from idunno.wire.calls import Call, Peers, Registrar
 log = logging.getLogger("idunno.sdfs")
 
 REMEMBERED_MAX: Final = 20_000
-"""Blocks of puts under way, 160 GB: about 10 MB at the most."""
+"""Blocks of puts in progress, 160 GB: about 10 MB at the most."""
 ATTEST_BLOCKS_MAX: Final = 1_000
-"""In one question."""
+"""In one request."""
 CHECKED_MAX: Final = 16
-"""Blocks that are read again before an answer is given: 128 MB. The asking node goes on from
+"""Blocks that are read again before a response is given: 128 MB. The asking node goes on from
 there."""
 ASK_S: Final = 10.0
-"""For one question: its node has to read CHECKED_MAX blocks at worst."""
+"""For one request: its node has to read CHECKED_MAX blocks at worst."""
 STILL_S: Final = 3.0
-"""For the question whether a node still has blocks, which it answers from memory. A node that has
+"""For the check whether a node still has blocks, which it answers from memory. A node that has
 just died is not waited for any longer."""
 
 
@@ -104,11 +104,11 @@ class Witness:
             for node in dict.fromkeys((*nodes, *named)):
                 if roster.find(node) is not None:
                     to_ask.setdefault((node, node in nodes), {})[block] = None
-        answers = await asyncio.gather(
+        responses = await asyncio.gather(
             *(self._ask(node, put, list(asked), timeout_s, still=still) for (node, still), asked in to_ask.items())
         )
-        for (node, _), answer in zip(to_ask, answers, strict=True):
-            for block, size in answer.items():
+        for (node, _), response in zip(to_ask, responses, strict=True):
+            for block, size in response.items():
                 found[block][node] = None
                 sizes[block] = size
         for copies in claimed:
@@ -129,24 +129,24 @@ class Witness:
             asked = Attest(put, blocks[:ATTEST_BLOCKS_MAX], still)
             try:
                 if node == self._me:
-                    answer = await self._attested(asked)
+                    response = await self._attested(asked)
                 else:
                     left_s = min(STILL_S if still else ASK_S, max(0.05, end_s - loop.time()))
-                    answer = await self._peers.to(node).call(ATTEST, asked, timeout_s=left_s)
+                    response = await self._peers.to(node).call(ATTEST, asked, timeout_s=left_s)
             except IdunnoError as error:
                 log.info("holder did not attest", extra={"put": put, "holder": node, "error": str(error)})
                 break
-            if not 0 < len(answer.sizes) <= len(asked.blocks):
+            if not 0 < len(response.sizes) <= len(asked.blocks):
                 break
-            attested.update((b, size) for b, size in zip(asked.blocks, answer.sizes, strict=False) if size)
-            blocks = blocks[len(answer.sizes) :]
+            attested.update((b, size) for b, size in zip(asked.blocks, response.sizes, strict=False) if size)
+            blocks = blocks[len(response.sizes) :]
         return attested
 
     async def attest(self, call: Call[Attest]) -> AttestResponse:
         if len(call.request.blocks) > ATTEST_BLOCKS_MAX:
             raise InvalidArgument(
-                f"{len(call.request.blocks):,} blocks are too many for one question, at most "
-                f"{ATTEST_BLOCKS_MAX:,} are possible"
+                f"{len(call.request.blocks):,} blocks are too many for one request, at most "
+                f"{ATTEST_BLOCKS_MAX:,} are allowed"
             )
         return await self._attested(call.request)
 
@@ -156,7 +156,7 @@ class Witness:
         for block in map(check_block_id, asked.blocks):
             whole = block in self._blocks
             if whole:
-                # Pin it before the answer, because a commit will count on it.
+                # Pin it before the response, because a commit will count on it.
                 self._blocks.pins.take(block, asked.put)
                 if not asked.still and not self._blocks.was_written_here(block):
                     if checked == CHECKED_MAX:

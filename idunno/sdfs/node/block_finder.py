@@ -23,7 +23,7 @@ from idunno.wire.calls import A, Method, Peers, Q
 log = logging.getLogger("idunno.sdfs")
 
 ASK_S: Final = 2.0
-"""For one question to the leader."""
+"""For one request to the leader."""
 HOLDERS_TOLD_MAX: Final = 6
 """Nodes named for a block: enough to read it, and 4,096 blocks still fit one message."""
 
@@ -32,7 +32,7 @@ ORDER_SLICE: Final = 200
 
 
 class Where:
-    """This node's questions to the leader about blocks."""
+    """This node's requests to the leader about blocks."""
 
     def __init__(self, me: NodeId, coordinator: Coordination, peers: Peers) -> None:
         self._me, self._coordinator, self._peers = me, coordinator, peers
@@ -48,7 +48,7 @@ class Where:
                 leader = self._coordinator.driver.leader
                 if leader is None:
                     raise NoQuorum(
-                        f"no leader is known: an election is under way, or too many nodes are away; {WHEN_LOST}"
+                        f"no leader is known: an election is in progress, or too many nodes are away; {WHEN_LOST}"
                     )
                 return await self._peers.to(leader).call(method, request, timeout_s=min(ASK_S, left_s))
             except IdunnoError as error:
@@ -59,7 +59,7 @@ class Where:
         try:
             return await self.ask_leader(PLACE, Place(put, self._me, size), timeout_s)
         except Exhausted as error:
-            # The leader has too much to do (its answer, not an error, names nodes without room).
+            # The leader has too much to do (its response, not an error, names nodes without room).
             raise Unavailable(f"the leader is busy: {error}") from error
 
     async def copied(self, blocks: Sequence[BlockCopies], timeout_s: float) -> None:
@@ -82,9 +82,9 @@ class Where:
         asked = list(dict.fromkeys(blocks))
         for at in range(0, len(asked), LOCATE_BLOCKS_MAX):
             page = asked[at : at + LOCATE_BLOCKS_MAX]
-            answer = await self.ask_leader(LOCATE, Locate(page), timeout_s)
-            recovering = recovering or answer.recovering
-            for block, nodes in zip(page, answer.nodes, strict=True):
+            response = await self.ask_leader(LOCATE, Locate(page), timeout_s)
+            recovering = recovering or response.recovering
+            for block, nodes in zip(page, response.nodes, strict=True):
                 found[block] = [node for node in nodes if node in present]
         return found, recovering
 

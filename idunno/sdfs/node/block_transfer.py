@@ -44,7 +44,7 @@ from idunno.wire.calls import BODY_BYTES_MAX, Actor, Call, Empty, Lane, Peers, R
 T = TypeVar("T")
 
 REST_S: Final = 5.0
-"""When no large piece was under way for so long, the memory for them goes back to the system: 20
+"""When no large piece was in progress for so long, the memory for them goes back to the system: 20
 MiB."""
 CHAIN_MAX: Final = 8
 RELAY_MAX: Final = 16
@@ -86,7 +86,7 @@ class DataNode:
         self._me, self._blocks, self._small, self._peers, self._config = me, blocks, small, peers, config
         self._may_write, self._may_read, self._locate, self._heard = may_write, may_read, locate, heard
         self._must_show = must_show
-        self._reporter = Reporter(me, blocks, report, config, smalls_rotten=lambda: small.losses)
+        self._reporter = Reporter(me, blocks, report, config, smalls_corrupt=lambda: small.losses)
         self._term = Term(0)
         self._writes = asyncio.Semaphore(config.writes_max)
         self._sends = asyncio.Semaphore(config.sends_max)
@@ -95,7 +95,7 @@ class DataNode:
 
     @property
     def busy(self) -> bool:
-        """Whether blocks are under way here."""
+        """Whether blocks are in progress here."""
         return self._writing > 0 or self._forwards > 0 or self._reads > 0
 
     def register(self, registrar: Registrar) -> None:
@@ -165,10 +165,10 @@ class DataNode:
 
     @asynccontextmanager
     async def _place(self, *, from_node: bool) -> AsyncIterator[None]:
-        """One of the places for blocks under way. Raises Exhausted."""
+        """One of the places for blocks in progress. Raises Exhausted."""
         if from_node:
             if self._forwards >= self._config.forwards_max:
-                raise Exhausted(f"{self._forwards} blocks from other nodes are under way here, which is the limit")
+                raise Exhausted(f"{self._forwards} blocks from other nodes are in flight here, which is the limit")
             self._forwards += 1
             try:
                 yield
@@ -177,7 +177,7 @@ class DataNode:
             return
         if self._writes_waiting >= self._config.writes_waiting_max:
             raise Exhausted(
-                f"{self._config.writes_max} blocks are under way and {self._writes_waiting} are "
+                f"{self._config.writes_max} blocks are in flight and {self._writes_waiting} are "
                 "waiting, which is the limit; try again, or through another node"
             )
         self._writes_waiting += 1
@@ -193,7 +193,7 @@ class DataNode:
             self._writes.release()
 
     async def _take(self, call: Call[WriteBlock]) -> WriteBlockResponse:
-        """Receive the block into every copy at once; the answer is the sum of theirs."""
+        """Receive the block into every copy at once; the response is the sum of theirs."""
         request = call.request
         if call.peer.node is None or call.peer.node == self._me:
             request = msgspec.structs.replace(request, whole=self._must_show(request.block, call.actor))
@@ -202,7 +202,7 @@ class DataNode:
             copies.append(LocalCopy(self._me, self._blocks, request))
         if rest := [node for node in request.chain if node != self._me]:
             onward = msgspec.structs.replace(request, chain=rest)
-            # This is a second less than this node has itself, so that the answer about them still
+            # This is a second less than this node has itself, so that the response about them still
             # gets back.
             timeout_s = max(0.1, call.remaining_s() - 1.0)
             copies.append(RemoteCopies(self._peers, onward, self._config, timeout_s))
@@ -214,9 +214,9 @@ class DataNode:
                 closing.push_async_callback(copy.close)
             await asyncio.gather(*(copy.begin() for copy in copies))
             await self._receive(call, copies)
-            answers = await asyncio.gather(*(copy.finish() for copy in copies))
-        stored: list[NodeId] = [node for answer in answers for node in answer.stored]
-        failed: list[CopyFailure] = [failure for answer in answers for failure in answer.failed]
+            responses = await asyncio.gather(*(copy.finish() for copy in copies))
+        stored: list[NodeId] = [node for response in responses for node in response.stored]
+        failed: list[CopyFailure] = [failure for response in responses for failure in response.failed]
         if request.put and (call.peer.node is None or call.peer.node == self._me):
             self._heard(request.put, request.block, request.size, stored)
         return WriteBlockResponse(stored, failed)
@@ -236,7 +236,8 @@ class DataNode:
                     f"block {call.request.block[:16]} was announced with {size} bytes, but more arrived"
                 )
             if item.body:
-                # The chain comes first: its bytes are under way while this waits for the disk here.
+                # The chain comes first: its bytes are in progress while this waits for the disk
+                # here.
                 for copy in reversed(copies):
                     await copy.append(item.body)
 
@@ -373,9 +374,9 @@ class DataNode:
             try:
                 async with asyncio.timeout(self._config.stall_s):
                     # This raises Corrupt when the whole block was not what its name says.
-                    await stream.answer()
+                    await stream.response()
             except TimeoutError:
-                raise DeadlineExceeded(f"node {node} did not answer for {self._config.stall_s:.0f} s") from None
+                raise DeadlineExceeded(f"node {node} did not respond for {self._config.stall_s:.0f} s") from None
             if at != end:
                 raise Corrupt(f"node {node} ended block {request.block[:16]} {end - at} bytes early")
 

@@ -99,21 +99,21 @@ class LocalCopy:
 class RemoteCopies:
     """The copies further down the chain: `request.chain` are those nodes, the next one first.
 
-    Their answer is waited for from the beginning: it comes early when they all have the block
+    Their response is waited for from the beginning: it comes early when they all have the block
     already, or have failed.
     """
 
     def __init__(self, peers: Peers, request: WriteBlock, config: SdfsConfig, timeout_s: float) -> None:
         self._peers, self._request, self._timeout_s = peers, request, timeout_s
         self._stall_s = config.stall_s * len(request.chain)
-        self._answer_s = config.answer_s * len(request.chain)
+        self._response_s = config.response_s * len(request.chain)
         self._stream: Stream[WriteBlockResponse] | None = None
-        self._answering: asyncio.Task[WriteBlockResponse] | None = None
+        self._awaiting_response: asyncio.Task[WriteBlockResponse] | None = None
         self._error: IdunnoError | None = None
 
     @property
     def wants(self) -> bool:
-        return self._answering is not None and not self._answering.done()
+        return self._awaiting_response is not None and not self._awaiting_response.done()
 
     async def begin(self) -> None:
         caller = self._peers.to(self._request.chain[0], Lane.BULK)
@@ -124,9 +124,11 @@ class RemoteCopies:
         except (IdunnoError, TimeoutError) as error:
             await self._fail(error, f"could not be reached in {self._stall_s:.0f} s")
         else:
-            self._answering = asyncio.create_task(self._stream.answer(), name=f"copies of {self._request.block[:16]}")
+            self._awaiting_response = asyncio.create_task(
+                self._stream.response(), name=f"copies of {self._request.block[:16]}"
+            )
             # This reads the task's error even if `close` cancels it and nobody awaits it.
-            self._answering.add_done_callback(lambda task: task.cancelled() or task.exception())
+            self._awaiting_response.add_done_callback(lambda task: task.cancelled() or task.exception())
 
     async def append(self, body: Buffer) -> None:
         if self._stream is not None and self.wants:
@@ -137,13 +139,13 @@ class RemoteCopies:
                 await self._fail(error, f"took nothing for {self._stall_s:.0f} s")
 
     async def finish(self) -> WriteBlockResponse:
-        if self._stream is not None and self._answering is not None:
+        if self._stream is not None and self._awaiting_response is not None:
             try:
-                async with asyncio.timeout(self._answer_s):
+                async with asyncio.timeout(self._response_s):
                     await self._stream.end()
-                    return self._believed(await self._answering)
+                    return self._believed(await self._awaiting_response)
             except (IdunnoError, TimeoutError) as error:
-                await self._fail(error, f"did not say in {self._answer_s:.0f} s that the block is stored")
+                await self._fail(error, f"did not confirm within {self._response_s:.0f} s that the block is stored")
         head, *others = self._request.chain
         behind = [CopyFailure(node, f"after {head} in the chain", reached=False) for node in others]
         return WriteBlockResponse([], [CopyFailure(head, str(self._error)), *behind])
@@ -152,7 +154,7 @@ class RemoteCopies:
         """Close the stream without a pause: a cancellation in one would leave the copy on this disk
         open."""
         stream, self._stream = self._stream, None
-        answering, self._answering = self._answering, None
+        answering, self._awaiting_response = self._awaiting_response, None
         if stream is not None:
             await stream.__aexit__(None, None, None)
         if answering is not None:
@@ -165,10 +167,10 @@ class RemoteCopies:
         log.warning("replica failed", extra=extra)
         await self.close()
 
-    def _believed(self, answer: WriteBlockResponse) -> WriteBlockResponse:
+    def _believed(self, response: WriteBlockResponse) -> WriteBlockResponse:
         """Only nodes of this chain count, each once; one that is not mentioned has failed."""
         chain = self._request.chain
-        stored = [node for node in chain if node in answer.stored]
-        said = {failure.node: failure for failure in answer.failed}
-        failed = [said.get(n, CopyFailure(n, "did not answer")) for n in chain if n not in stored]
+        stored = [node for node in chain if node in response.stored]
+        said = {failure.node: failure for failure in response.failed}
+        failed = [said.get(n, CopyFailure(n, "did not respond")) for n in chain if n not in stored]
         return WriteBlockResponse(stored, failed)

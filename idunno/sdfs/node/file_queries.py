@@ -3,7 +3,7 @@
 # Rule 1: answers about names and versions are linearizable: they include everything that was
 #         acknowledged before. Answers about the place of blocks are what the leader knows at the
 #         moment.
-# Rule 2: every answer fits one message. Long ones come in pages, and `more` says that there are
+# Rule 2: every response fits one message. Long ones come in pages, and `more` says that there are
 #         more.
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ from idunno.wire.calls import Call, Lane, Peers, Registrar, Role, left_s
 log = logging.getLogger("idunno.sdfs")
 
 ROWS_MAX: Final = 1_000
-"""Rows in one answer: with the longest names still below a header's 1 MiB."""
+"""Rows in one response: with the longest names still below a header's 1 MiB."""
 VERSIONS_BLOCKS_MAX: Final = 10_000
 """Blocks whose holders are looked up for one list of versions; the list ends there."""
 SLICE_NAMES: Final = 100
@@ -143,7 +143,7 @@ class Views:
         async with self._peers.to(node, Lane.BULK).open(READ_BLOCK, request, timeout_s=SMALL_S) as stream:
             item = await stream.receive()  # one item: a small content is smaller than a frame
             content = bytes(item.body) if item is not None else b""
-            await stream.answer()
+            await stream.response()
         if block_id(content) != block.block:
             raise Corrupt(f"node {node} sent other content than that of block {block.block[:16]}")
         return content
@@ -243,7 +243,7 @@ def _asked_for(namespace: Namespace, request: Stat) -> Sequence[VersionRecord]:
     """Raises NotFound, InvalidArgument."""
     if request.last is not None:
         if not 1 <= request.last <= ROWS_MAX:
-            raise InvalidArgument(f"the last {request.last} versions are not possible: ask for 1 to {ROWS_MAX}")
+            raise InvalidArgument(f"cannot list the last {request.last} versions: ask for 1 to {ROWS_MAX}")
         return namespace.last(request.name, request.last)
     if request.version is not None:
         return [namespace.version(request.name, request.version)]

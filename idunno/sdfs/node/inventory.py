@@ -3,7 +3,7 @@
 #
 # Rule 1: a report belongs to one term. A new leader gets everything, in pages; after that only
 #         changes and free space.
-# Rule 2: changes while a full report is under way come after it. Whatever fails is followed by a
+# Rule 2: changes while a full report is in progress come after it. Whatever fails is followed by a
 #         full report.
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ class Reporter:
         report: Report,
         config: SdfsConfig,
         *,
-        smalls_rotten: Callable[[], int] = lambda: 0,
+        smalls_corrupt: Callable[[], int] = lambda: 0,
     ) -> None:
         self._me, self._blocks, self._report, self._config = me, blocks, report, config
-        self._smalls_rotten = smalls_rotten
+        self._smalls_corrupt = smalls_corrupt
         self._leader: NodeId | None = None
         self._term = Term(0)
         self._changes: dict[BlockId, bool] = {}  # block -> held; the latest change counts
@@ -130,7 +130,7 @@ class Reporter:
             space.free_bytes,
             space.total_bytes,
             self._blocks.problem,
-            self._blocks.rotten + self._smalls_rotten(),
+            self._blocks.corrupt + self._smalls_corrupt(),
             self._config.floor(space),
         )
         await self._report(leader, page)

@@ -84,7 +84,7 @@ class Orders:
         if request.term:
             self._check_term(request.term)
         if request.put:
-            # Pin it before the answer, because a put will count on it.
+            # Pin it before the response, because a put will count on it.
             self._blocks.pins.take(block, request.put)
         return HaveBlockResponse(await self._blocks.verify(block))
 
@@ -182,7 +182,7 @@ class Orders:
                     if received > request.size:
                         raise Corrupt(f"node {source} sent more than block {request.block[:16]} has")
                     await writer.append(item.body)
-                await self._in_time(stream.answer(), source)
+                await self._in_time(stream.response(), source)
             await _finish(writer)
         finally:
             await writer.close()

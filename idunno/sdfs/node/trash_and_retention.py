@@ -1,7 +1,7 @@
 # The calls about retention rules, the trash and scrubs.
 #
-# Rule 1: any node serves any client. The machine decides what a user may do (permissions.py); the
-#         code here only decides what to propose.
+# Rule 1: any node serves any client. The state machine decides what a user may do (permissions.py);
+#         the code here only decides what to propose.
 # Rule 2: a purge names explicit entries, which its user owns. Pages and commands are bounded, and
 #         `more` says that there is more.
 from __future__ import annotations
@@ -147,9 +147,9 @@ class Keeping:
             timeout_s = min(ASK_S, left_s(call))
             return await self._peers.to(node.node).call(SCRUB, Scrub(node.node), timeout_s=timeout_s, actor=actor)
         present = [record for record in roster.nodes() if record.presence == "present"]
-        answers = await asyncio.gather(*(self._ask_scrub(record.node, left_s(call)) for record in present))
-        begun = [record.name for record, why in zip(present, answers, strict=True) if not why]
-        failed = [f"{record.name}: {why}" for record, why in zip(present, answers, strict=True) if why]
+        responses = await asyncio.gather(*(self._ask_scrub(record.node, left_s(call)) for record in present))
+        begun = [record.name for record, why in zip(present, responses, strict=True) if not why]
+        failed = [f"{record.name}: {why}" for record, why in zip(present, responses, strict=True) if why]
         failed += [f"{away.name}: it is {away.presence}" for away in roster.nodes() if away.presence != "present"]
         return ScrubResponse(begun, failed)
 

@@ -48,7 +48,7 @@ class SmallCopies:
     async def _read(self, call: Call[ReadSmall]) -> Empty:
         blocks = call.request.blocks
         if len(blocks) > BATCH:
-            raise InvalidArgument(f"{len(blocks)} small contents at once are too many, at most {BATCH} are possible")
+            raise InvalidArgument(f"{len(blocks)} small contents at once are too many, at most {BATCH} are allowed")
         for block in blocks:
             content = await self._small.get(check_block_id(block))
             if content is not None:
@@ -78,7 +78,7 @@ class SmallCopies:
         await self._small.flush()
         if missing and silent:
             raise Unavailable(
-                f"{len(missing)} small contents are missing, and not all nodes answered: {'; '.join(silent)}"
+                f"{len(missing)} small contents are missing, and not all nodes responded: {'; '.join(silent)}"
             )
         if missing:
             log.error("small contents are lost", extra={"count": len(missing), "first": next(iter(missing))})
@@ -95,5 +95,5 @@ class SmallCopies:
                     if block in missing:
                         await self._small.keep_surely(block, content)
                         del missing[block]
-                await stream.answer()
+                await stream.response()
             await self._small.flush()

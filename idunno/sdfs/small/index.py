@@ -1,9 +1,9 @@
 # The index of where the small store's contents lie.
 #
-# Rule 1: a content has one place that counts. After it was written anew, its old place is known
+# Rule 1: a content has one place that counts. After it was rewritten, its old place is known
 #         until that segment is removed: if the newer copy is found bad, the old place counts again.
 # Rule 2: a content that could not be read keeps its place, because a disk may fail for a while. It
-#         does not count as present until it was read, or written anew.
+#         does not count as present until it was read, or rewritten.
 from __future__ import annotations
 
 import asyncio
@@ -22,9 +22,9 @@ class Places:
         self._now: dict[bytes, Place] = {}
         self._unread: set[bytes] = set()  # those of them that could not be read at the last try
         self._before: dict[int, dict[bytes, Place]] = {}
-        """The old places of contents that were written anew, by segment, the newest last."""
+        """The old places of contents that were rewritten, by segment, the newest last."""
         self.losses = 0
-        """Contents that were here and were found rotten or unreadable, since the start."""
+        """Contents that were here and were found corrupt or unreadable, since the start."""
 
     def __len__(self) -> int:
         return len(self._now)
@@ -71,10 +71,10 @@ class Places:
             self._unread.add(key)
             self.losses += 1
 
-    # -- what is written anew ----------------------------------------------------------------------
+    # -- what is rewritten ----------------------------------------------------------------------
 
     def leave(self, key: bytes, place: Place) -> None:
-        """The content will be written anew, and stays at `place` until that segment is removed."""
+        """The content will be rewritten, and stays at `place` until that segment is removed."""
         self._before.setdefault(place[0], {})[key] = place
 
     def was_left(self, key: bytes, segment: int) -> bool:

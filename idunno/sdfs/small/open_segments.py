@@ -19,8 +19,8 @@ class Readers:
     def __init__(self, disk: Disk, path_of: Callable[[int], str]) -> None:
         self._disk, self._path_of = disk, path_of
         self._files: dict[int, File] = {}
-        self._users: Counter[int] = Counter()  # reads under way: such a file is not closed
-        self._gone: set[int] = set()  # removed while one was under way
+        self._users: Counter[int] = Counter()  # reads in progress: such a file is not closed
+        self._gone: set[int] = set()  # removed while one was in progress
 
     async def read(self, segment: int, offset: int, length: int) -> bytes:
         """Raises DiskFailed, NotFound. Bytes that the system has in memory need no thread."""

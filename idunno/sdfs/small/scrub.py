@@ -3,12 +3,12 @@
 #
 # Rule 1: the bytes are read from the disk, not from the system's memory. If all of a segment is
 #         good, nothing else happens.
-# Rule 2: the contents of a damaged segment that can be read in any way are written anew (store.py,
+# Rule 2: the contents of a damaged segment that can be read in any way are rewritten (store.py,
 #         `renew`). The rest counts as missing.
 # Rule 3: when something was lost since the last pass, also at a start or during a read, the
-#         contents that the machine refers to and that are missing here are fetched from other nodes
-#         (fetch.py). Nodes that do not answer are asked again, less and less often. Contents that
-#         no node has are not asked for again. No pass waits for any of this.
+#         contents that the state machine refers to and that are missing here are fetched from other
+#         nodes (fetch.py). Nodes that do not answer are asked again, less and less often. Contents
+#         that no node has are not asked for again. No pass waits for any of this.
 from __future__ import annotations
 
 import asyncio
@@ -44,7 +44,7 @@ class SmallScrubber:
         self._lost = asyncio.Event()
 
     async def scrub(self, paced: Paced) -> int:
-        """Do one pass. Returns how many contents were found rotten or unreadable."""
+        """Do one pass. Returns how many contents were found corrupt or unreadable."""
         small = self._small
         losses = small.losses
         try:
@@ -63,7 +63,7 @@ class SmallScrubber:
             small.gaps, self._losses = False, small.losses
             self._lost.set()
         bad = small.losses - losses
-        log.info("small contents scrubbed", extra={"bytes": sum(segments.values()), "rotten": bad})
+        log.info("small contents scrubbed", extra={"bytes": sum(segments.values()), "corrupt": bad})
         return bad
 
     async def _check(self, segment: int, size: int, paced: Paced) -> None:

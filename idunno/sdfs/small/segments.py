@@ -7,7 +7,7 @@
 #         after more damage, or after a torn end.
 # Rule 3: an unreadable place costs the page that it lies in. As long as nothing can be read the
 #         step doubles. So a segment that is all unreadable costs 30 reads, which may take seconds
-#         each, and no more good bytes are passed over than bad ones lay before them.
+#         each, and no more good bytes are skipped than bad ones lay before them.
 #
 # Layout: small/<number>.seg, each SEGMENT_MAGIC, then records: content length (u16), CRC-32 of the
 # rest (u32), BLAKE3 of the content (32 bytes), content; big-endian.
@@ -55,7 +55,7 @@ class Parsed(NamedTuple):
     used: int
     """Where the next record begins; 0 when nothing good was found."""
     damaged: bool
-    """Whether damage was passed over, with good records after it."""
+    """Whether damage was skipped, with good records after it."""
 
 
 def path_of(segment: int) -> str:

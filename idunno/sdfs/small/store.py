@@ -8,9 +8,9 @@
 # Rule 4: a content that nothing refers to is removed with its segment. The contents that a snapshot
 #         refers to, and those kept since, are marked (sweep_marks.py). When that snapshot counts,
 #         each full segment of which half or less is marked is swept: its marked contents are
-#         written anew, and synced before the file is removed. So this store always has what the
-#         machine of the newest snapshot and the log after it refer to.
-# Rule 5: what a failed sync may have lost is written anew before anything counts as synced, because
+#         rewritten, and synced before the file is removed. So this store always has what the
+#         state machine of the newest snapshot and the log after it refer to.
+# Rule 5: what a failed sync may have lost is rewritten before anything counts as synced, because
 #         the system reports success for the next sync. Until a segment is removed, the store knows
 #         where its contents lay there: if a newer copy is found bad, the older one counts again.
 # Rule 6: a content that cannot be read is not forgotten, because a disk may fail for a while. It
@@ -96,13 +96,13 @@ class SmallStore:
         self._pins = 0
         self._doubted: set[int] = set()
         """Segments whose sync failed. The system may report success for the next sync. So nothing
-        more is written to them, and nothing counts as synced before their contents are written
-        anew, and synced, elsewhere."""
+        more is written to them, and nothing counts as synced before their contents are rewritten
+        , and synced, elsewhere."""
         self._synced = True  # whether the current segment was ever synced since it was begun
         # Doubted segments that were never synced: nothing in them is durable.
         self._hollow: set[int] = set()
         self.gaps = False
-        """Whether the start passed over damage, so that nobody knows what is missing. The torn end
+        """Whether the start skipped damage, so that nobody knows what is missing. The torn end
         of the last segment does not count: a loss of power leaves that, and the log has what came
         since the last sync."""
         self._queue: dict[BlockId, bytes] = {}  # in order of arrival
@@ -165,7 +165,7 @@ class SmallStore:
 
     @property
     def losses(self) -> int:
-        """Contents that were here and were found rotten or unreadable, since the start."""
+        """Contents that were here and were found corrupt or unreadable, since the start."""
         return self._places.losses
 
     def keep(self, block: BlockId, content: bytes) -> None:
@@ -184,8 +184,8 @@ class SmallStore:
             self._full.set()
 
     def hold(self, block: BlockId) -> bool:
-        """Mark the content, so that a sweep that is prepared or under way keeps it. Returns whether
-        it is here."""
+        """Mark the content, so that a sweep that is prepared or in progress keeps it. Returns
+        whether it is here."""
         if block == EMPTY or block in self._queue:
             return True
         place = self._places.get(key := bytes.fromhex(block))
@@ -212,7 +212,7 @@ class SmallStore:
                     await self._tried.wait()
             except TimeoutError:
                 self._follows = False
-                log.error("small contents: the disk stands still", extra={"queued_bytes": self._queue_bytes})
+                log.error("small contents: the disk has stalled", extra={"queued_bytes": self._queue_bytes})
 
     def check_room(self) -> None:
         """Raises Exhausted when the disk is so far behind that no new small file should be begun
@@ -284,7 +284,7 @@ class SmallStore:
                 # The segment's file may stay, because what was synced there may be readable later.
                 self._doubted.discard(segment)
                 self._hollow.discard(segment)
-                log.info("small contents written anew", extra={"path": path_of(segment)})
+                log.info("small contents rewritten", extra={"path": path_of(segment)})
 
     async def _sync(self, file: File) -> None:
         try:
@@ -297,7 +297,7 @@ class SmallStore:
             raise
 
     async def _write_elsewhere(self, segment: int) -> bool:
-        """Write all contents of a doubted segment anew. Returns False when some could not be
+        """Write all contents of a doubted segment again. Returns False when some could not be
         read."""
         await self.write_no_more_to(segment)
         size = (await self._sizes()).get(segment)
@@ -316,7 +316,7 @@ class SmallStore:
         self._full.set()
         try:
             if self._task is not None:
-                await self._task  # it ends by itself: a batch under way is never torn
+                await self._task  # it ends by itself: a batch in progress is never torn
                 self._task = None
             if not self._closed:
                 await self.flush()
@@ -432,7 +432,7 @@ class SmallStore:
                 await self._begin_another()
 
     async def renew(self, segment: int, sound: Marks) -> None:
-        """Write anew what a damaged segment should contain and its `sound` records do not include.
+        """Rewrite what a damaged segment should contain and its `sound` records do not include.
 
         That works as far as the contents can be read at all: the system may have them in memory, or
         they lie where a start would not look for them. The rest counts as missing.
@@ -446,13 +446,13 @@ class SmallStore:
             if place is not None and place[0] == segment and place not in sound and self._places.is_readable(key):
                 content = await self._try(key, place, failed)
                 if content is not None:
-                    self._write_anew(BlockId(key.hex()), content)
+                    self._rewrite(BlockId(key.hex()), content)
                     renewed += 1
             if number % SLICE == 0:
                 await self._write_much()
         await self.flush()
         if renewed:
-            log.warning("small contents written anew", extra={"path": path_of(segment), "count": renewed})
+            log.warning("small contents rewritten", extra={"path": path_of(segment), "count": renewed})
 
     async def _try(self, key: bytes, place: Place, failed: set[int]) -> bytes | None:
         """Read a content that is not among the good records of its segment, unless it lies in a
@@ -462,7 +462,7 @@ class SmallStore:
             content = await self.get(BlockId(key.hex()))
             if content is not None:
                 return content
-        if self._places.get(key) == place:  # otherwise it was rotten, and is forgotten
+        if self._places.get(key) == place:  # otherwise it was corrupt, and is forgotten
             failed.add(page)
             self._places.cannot_read(key)
         return None
@@ -566,7 +566,7 @@ class SmallStore:
         await self._readers.forget(segment)
 
     async def _move(self, segment: int, size: int, marks: Marks | None) -> bool:
-        """Write a segment's marked contents anew (of a doubted one all), and forget the others.
+        """Write a segment's marked contents again (of a doubted one all), and forget the others.
 
         Returns False when some could not be read: they stay where they are.
         """
@@ -580,7 +580,7 @@ class SmallStore:
                             continue
                         if marks is None or place in marks:
                             self._places.leave(key, place)
-                            self._write_anew(BlockId(key.hex()), data[at : at + length])
+                            self._rewrite(BlockId(key.hex()), data[at : at + length])
                         else:
                             self._places.forget(key)
                     await self._write_much()
@@ -601,11 +601,11 @@ class SmallStore:
                     # It was kept again: the new copy counts, whatever happens to this segment.
                     continue
                 content = await self._try(key, place, failed)
-                # Perhaps another place, or none when the content was rotten and was kept again.
+                # Perhaps another place, or none when the content was corrupt and was kept again.
                 now = self._places.get(key)
                 if content is not None and now is not None:
                     self._places.leave(key, now)
-                    self._write_anew(BlockId(key.hex()), content)
+                    self._rewrite(BlockId(key.hex()), content)
                 elif now == place:
                     left.append(key.hex())
             if number % SLICE == 0:
@@ -621,7 +621,7 @@ class SmallStore:
             await self._write_batch()
         await asyncio.sleep(0)
 
-    def _write_anew(self, block: BlockId, content: bytes) -> None:
+    def _rewrite(self, block: BlockId, content: bytes) -> None:
         if block not in self._queue:  # an earlier sweep that failed may have queued it
             self._queue[block] = content
             self._queue_bytes += len(content)

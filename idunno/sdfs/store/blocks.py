@@ -3,14 +3,14 @@
 # Rule 1: a block is written to tmp/, verified against its name, synced, renamed to
 #         blocks/ab/<name>, and the directory synced; only then does this store say that it has it.
 #         Nothing partial ever bears a block's name.
-# Rule 2: a block that is read from beginning to end is verified. A rotten one goes to quarantine
+# Rule 2: a block that is read from beginning to end is verified. A corrupt one goes to quarantine
 #         (quarantine.py) and is no longer held.
 # Rule 3: a whole block is never in memory: at most 2 * WRITE_BYTES of it while it is written, and
 #         READ_BYTES or twice that while it is read.
 # Rule 4: each publication of a block has a serial, because a finding about an older file says
 #         nothing about a newer one.
-# Rule 5: no block is taken below the floor of free space, where blocks under way count as used, nor
-#         while the disk fails.
+# Rule 5: no block is taken below the floor of free space, where blocks in progress count as used,
+#         nor while the disk fails.
 # Rule 6: never await between reading the barrier and `take_out`. A block that is being written is
 #         never removed.
 from __future__ import annotations
@@ -44,7 +44,7 @@ log = logging.getLogger("idunno.sdfs")
 
 WRITE_BYTES: Final = 4 * 1024 * 1024
 """Blocks are written and hashed in pieces of this size. Each piece is handed to a thread and back:
-with pieces of 2 MiB a put took 5 to 7 % more processor time."""
+with pieces of 2 MiB a put took 5 to 7 % more CPU time."""
 CROWDED_WRITE_BYTES: Final = 2 * 1024 * 1024
 """The same while all writers together hold more than BUFFERED_BYTES_MAX."""
 READ_BYTES: Final = 512 * 1024
@@ -74,11 +74,11 @@ class BlockStore:
         # Held during renames, because quarantine must not move away what was just published.
         self._names = asyncio.Lock()
         self._directories: set[str] = set()  # of blocks/, at most 256
-        self._reserved_bytes = 0  # of writers under way
+        self._reserved_bytes = 0  # of writers in progress
         self.buffered_bytes = 0  # received and not yet written
         self._serial = 0
         self._readers = 0
-        # Writers under way, whether they come to an end or not.
+        # Writers in progress, whether they come to an end or not.
         self._writing: dict[BlockId, int] = {}
         # No longer held, or never, but the file is not removed yet.
         self._left: set[BlockId] = set()
@@ -89,8 +89,8 @@ class BlockStore:
         self.problem = ""
         """Why no block is taken now: the disk's last failure, until `probe` succeeds. "" when
         blocks are taken."""
-        self.rotten = 0
-        """Blocks found rotten or unreadable since the start."""
+        self.corrupt = 0
+        """Blocks found corrupt or unreadable since the start."""
         self.on_change: Callable[[BlockId, bool], None] | None = None
 
     async def open(self) -> None:
@@ -157,7 +157,7 @@ class BlockStore:
         return self.buffered_bytes > BUFFERED_BYTES_MAX
 
     async def space(self) -> Space:
-        """The disk's space, less what the blocks under way will take."""
+        """The disk's space, less what the blocks in progress will take."""
         space = await self._disk.space()
         return Space(max(0, space.free_bytes - self._reserved_bytes), space.total_bytes)
 
@@ -173,7 +173,7 @@ class BlockStore:
         if not 0 < size <= BLOCK_BYTES_MAX:
             raise InvalidArgument(f"a block has 1 to {BLOCK_BYTES_MAX} bytes, not {size}")
         if self.problem:
-            raise Exhausted(f"no blocks are taken while the disk fails: {self.problem}")
+            raise Exhausted(f"no blocks are accepted while the disk fails: {self.problem}")
         if put:
             self.pins.take(block, put)
         self._writing[block] = self._writing.get(block, 0) + 1
@@ -195,7 +195,7 @@ class BlockStore:
             if space.free_bytes - self._reserved_bytes < floor:
                 raise Exhausted(
                     f"the disk has {space.free_bytes:,} bytes free, {self._reserved_bytes:,} of "
-                    f"them promised: no blocks are taken below {floor:,}; "
+                    f"them promised: no blocks are accepted below {floor:,}; "
                     f"{WHEN_FULL}"
                 )
             self._serial += 1
@@ -217,7 +217,7 @@ class BlockStore:
     def _note(self, error: BaseException) -> None:
         if isinstance(error, DiskFailed) and not self.problem:
             self.problem = str(error)
-            log.error("the disk fails: no blocks are taken", extra={"error": self.problem})
+            log.error("the disk fails: no blocks are accepted", extra={"error": self.problem})
 
     async def probe(self) -> None:
         """Find out whether a disk that failed works again. Never raises an IdunnoError."""
@@ -232,7 +232,7 @@ class BlockStore:
             self.problem = str(error)
             return
         if self.problem:
-            log.warning("the disk works again: blocks are taken", extra={"was": self.problem})
+            log.warning("the disk works again: blocks are accepted", extra={"was": self.problem})
         self.problem = ""
 
     async def _publish(self, writer: BlockWriter) -> None:
@@ -248,7 +248,7 @@ class BlockStore:
             await self._disk.sync_directory(f"blocks/{directory}")
         except DiskFailed:
             # The name may still lead to the older file after a loss of power, and that one may be
-            # rotten.
+            # corrupt.
             self._doubt(writer.block, writer.serial)
             if writer.block not in self._held:
                 self._left.add(writer.block)
@@ -358,11 +358,11 @@ class BlockStore:
         raise Corrupt(f"block {block[:16]} on this node {why}; it was moved to the quarantine")
 
     async def _condemn(self, block: BlockId, serial: int) -> None:
-        """Move a rotten file to quarantine. This goes on when the caller is cancelled: a rotten
+        """Move a corrupt file to quarantine. This goes on when the caller is cancelled: a corrupt
         file that keeps its name would count as the block after the next start."""
         async with self._names:
             if self._gone(block, serial):  # of two readers that find it, the first moves it
-                self.rotten += 1
+                self.corrupt += 1
                 try:
                     await self.quarantine.take(_path(block), block)
                     await self._disk.sync_directory(f"blocks/{block[:2]}")
@@ -396,7 +396,7 @@ class BlockStore:
             self._left.discard(block)  # the file that was to be erased is no longer there
             self._held[block] = (size, 0)
             self._doubtful.add(block)  # until its name is synced
-        log.warning("a block in quarantine was found whole, and is used again", extra={"block": block, "bytes": size})
+        log.warning("a block in quarantine was found intact, and is used again", extra={"block": block, "bytes": size})
         await self._trust_again(block, 0)
         return size
 
@@ -517,7 +517,7 @@ class BlockWriter:
             self._store.buffered_bytes -= length
 
     async def _settled(self) -> None:
-        """Wait until the batch under way is written. Raises DiskFailed."""
+        """Wait until the batch in progress is written. Raises DiskFailed."""
         if (flushing := self._flushing) is not None:
             # Awaiting the task itself would cancel it when this is cancelled.
             await asyncio.wait([flushing])

@@ -1,4 +1,4 @@
-# Reads this node's blocks again, slowly, so that rot is found before
+# Reads this node's blocks again, slowly, so that corruption is found before
 # the last good copy is needed.
 #
 # Rule 1: blocks are read at a set rate, and each at most once in a period, whatever the store's
@@ -50,7 +50,7 @@ class Scrubber:
         self._tasks = []
 
     def begin(self) -> None:
-        """Begin a pass over all blocks as soon as the one under way is done."""
+        """Begin a pass over all blocks as soon as the one in progress is done."""
         self._asked.set()
 
     async def _run(self) -> None:
@@ -89,7 +89,7 @@ class Scrubber:
             seen_bytes += size
             await pace.read(size)
         await self._look_at_quarantine(pace)
-        log.info("blocks scrubbed", extra={"blocks": len(held), "bytes": seen_bytes, "rotten": bad})
+        log.info("blocks scrubbed", extra={"blocks": len(held), "bytes": seen_bytes, "corrupt": bad})
         return bad
 
     async def _look_at_quarantine(self, pace: _Pace) -> None:

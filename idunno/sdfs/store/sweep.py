@@ -1,8 +1,8 @@
 # Removes the blocks on this node that nothing refers to.
 #
 # Rule 1: a linearizable read comes first. Then one step without an await decides by this node's own
-#         machine: nothing refers to the block, no open put counts on it, and nobody writes it. In
-#         that step the node stops saying that it has the block.
+#         state machine: nothing refers to the block, no open put counts on it, and nobody writes
+#         it. In that step the node stops saying that it has the block.
 # Rule 2: nothing is removed until all puts that were open at the first barrier have ended (pins.py,
 #         rule 3).
 # Rule 3: the work is bounded: BATCH blocks for each barrier. All blocks are looked at after the
@@ -167,16 +167,16 @@ class Sweeper:
         return block in self._blocks and block not in machine.references and block not in self._blocks.pins
 
     async def _clear_quarantine(self) -> None:
-        """Remove rotten files that are no longer of use, or in the way. The last copy is kept,
+        """Remove corrupt files that are no longer of use, or in the way. The last copy is kept,
         because it may be right after all."""
-        rotten = await self._blocks.quarantine.blocks()
-        if not rotten:
+        corrupt = await self._blocks.quarantine.blocks()
+        if not corrupt:
             return
         space = await self._blocks.space()
         is_full = space.free_bytes < self._config.floor(space)
         machine = await self._coordinator.read(BARRIER_S)
-        kept = await self._kept_elsewhere(rotten, 1 if is_full else machine.roster.copies_wanted())
-        for block in rotten:
+        kept = await self._kept_elsewhere(corrupt, 1 if is_full else machine.roster.copies_wanted())
+        for block in corrupt:
             if block in kept or block in self._blocks or block not in machine.references:
                 try:
                     await self._blocks.quarantine.remove(block)

@@ -183,7 +183,7 @@ def test_a_node_that_was_away_while_the_log_was_cut_comes_back_and_has_everythin
         assert grown.get("n2", "small/19") == b"content 19, turn 3"
         grown.start("n3")
         story = grown.directory / "n3" / "logs" / "node.jsonl"
-        until(lambda: "snapshot taken in" in story.read_text(), "n3 to take a snapshot in")
+        until(lambda: "snapshot installed" in story.read_text(), "n3 to take a snapshot in")
         until(lambda: grown.json("n3", "status")["applied"] >= grown.json("n1", "status")["commit"], "n3 to catch up")
         for name in ("n1", "n2"):
             grown.kill(name)

@@ -66,14 +66,14 @@ class Synced:
 
     def order(self, order: Persist) -> None:
         self.waiting.append(order)
-        self.log.snapshot = max(self.log.snapshot, order.anew or 0)  # it was renamed before
+        self.log.snapshot = max(self.log.snapshot, order.reset or 0)  # it was renamed before
 
     def done(self, seq: int) -> None:
         log = self.log
         while self.waiting and self.waiting[0].seq <= seq:
             order = self.waiting.pop(0)
-            if order.anew is not None:
-                log.base, log.terms = int(order.anew), []
+            if order.reset is not None:
+                log.base, log.terms = int(order.reset), []
             if order.entries:
                 del log.terms[max(0, order.first - 1 - log.base) :]
                 log.terms += [entry.term for entry in order.entries]

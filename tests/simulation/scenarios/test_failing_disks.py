@@ -102,7 +102,7 @@ def test_a_backup_has_what_is_rotten_on_the_node_that_makes_it() -> None:
             async with client.session.caller().open(TAKE_BACKUP, TakeBackup(False), timeout_s=60.0) as stream:
                 while await stream.receive() is not None:
                     pass
-                return await stream.answer()
+                return await stream.response()
 
         for _ in range(6):  # through one node or another
             assert (await client.inside(take)).smalls_missing == 0

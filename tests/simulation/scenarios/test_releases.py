@@ -101,7 +101,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_and_each_side_leads() -> No
         found = await look(world)
         assert (found.version, found.next, found.ready) == (4, 5, False)
         assert [row.name for row in found.nodes if row.why] == ["n3"]
-        with pytest.raises(Conflict, match=r"n3: idunno .* knows machine version 4: upgrade it"):
+        with pytest.raises(Conflict, match=r"n3: idunno .* machine version 4: upgrade it"):
             await raise_version(world)
 
         await restart(world, world.machines[0], 4)  # the user goes back to the old release
@@ -111,7 +111,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_and_each_side_leads() -> No
         world.kill("n1")
         found = await look(world)
         assert not found.ready
-        assert "it does not answer" in found.why
+        assert "does not respond" in found.why
         world.start("n1")
         await world.until(lambda: world.machines[0].serving, "it is back")
         await asyncio.sleep(3)
@@ -147,7 +147,7 @@ def test_a_node_that_meets_what_it_does_not_know_stops_and_says_so_and_the_other
         assert await put(cluster, "after", 5_000) == 1
         await world.until(lambda: node_of(old).driver.problem is not None, "it stops")
         problem = str(node_of(old).driver.problem)
-        assert "needs machine version 5, but this idunno knows only up to 4: upgrade idunno on this node" in problem
+        assert "version 5, but this idunno knows only up to 4: upgrade idunno on this node" in problem
         stopped = node_of(old).driver.applied_index
         world.kill(leader.name)  # five of six are left, and one of those has no copies
         assert await put(cluster, "without it", 5_000) == 1

@@ -374,7 +374,7 @@ def test_a_search_finds_the_same_lines_that_the_nodes_wrote_and_names_who_is_dea
             async with client.session.open(QUERY, Query('member changed.*"n4".*failed'), timeout_s=10.0) as stream:
                 while (item := await stream.receive()) is not None:
                     take(bytes(item.note))
-                return await stream.answer()
+                return await stream.response()
 
         answer = await client.inside(ask)
         assert list(answer.unreachable) == ["n4"]

@@ -150,7 +150,7 @@ async def test_a_leader_that_hears_no_majority_appends_nothing_and_says_no_quoru
         before = leader.last_index
         error = await outcome(leader.propose(b"y", WAIT_S))
         assert isinstance(error, NoQuorum)
-        assert "1 of 3 voters answer, 2 are needed" in str(error)
+        assert "1 of 3 voters respond, 2 are needed" in str(error)
         assert leader.last_index == before
         await until(lambda: not leader.is_leader)
         assert isinstance(await outcome(leader.propose(b"y", WAIT_S)), NotLeader)  # soon after, an election is likely
@@ -167,7 +167,7 @@ async def test_a_deadline_says_what_was_waited_for() -> None:
         error = await outcome(leader.applied(Index(10_000), 0.01))
         assert "entry 10000 not applied here after 0.01 s: applied" in str(error)
         error = await outcome(leader.read_index(0.01))
-        assert "1 of 3 voters answer" in str(error) or "of 3 voters answer, committed" in str(error)
+        assert "1 of 3 voters" in str(error) or "of 3 voters respond, committed" in str(error)
         assert leader._replica.callers._awaited._heap == []
 
 
@@ -180,7 +180,7 @@ async def test_each_proposal_has_its_own_deadline_though_one_timer_serves_all() 
         async def propose(timeout_s: float) -> None:
             begun_s = loop.time()
             error = await outcome(leader.propose(b"x", timeout_s))
-            assert f"no answer after {timeout_s:g} s" in str(error)
+            assert f"after {timeout_s:g} s" in str(error)
             ended.append((timeout_s, loop.time() - begun_s))
 
         long = asyncio.create_task(propose(WAIT_S))

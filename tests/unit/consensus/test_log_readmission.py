@@ -96,7 +96,7 @@ async def test_a_leader_hears_it_when_no_other_process_of_it_answers_and_its_boo
     shell.witness.judge(OLD, Run(5, 1), Claim(Term(3), Index(9)))
     answer = await shell.asks(Run(9, 2))
     assert (answer.alive, answer.index, answer.boot) == (True, 0, 0)
-    assert "boot 5 of it answered the leader, me, within 3.0 s" in answer.why
+    assert "boot 5 of it responded to the leader, me, within 3.0 s" in answer.why
 
     shell.driver.silent_ms = QUIET_MS
     for boot in (4, 5):

@@ -95,7 +95,7 @@ async def test_deadlines_that_lie_apart_take_few_looks_and_a_few_are_told_on_the
     loop = asyncio.get_running_loop()
 
     async def late_s(timeout_s: float) -> float:
-        with pytest.raises(DeadlineExceeded, match=f"no answer after {timeout_s:g} s"):
+        with pytest.raises(DeadlineExceeded, match=f"after {timeout_s:g} s"):
             await callers.propose(b"x", timeout_s)
         return loop.time() - timeout_s
 

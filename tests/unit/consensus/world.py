@@ -48,9 +48,9 @@ class Store:
     def save(self, persist: e.Persist) -> None:
         if persist.hard is not None:
             self.hard = persist.hard
-        if persist.anew is not None:
+        if persist.reset is not None:
             assert self.snapshot is not None
-            self._restart(int(persist.anew))
+            self._restart(int(persist.reset))
         if persist.entries:
             del self.entries[persist.first - 1 - self.base :]
             self.entries.extend(persist.entries)
@@ -240,10 +240,10 @@ class World:
                 entries = tuple(node.live[first - 1 - node.base : last - node.base])
                 self._send(node.name, to, Append(term, Index(first - 1), prev_term, commit, round_, entries))
             case e.Persist():
-                if output.anew is not None:
+                if output.reset is not None:
                     assert node.store.snapshot is not None
-                    node.live, node.base = [], int(output.anew)
-                    node.applied = list(node.store.snapshot.content[: output.anew])
+                    node.live, node.base = [], int(output.reset)
+                    node.applied = list(node.store.snapshot.content[: output.reset])
                     self.count("installed")
                 if output.entries:
                     del node.live[output.first - 1 - node.base :]

@@ -94,7 +94,7 @@ class FakeNode:
         """Call a handler through the wire's encoding, both ways."""
         sent = msgspec.msgpack.decode(msgspec.msgpack.encode(request), type=method.request)
         answer = await self.handlers[method.name](FakeCall(sent, peer or Peer(actor), actor))
-        return msgspec.msgpack.decode(msgspec.msgpack.encode(answer), type=method.answer)
+        return msgspec.msgpack.decode(msgspec.msgpack.encode(answer), type=method.response)
 
 
 @dataclass

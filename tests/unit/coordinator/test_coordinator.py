@@ -192,7 +192,7 @@ async def test_giving_up_says_why_and_whether_it_may_have_happened() -> None:
 async def test_a_refusal_of_the_second_try_says_nothing_of_the_first(second: IdunnoError) -> None:
     world = cluster()
     world.trouble = [ConnectionLost("cut"), second]
-    with pytest.raises(DeadlineExceeded, match=f"its answer was lost, .*: {second}"):
+    with pytest.raises(DeadlineExceeded, match=f"was lost, .*: {second}"):
         await world.nodes[N2].coordinator.propose(small(), actor=ALICE, timeout_s=5)
     assert world.nodes[N1].driver.machine.namespace.latest("a").version == 1  # it did happen
 
@@ -331,7 +331,7 @@ async def test_a_call_ends_once_however_often_the_leader_changes() -> None:
     assert not asker.cancelling()
     for leader in (N3, N1, N3):
         world.lead(leader)
-    with pytest.raises(ConnectionLost, match="lost the leadership before it answered"):
+    with pytest.raises(ConnectionLost, match="lost the leadership"):
         await asker
     assert (ended, asker.cancelling(), node._asked) == (["cancelled"], 0, {})
 

@@ -83,7 +83,7 @@ class FakeStream:
     async def receive(self) -> Item | None:
         return await self._call.items.get()
 
-    async def answer(self) -> Any:
+    async def response(self) -> Any:
         return await self._task
 
 

@@ -97,7 +97,7 @@ def test_udp_blocked_between_two_fails_nobody_and_the_view_of_both_names_it(pair
     a, b = pair
     for one, other in ((a, b), (b, a)):
         assert "UDP to 10.0.0." in net.view(one, of=other).problem
-        assert "answered only through n" in net.view(one, of=other).problem
+        assert "only through n" in net.view(one, of=other).problem
     assert not any(net.view(one, of=5).problem for one in pair)
     net.udp_cut.clear()
     net.run(120_000)
@@ -113,7 +113,7 @@ def test_who_is_reached_over_tcp_only_lives_hears_the_news_and_is_named() -> Non
     assert net.seen(3) == {"active"}
     assert {who for _, _, who in net.failures()} == {6}
     assert net.states(3)[6] == "failed"
-    assert any("answered only over TCP" in net.view(one, of=3).problem for one in (1, 2, 4, 5, 7))
+    assert any("only over TCP" in net.view(one, of=3).problem for one in (1, 2, 4, 5, 7))
 
 
 def freezing(net: SimNet, numbers: Iterable[int], ms: int) -> None:

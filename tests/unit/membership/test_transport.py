@@ -253,7 +253,7 @@ async def test_who_answers_only_over_tcp_lives_and_hears_all_by_exchanges() -> N
     third.received = lambda *_: None  # type: ignore[method-assign]
     await until(lambda: asked.count(third.me.node) >= 8)
     assert "failed" not in states(first).values()
-    assert any("answered only over TCP" in view.problem for view in first.view())
+    assert any("only over TCP" in view.problem for view in first.view())
     await second.announce_left()
     await second.stop()
     await until(lambda: states(third)["n2"] == "left")

@@ -395,7 +395,7 @@ async def write(world: World, request: WriteBlock, *, actor: Peer | None = None,
     async with caller.open(WRITE_BLOCK, request, timeout_s=5) as stream:
         await stream.send(content)
         await stream.end()
-        answer = await stream.answer()
+        answer = await stream.response()
     assert answer.stored, answer.failed
 
 

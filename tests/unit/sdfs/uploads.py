@@ -22,6 +22,6 @@ async def uploaded(world: World, content: bytes) -> tuple[str, list[BlockCopies]
     ) as stream:
         await stream.send(content)
         await stream.end()
-        answer = await stream.answer()
+        answer = await stream.response()
     assert set(answer.stored) == set(chain)
     return "p1", [BlockCopies(block, len(content), answer.stored)]

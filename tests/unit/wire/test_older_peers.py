@@ -33,7 +33,7 @@ async def test_a_node_that_takes_less_gets_a_large_item_in_parts(tmp_path: Path)
                 if frame.kind is Kind.ITEM:
                     got.append(bytes(frame.body))
                 elif frame.kind is Kind.END:
-                    writer.write(encode_frame(Frame(Kind.ANSWER, frame.request, encode(Empty()))))
+                    writer.write(encode_frame(Frame(Kind.RESPONSE, frame.request, encode(Empty()))))
         writer.close()
 
     path = str(tmp_path / "older.sock")
@@ -43,7 +43,7 @@ async def test_a_node_that_takes_less_gets_a_large_item_in_parts(tmp_path: Path)
             await stream.send(bytes(BODY_BYTES_MAX), b"note")
             await stream.send(b"end")
             await stream.end()
-            await stream.answer()
+            await stream.response()
         await connection.close()
     assert [len(part) for part in got] == [BODY_BYTES_ASSUMED] * (BODY_BYTES_MAX // BODY_BYTES_ASSUMED) + [3]
 
@@ -64,7 +64,7 @@ async def test_a_node_that_offers_to_leave_tls_is_talked_to_in_tls(loop: str) ->
             while (frame := decoder.next()) is not None:
                 came.append(frame.kind)
                 if frame.kind is Kind.REQUEST:
-                    writer.write(encode_frame(Frame(Kind.ANSWER, frame.request, encode(Text("in TLS")))))
+                    writer.write(encode_frame(Frame(Kind.RESPONSE, frame.request, encode(Text("in TLS")))))
         writer.close()
 
     async with await asyncio.start_server(older, "127.0.0.1", 0, ssl=home.server_context()) as server:

@@ -64,7 +64,7 @@ async def test_all_calls_of_a_lane_share_one_connection_made_on_first_use(loop: 
             item = await stream.receive()
             assert item is not None
             assert item.body == b"abc"
-            assert (await stream.answer()).text == "3"
+            assert (await stream.response()).text == "3"
         assert server.connections == 2
         assert (await pool.to(A_NODE).call(WHO, Empty(), timeout_s=5)).text == f"{B_NODE} node"
         assert (await pool.to(A_NODE).call_with_body(ECHO, Text(), timeout_s=5, body=b"x"))[1] == b"x"

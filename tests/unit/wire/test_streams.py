@@ -37,7 +37,7 @@ async def test_items_travel_both_ways_in_order_and_the_answer_comes_last(loop: s
             got.append((bytes(item.body), item.note))
         await sending
         assert got == sent
-        assert (await stream.answer()).text == str(sum(len(body) for body, _ in sent))
+        assert (await stream.response()).text == str(sum(len(body) for body, _ in sent))
         assert await stream.receive() is None
 
 
@@ -54,14 +54,14 @@ async def test_a_slow_reader_holds_the_sender_and_memory_is_bounded(loop: str, w
             if taken == 20 * 64 * 1024:  # a longer pause
                 await until(lambda: story.sent - 20 * 64 * 1024 > STREAM_CREDIT_BYTES - 700_000)
         assert taken == 1600 * 64 * 1024
-        assert await stream.answer() == Text("done")
+        assert await stream.response() == Text("done")
 
 
 @WAYS
 async def test_the_answer_can_be_had_without_reading_the_items(loop: str, way: str) -> None:
     async with calling(way) as (caller, _, story):
         async with caller.open(FLOOD, Text("300"), timeout_s=20) as stream:
-            assert await stream.answer() == Text("done")
+            assert await stream.response() == Text("done")
         assert await caller.call(FLOOD, Text("300"), timeout_s=20) == Text("done")
         assert story.sent == 600 * 64 * 1024
 
@@ -81,7 +81,7 @@ async def test_a_handler_that_answers_early_does_not_block_the_sender(loop: str,
         for _ in range(100):
             await stream.send(bytes(BODY_BYTES_MAX))
         await stream.end()
-        assert (await stream.answer()).text == "not a word of it"
+        assert (await stream.response()).text == "not a word of it"
 
 
 @WAYS
@@ -90,13 +90,13 @@ async def test_what_the_handler_raises_ends_every_side_of_the_stream(loop: str, 
         with pytest.raises(NotFound):
             await stream.receive()
         with pytest.raises(NotFound):
-            await stream.answer()
+            await stream.response()
         with pytest.raises(NotFound):
             await stream.send(b"x")
     async with calling(way) as (caller, _, _):
         with pytest.raises(PermissionDenied):
             async with caller.open(NODES_ONLY, Empty(), timeout_s=20) as refused:
-                await refused.answer()
+                await refused.response()
 
 
 @WAYS
@@ -113,7 +113,7 @@ async def test_a_streams_deadline_wakes_whoever_waits(loop: str, way: str) -> No
             with pytest.raises(DeadlineExceeded):
                 await stream.receive()
             with pytest.raises(DeadlineExceeded):
-                await stream.answer()
+                await stream.response()
         await until(lambda: story.cancelled == 1)
         assert await caller.call(ECHO, Text("fine"), timeout_s=5) == Text("fine")
 
@@ -162,7 +162,7 @@ async def test_a_long_stream_leaves_nothing_held(loop: str, way: str) -> None:
             while await stream.receive() is not None:
                 pass
             await sending
-            await stream.answer()
+            await stream.response()
         served = [channel.serving for channel in server._channels if channel.serving is not None] + server._local
         await until(lambda: [one.held for one in served] == [0])
 

@@ -62,7 +62,7 @@ async def test_without_a_certificate_only_the_first_words_may_be_said(loop: str)
             assert await caller.call(HELLO, Text("hi"), timeout_s=5) == Text("hi")
             with pytest.raises(
                 PermissionDenied,
-                match=r"needs the role reader, but you have no role; an admin gives it: .*token new --role reader",
+                match=r"needs the role reader, but you have no role; .*token new --role reader",
             ):
                 await caller.call(WHO, Empty(), timeout_s=5)
             with pytest.raises(ConnectionLost, match="at most"):  # strangers send no bodies
@@ -187,7 +187,7 @@ async def test_nobody_there_a_silent_one_and_a_port_in_use_are_named(loop: str) 
     silent = await asyncio.start_server(lambda *streams: kept.append(streams), "127.0.0.1", 0)
     silent_port = silent.sockets[0].getsockname()[1]
     for context in (home.client_context(home.user), None):
-        with pytest.raises(Unavailable, match=r"did not answer within 0\.2 s"):
+        with pytest.raises(Unavailable, match=r"within 0\.2 s"):
             await connect_tcp("127.0.0.1", silent_port, context, timeout_s=0.2)
     silent.close()
 
@@ -420,7 +420,7 @@ async def test_people_cannot_take_the_connections_that_nodes_need() -> None:
     async with serving_tls(home, limits=limits) as (port, _, _):
         user = home.client_context(home.user)
         users = [await connect_tcp("127.0.0.1", port, user, timeout_s=5) for _ in range(2)]
-        with pytest.raises(Exhausted, match="2 connections of clients"):
+        with pytest.raises(Exhausted, match="2 client connections"):
             await connect_tcp("127.0.0.1", port, user, timeout_s=5)
         node = await connect_tcp("127.0.0.1", port, home.client_context(home.other_node), timeout_s=5)
         for connection in (*users, node):

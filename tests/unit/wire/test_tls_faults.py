@@ -17,7 +17,7 @@ from tests.support.wire import ECHO, HELLO, LOOPS, REPEAT, Text, cluster, run, s
 
 HOME = "home"
 EITHER_LOOP = pytest.mark.parametrize("loop", LOOPS)
-ANSWER = Serving._answer
+ANSWER = Serving._respond
 
 
 @contextlib.asynccontextmanager
@@ -63,7 +63,7 @@ async def test_nobody_on_the_way_can_read_what_is_said(loop: str) -> None:
                     assert item is not None
                     assert item.body == body
                 await stream.end()
-                assert (await stream.answer()).text == str(3 * len(body))
+                assert (await stream.response()).text == str(3 * len(body))
             await caller.close()
         assert len(seen) > 2 * 8 * len(body)
         stranger = await connect_tcp("127.0.0.1", port_between, home.client_context(None), timeout_s=5)
@@ -202,11 +202,11 @@ def test_what_was_answered_arrives_though_the_server_closes_with_something_unrea
 
                 def count(serving: Serving, *what: Any) -> None:
                     nonlocal answered
-                    answered += what[1] is Kind.ANSWER
+                    answered += what[1] is Kind.RESPONSE
                     ANSWER(serving, *what)
 
                 with pytest.MonkeyPatch.context() as patch:
-                    patch.setattr(Serving, "_answer", count)
+                    patch.setattr(Serving, "_respond", count)
                     await until(lambda: answered > 2)  # noqa: B023
                     await server.close(1.0)
                     ends = await asyncio.gather(*calls, return_exceptions=True)

@@ -146,7 +146,7 @@ def _check_settings(record: ApplicationRecord) -> None:
     _within("the number of labels", len(record.labels), 0, LABELS_MAX)
     _within("the latency bound in microseconds", record.latency_us, 0, LATENCY_MAX_US)
     _within("the time in the cache in seconds", record.cache_s, 0, CACHE_MAX_S)
-    _within("the length of the default answer", len(record.default), 0, DEFAULT_MAX)
+    _within("the length of the default output", len(record.default), 0, DEFAULT_MAX)
     for name, text in record.labels:
         check_label("label", name)
         _within(f"the length of label {name}", len(text), 0, TEXT_MAX)
@@ -170,7 +170,7 @@ def _check_stage(stage: StageRecord, number: int) -> None:
         if (variant.shadow or variant.weight != 1) and stage.mode != "split":
             raise InvalidArgument(f"{what} has the mode {stage.mode}: only a split has weights and shadows")
     if all(variant.shadow for variant in stage.variants):
-        raise InvalidArgument(f"{what} has only shadows: one variant must answer")
+        raise InvalidArgument(f"{what} has only shadows: one variant must serve")
     if stage.mode == "choose":
         if number == 1:
             raise InvalidArgument("stage 1 has the mode choose, but no stage before it that could choose")

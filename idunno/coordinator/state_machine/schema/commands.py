@@ -5,8 +5,8 @@
 # Rule 2: A command names all that decides its effect. The leader makes its choices (replicas,
 #         workers, task sizes) before it proposes, and writes them into the command. Apply never
 #         chooses.
-# Rule 3: An unknown command or field is an error that stops the node's machine, because the node is
-#         older than its log.
+# Rule 3: An unknown command or field is an error that stops the node's state machine, because the
+#         node is older than its log.
 from __future__ import annotations
 
 from typing import Any, Final, TypeAlias
@@ -114,8 +114,8 @@ class AddKey(Record, frozen=True, tag="add-key"):
 
 
 class RaiseVersion(Record, frozen=True, tag="raise-version"):
-    """Entries may be of this machine version from now on, because all nodes know it. A node that
-    does not know it stops here."""
+    """Entries may be of this state machine version from now on, because all nodes know it. A node
+    that does not know it stops here."""
 
     version: int
 
@@ -226,8 +226,8 @@ class Deploy(Record, frozen=True, tag="deploy"):
     workers_min: int
     workers_max: int
     assign: tuple[NodeId, ...]  # the first workers
-    # From machine version 5 on. The version does not take the place of the one that serves: it is
-    # on trial, and answers so many percent of the requests. 0: it is a shadow.
+    # From state machine version 5 on. The version does not take the place of the one that serves:
+    # it is on trial, and answers so many percent of the requests. 0: it is a shadow.
     trial: int | None = None
 
 
@@ -293,8 +293,8 @@ class ReportWorker(Record, frozen=True, tag="report-worker"):
     version: int
     node: NodeId
     error: str = ""  # "" means ready
-    outage_ms: int = 0  # is added to that of the ModelRecord; only from machine version 5 on
-    is_final: bool = False  # other workers would fail alike; only from machine version 5 on
+    outage_ms: int = 0  # is added to that of the ModelRecord; only from state machine version 5 on
+    is_final: bool = False  # other workers would fail alike; only from state machine version 5 on
 
 
 class CountQueries(Record, frozen=True, tag="count-queries"):
@@ -351,7 +351,7 @@ class PlanJob(Record, frozen=True, tag="plan-job"):
     job: str
     queries: int
     task_queries: int
-    rules: str = ""  # as in JobRecord; only from machine version 5 on
+    rules: str = ""  # as in JobRecord; only from state machine version 5 on
     note: str = ""
     call_us: int = 0
 
@@ -479,8 +479,8 @@ SINCE: Final[dict[type[Any], int]] = {
     SetApplication: 5,
     RemoveApplication: 5,
 }
-"""The machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks. A
-machine that knows only older versions stops at such a command. Until the cluster's version is
+"""The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
+A machine that knows only older versions stops at such a command. Until the cluster's version is
 raised, all machines refuse it alike.
 
 A command with a changed effect needs a new version too: clusters of an older version keep the old

@@ -1,10 +1,10 @@
 # What an applied command means for the soft parts of a node.
 #
-# Rule 1: The machine reports its effects; nobody asks for them. The small-block store, the
-#         scheduler, the locator and the node's own settings follow the machine by them, and need
-#         not scan it.
-# Rule 2: Every node's machine reports the same effects. Each follower decides whether it acts on
-#         them on every node, only on the leader, or only on the node concerned.
+# Rule 1: The state machine reports its effects; nobody asks for them. The small-block store, the
+#         scheduler, the locator and the node's own settings follow the state machine by them, and
+#         need not scan it.
+# Rule 2: Every node's state machine reports the same effects. Each follower decides whether it acts
+#         on them on every node, only on the leader, or only on the node concerned.
 # Rule 3: A restart replays the log, so an effect may come again. Followers must be able to take it
 #         twice without harm.
 from __future__ import annotations

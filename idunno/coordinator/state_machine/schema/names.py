@@ -1,6 +1,6 @@
-# Which names the machine itself accepts.
+# Which names the state machine itself accepts.
 #
-# Rule 1: Apply must give the same answer on every node, whatever Python version it has. So only
+# Rule 1: Apply must give the same response on every node, whatever Python version it has. So only
 #         fixed ranges of characters count.
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def model_directory(model: str) -> str:
 
 
 def description_name(model: str) -> str:
-    """The name of what people say about the model. It lasts until the model is undeployed."""
+    """The name of what users say about the model. It lasts until the model is undeployed."""
     return f"{model_directory(model)}description/text"
 
 

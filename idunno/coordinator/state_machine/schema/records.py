@@ -1,9 +1,9 @@
-# The records that the replicated machine holds, in the form
+# The records that the state machine holds, in the form
 # that they have in commands and snapshots.
 #
 # Rule 1: These types are the format of the log and of snapshots. So a field is never renamed, and
-#         never gets another meaning. A new field needs a default and a raised machine version.
-#         Unknown fields are an error here, unlike in RPC.
+#         never gets another meaning. A new field needs a default and a raised state machine
+#         version. Unknown fields are an error here, unlike in RPC.
 # Rule 2: Records hold only whole numbers, text, bytes and lists of them. There are no floats and no
 #         sets. Times are machine time in ms since 1970.
 from __future__ import annotations
@@ -16,11 +16,11 @@ from idunno.base.errors import Incompatible
 from idunno.base.ids import BlockId, NodeId
 
 STATE_MACHINE_VERSION_MIN: Final = 4
-"""The oldest machine version that this release reads."""
+"""The oldest state machine version that this release reads."""
 STATE_MACHINE_VERSION: Final = 5
-"""The newest machine version that this release knows. What an entry of the log may say depends on
-the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes know
-the next one."""
+"""The newest state machine version that this release knows. What an entry of the log may say
+depends on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all
+nodes know the next one."""
 BLOCK_BYTES_MAX: Final = 8 * 1024 * 1024
 SMALL_BYTES_MAX: Final = 4 * 1024
 """Contents up to this size are part of the command itself. Then one entry of the log stores them,
@@ -36,7 +36,7 @@ def check_not_too_old(machine_version: int, what: str) -> None:
     """Raises Incompatible."""
     if machine_version < STATE_MACHINE_VERSION_MIN:
         raise Incompatible(
-            f"{what} has machine version {machine_version}, but this idunno reads only "
+            f"{what} has state machine version {machine_version}, but this idunno reads only "
             f"{STATE_MACHINE_VERSION_MIN} and newer ones: use the idunno that wrote it"
         )
 
@@ -63,7 +63,7 @@ class Pause(Record, frozen=True):
 
     by: str  # who paused the node
     since_ms: int
-    until_ms: int = 0  # 0: until somebody resumes it
+    until_ms: int = 0  # 0: until a user resumes it
 
 
 class NodeRecord(Record, frozen=True):
@@ -79,10 +79,11 @@ class NodeRecord(Record, frozen=True):
     software: str = ""  # the version of idunno that the node runs
     since_ms: int = 0  # since when the node has this presence
     reason: str = ""
-    # SHA-256 of its public key (SPKI, DER). The same key may enrol again, and gets the same answer.
+    # SHA-256 of its public key (SPKI, DER). The same key may enrol again, and gets the same
+    # response.
     key: bytes = b""
     certificate: bytes = b""  # PEM; this is that answer
-    pause: Pause | None = None  # the last one, which may be over; from machine version 5 on
+    pause: Pause | None = None  # the last one, which may be over; from state machine version 5 on
 
 
 def may_work(node: NodeRecord, now_ms: int) -> bool:
@@ -108,7 +109,7 @@ class TokenRecord(Record, frozen=True):
     expires_ms: int  # of a key: when it was revoked; 0 before
     created_by: str = ""
     revoked: bool = False
-    # These two are written from machine version 5 on.
+    # These two are written from state machine version 5 on.
     user: str = ""  # the one for whom a key acts, with the role that this user has then
     requests_per_s: int = 0  # that a node answers for a key; 0: no limit
 
@@ -187,15 +188,16 @@ class ModelRecord(Record, frozen=True):
     failures: tuple[str, ...] = ()  # why workers could not set it up; at most FAILURES_KEPT
     reason: str = ""
     # The version that served before this one first did; 0: none, NEVER_SERVED: this one has not
-    # served yet, which is noted from machine version 5 on. It is lower than `version`, so rollbacks
-    # end.
+    # served yet, which is noted from state machine version 5 on. It is lower than `version`, so
+    # rollbacks end.
     before: int = 0
-    # Who wants it to answer nothing, until it is loaded again; written from machine version 5 on.
+    # Who wants it to answer nothing, until it is loaded again; written from state machine version 5
+    # on.
     unloaded_by: str = ""
     # For how long nobody could answer while it was set up, because the only worker of the version
-    # that served had no room for both; written from machine version 5 on.
+    # that served had no room for both; written from state machine version 5 on.
     outage_ms: int = 0
-    # Other workers would repeat the last of `failures`; written from machine version 5 on.
+    # Other workers would repeat the last of `failures`; written from state machine version 5 on.
     failure_is_final: bool = False
 
 
@@ -254,16 +256,16 @@ class JobRecord(Record, frozen=True):
     finished_ms: int = 0
     reason: str = ""
     plan_attempts: tuple[Attempt, ...] = ()
-    # These two are written from machine version 5 on.
+    # These two are written from state machine version 5 on.
     rules: str = ""  # by which the input was counted, and all its tasks are read; "": the first release's
     note: str = ""  # what the user must hear about how the input was read
-    # How long the job is kept after its end; 0: until somebody forgets it. Written from machine
-    # version 5 on.
+    # How long the job is kept after its end; 0: until a user forgets it. Written from
+    # state machine version 5 on.
     kept_ms: int = 0
     # Only a durable request has these two: the digest of its input, and how many came before it.
     # Its `model` may be an application, and it has no version.
     digest: str = ""
     number: int = 0
-    # These two are written from machine version 5 on.
+    # These two are written from state machine version 5 on.
     call_us: int = 0  # what a call of the model costs without any query, as measured at planning
     cuts: tuple[Cut, ...] = ()  # those after the plan

@@ -1,6 +1,6 @@
 # What each command returns after it was applied.
 #
-# Rule 1: A result names what the request made, so that a retry gets the same answer as the first
+# Rule 1: A result names what the request made, so that a retry gets the same response as the first
 #         try.
 # Rule 2: Results travel as plain MessagePack inside Proposed. `convert` restores the type that
 #         belongs to the command.

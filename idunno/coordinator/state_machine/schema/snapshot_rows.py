@@ -1,4 +1,4 @@
-# How the parts of the machine give their contents to a
+# How the parts of the state machine give their contents to a
 # snapshot: in rows, each with its weight.
 #
 # Rule 1: A part's `capture` copies its tables at once, but not their items, and large tables not at

@@ -2,11 +2,12 @@
 #
 # Rule 1: A job may have a million tasks. A task costs one byte until something happens to it, and
 #         no method here walks over all tasks.
-# Rule 2: In jobs that were submitted under machine version 5 or later, a task that succeeded at
-#         once costs no more than that byte: the namespace has its output under a name that follows
-#         from its number. Older jobs keep a record of each task that ended, as release 0.1.0 does.
-# Rule 3: A task number never gets other queries. When a job is cut anew, the old tasks become void,
-#         and the new ones get the numbers after them.
+# Rule 2: In jobs that were submitted under state machine version 5 or later, a task that succeeded
+#         at once costs no more than that byte: the namespace has its output under a name that
+#         follows from its number. Older jobs keep a record of each task that ended, as release
+#         0.1.0 does.
+# Rule 3: A task number never gets other queries. When a job is repartitioned, the old tasks become
+#         void, and the new ones get the numbers after them.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -37,7 +38,7 @@ class JobState(Record, frozen=True):
 
 
 class Rest(NamedTuple):
-    """The end of a job that may be cut anew."""
+    """The end of a job that may be repartitioned."""
 
     task: int  # its first one
     queries: int

@@ -5,7 +5,7 @@
 #         further apart than LEAP_MS, the cluster was off or asleep, or a clock was set. What
 #         happened before does not get older by that time.
 # Rule 2: Leaps are whole numbers, and their count has a fixed bound, because they are part of the
-#         replicated machine.
+#         state machine.
 from __future__ import annotations
 
 from typing import Final

@@ -67,7 +67,7 @@ ATTEMPTS_ALLOWED: Final = 3
 KIND_CHARACTERS_MAX: Final = 64
 ERROR_MAX: Final = 1_000  # characters kept of an attempt's error
 KEPT_MS: Final = 30 * 86_400_000
-"""How long a finished job is kept that was submitted under machine version 5."""
+"""How long a finished job is kept that was submitted under state machine version 5."""
 REQUEST_KEPT_MS: Final = 86_400_000
 PLANNING: Final = -1  # the task number that stands for counting a job's queries
 
@@ -197,7 +197,7 @@ class Ledger:
         return (self._jobs[job].record for job in self._unfinished)
 
     def open_requests(self, limit: int) -> Iterator[JobRecord]:
-        """For each model and application the oldest durable requests without an answer, at most
+        """For each model and application the oldest durable requests without a response, at most
         `limit`. Do not hold the iterator across awaits."""
         return (self._jobs[job].record for jobs in self._open_requests.values() for job in islice(jobs, limit))
 
@@ -211,7 +211,7 @@ class Ledger:
         return Counts(t.ready + t.success + t.failed, t.ready, t.success, t.failed)
 
     def unanswered(self, model: str) -> int:
-        """How many queries of the model's unfinished jobs have no answer yet. O(1)."""
+        """How many queries of the model's unfinished jobs have no response yet. O(1)."""
         return self._totals.unanswered.get(model, 0)
 
     def needs(self, model: str, version: int) -> bool:
@@ -224,7 +224,7 @@ class Ledger:
         return self._job(job).task_queries
 
     def last_cut(self, job: str) -> Cut:
-        """The plan, if the job was not cut anew."""
+        """The plan, if the job was not repartitioned."""
         return self._job(job).cuts[-1]
 
     def rest(self, job: str, from_task: int) -> Rest:
@@ -421,7 +421,7 @@ class Ledger:
         return JobResult(command.job, held.record.state)
 
     def cut(self, command: CutJob) -> Done:
-        """Cut the rest of a running job anew. Nothing changes if it was cut meanwhile, or if
+        """Cut the rest of a running job again. Nothing changes if it was cut meanwhile, or if
         nothing is left. Jobs in the form of release 0.1.0 cannot keep void tasks."""
         held = self._jobs.get(command.job)
         if held is None or held.record.state != "running" or held.record.digest or not held.is_brief:

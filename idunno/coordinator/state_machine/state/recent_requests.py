@@ -2,7 +2,7 @@
 # something.
 #
 # Rule 1: If a request made something, its id is stored with the thing made. If it removed or set
-#         something, there is no such place, so its id is kept here. Then a retry gets its answer
+#         something, there is no such place, so its id is kept here. Then a retry gets its response
 #         again instead of "not found", and undoes nothing that came since.
 # Rule 2: The number is bounded, and the oldest goes first. A retry comes within its caller's
 #         deadline, not ten thousand removals later.

@@ -7,8 +7,8 @@
 #         (model, version). When there are too many names, the model that was undeployed longest ago
 #         is forgotten. New models then begin above its versions.
 # Rule 3: A new version is set up beside the one that serves. The command that makes it `deployed`
-#         also lets it serve, so there is no state in between. Up to machine version 4 a deploy
-#         replaces the old version at once, and unfinished jobs go on with the new one.
+#         also lets it serve, so there is no state in between. Up to state machine version 4 a
+#         deploy replaces the old version at once, and unfinished jobs go on with the new one.
 # Rule 4: A version stays while an unfinished job belongs to it, or an application names it. Of the
 #         others the last ones that have served stay, for a rollback. One that never served goes
 #         with the next deploy.
@@ -76,7 +76,7 @@ class ModelState(Record, frozen=True):
     deploys: tuple[Deployed, ...] = ()  # the last requests: a retry finds its version
     queries_done: int = 0
     timing: Timing = Timing()
-    # These are written from machine version 5 on.
+    # These are written from state machine version 5 on.
     others: tuple[ModelRecord, ...] = ()  # the other versions, rising
     coming: int = 0  # the one of them that serves as soon as it is deployed; 0: none
     trial: Trial | None = None
@@ -240,7 +240,7 @@ class Registry:
         machine_version: int,
         needs: Needs,
     ) -> ModelResult:
-        """Deploy a new version. `name_of`: returns a node's name for people."""
+        """Deploy a new version. `name_of`: returns a node's name for display."""
         before = self._repeated(command.model, request)
         if before is not None:
             return before
@@ -312,7 +312,8 @@ class Registry:
         _remember(held, request, to)
         held.abandon(needs)
         if target is not record:
-            # All workers must report anew: orders to unload this version may still be on their way.
+            # All workers must report again: orders to unload this version may still be on their
+            # way.
             workers = _assigned(command.assign, now_ms)
             held.coming = to
             target = msgspec.structs.replace(
@@ -478,7 +479,7 @@ def judge(record: ModelRecord, name_of: NameOf, lost: str = "") -> ModelRecord:
     deployed: a worker is ready; and no worker is still being set up, or the model served before.
     failed: no worker is ready, and FAILURES_ALLOWED setups have failed since the model last served,
     or one that others would only repeat.
-    undeployed: otherwise, and if somebody unloaded it. A worker that failed is not waited for any
+    undeployed: otherwise, and if a user unloaded it. A worker that failed is not waited for any
     more; the scheduler replaces it.
     """
     ready = any(w.state == "ready" for w in record.workers)
@@ -505,7 +506,7 @@ def judge(record: ModelRecord, name_of: NameOf, lost: str = "") -> ModelRecord:
 
 
 def reason_of(record: ModelRecord) -> str:
-    """Why it does not serve, for people. `record.reason` counts each failure as a worker, although
+    """Why it does not serve, for display. `record.reason` counts each failure as a worker, although
     a lone one tries again. It stays so, because nodes of all releases must write it alike."""
     if record.state != "failed" or not record.failures:
         return record.reason
@@ -543,7 +544,7 @@ def _check_kind(kind: str, machine_version: int) -> None:
     check_label("kind of model", kind)
     if machine_version < 5 and kind != "onnx":
         raise InvalidArgument(
-            f"a model of kind {kind} needs machine version 5, but the cluster has "
+            f"a model of kind {kind} needs state machine version 5, but the cluster has "
             f"{machine_version}: `idunno upgrade` raises it"
         )
 
@@ -551,7 +552,7 @@ def _check_kind(kind: str, machine_version: int) -> None:
 def _check_trial(model: str, percent: int, serving: ModelRecord | None, machine_version: int) -> None:
     _check_range("the share of a canary in percent", percent, 0, 99)
     if machine_version < 5:
-        raise Conflict(f"the cluster's machine version {machine_version} has no trials: run `idunno upgrade`")
+        raise Conflict(f"state machine version {machine_version} has no canaries or shadows: run `idunno upgrade`")
     if serving is None or serving.before == NEVER_SERVED:
         raise Conflict(f"no version of {model} serves, beside which another could be tried: deploy one first")
 

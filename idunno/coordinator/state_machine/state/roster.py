@@ -40,7 +40,7 @@ TOKEN_KEPT_MS: Final = 30 * 24 * 3600 * 1000
 """How long an expired token is still listed, so that its owner sees why it does not work any
 more."""
 TEXT_MAX: Final = 1_000
-"""Characters kept of a reason, an address or a version that somebody else wrote."""
+"""Characters kept of a reason, an address or a version that another party wrote."""
 PRESENCES: Final = ("present", "failed", "stopped")
 TOKEN_ROLES: Final = (Role.NODE.value, Role.ADMIN.value, Role.USER.value, Role.READER.value)
 _USER_RANKS: Final = {Role.READER.value: 1, Role.USER.value: 2, Role.ADMIN.value: 3}
@@ -114,7 +114,7 @@ class Roster:
         return self.node(self._by_name.get(name_or_id, NodeId(name_or_id)))
 
     def name(self, node: NodeId) -> str:
-        """The node's name for people, or its id if the node is not in the roster (any more)."""
+        """The node's name for display, or its id if the node is not in the roster (any more)."""
         record = self._nodes.get(node)
         return record.name if record is not None else node
 
@@ -304,9 +304,9 @@ class Roster:
     # -- users -------------------------------------------------------------------------------------
 
     def add_user(self, user: UserRecord, token: str, now_ms: int) -> UserAdded:
-        """Add a user. If the same key asks again, it gets the same answer as the first time. From
-        machine version 5 on it gets a new certificate if its role rises, because the key proves
-        that it is the same user. For every other key the name is taken."""
+        """Add a user. If the same key asks again, it gets the same response as the first time. From
+        state machine version 5 on it gets a new certificate if its role rises, because the key
+        proves that it is the same user. For every other key the name is taken."""
         old = self._users.get(user.name)
         is_same = old is not None and old.key != b"" and old.key == user.key
         if old is not None and is_same and not (self.machine_version >= 5 and rises(old.role, user.role)):
@@ -344,7 +344,7 @@ class Roster:
 
     def revoke_user(self, name: str, now_ms: int) -> Done:
         """End the user's certificate. The name and all that it owns stay taken until it is revoked
-        a second time. Otherwise somebody could log in under the free name and get the old user's
+        a second time. Otherwise a user could log in under the free name and get the old user's
         files."""
         user = self._users.get(name)
         if user is None:

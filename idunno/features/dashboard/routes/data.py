@@ -100,7 +100,7 @@ class Dashboard:
         ):
             while (item := await stream.receive()) is not None:
                 parts.append(bytes(item.body))
-            await stream.answer()
+            await stream.response()
         request.answer(b"".join(parts), headers=PRIVATE)
 
     async def _events(self, request: Request) -> None:

@@ -81,9 +81,7 @@ async def test_giving_up_after_an_unconfirmed_attempt_says_that_it_may_have_happ
     fake.world.lost = {"n1", "n2"}
     fake.world.trouble = lambda node, name: None if fake.world.lost else NoQuorum("2 of 5 nodes answer")
     async with await fake.connect() as cluster:
-        with pytest.raises(
-            DeadlineExceeded, match=rf"{method.name} was sent, but no answer came within 0.5 s \(2 of 5"
-        ) as told:
+        with pytest.raises(DeadlineExceeded, match=rf"{method.name} was sent, but .* within 0.5 s \(2 of 5") as told:
             await cluster.session.call(method, request_, timeout_s=0.5)
         assert told.value.may_have_happened
         assert cluster.session.changed

@@ -139,7 +139,7 @@ def test_5_1_an_installed_snapshot_takes_the_logs_place_with_its_voters() -> Non
     outputs = raft.handle(e.Installed(A, Index(9), Term(2), frozenset({ME, A, B, C}), Index(8)), 30)
     [persist] = of(e.Persist, outputs)
     assert isinstance(persist, e.Persist)
-    assert persist.anew == 9
+    assert persist.reset == 9
     assert persist.then == (e.Send(A, InstallResponse(Term(2), Index(9), 0, True)),)
     assert (raft.commit, raft.synced, raft.terms.last, raft.terms.last_term) == (9, 9, 9, 2)
     assert raft.voters == {ME, A, B, C}
@@ -151,7 +151,7 @@ def test_5_1_an_installed_snapshot_takes_the_logs_place_with_its_voters() -> Non
 def test_5_1_a_snapshot_of_what_the_log_holds_already_changes_nothing() -> None:
     raft = core(1, 1, 1)
     outputs = raft.handle(e.Installed(A, Index(2), Term(1), frozenset({A}), Index(1)), 10)
-    assert [o.anew for o in outputs if isinstance(o, e.Persist)] == [None]
+    assert [o.reset for o in outputs if isinstance(o, e.Persist)] == [None]
     assert (raft.commit, raft.terms.last) == (2, 3)
     assert raft.voters == {ME, A, B}
     answer = raft.handle(e.Received(A, Install(Term(1), Index(2), Term(1), 5, 0, b"x")), 20)

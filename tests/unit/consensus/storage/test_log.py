@@ -428,7 +428,7 @@ async def test_a_log_that_begins_anew_takes_one_segment_though_the_disk_refuses_
     disk = await made()
     log = await opened(disk)
     await add(log, 2, (1, b"old"))
-    log.begin_anew(Index(50))
+    log.reset(Index(50))
     log.terms.reset(50, 1)
     await add(log, 51, (1, b"new"), flush=False)
     disk.faults["remove"] = "Input/output error"

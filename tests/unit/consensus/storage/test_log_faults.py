@@ -117,13 +117,13 @@ class Life:
         if base > self.log.terms.base:
             self.log.terms.compact(base)
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Another node's snapshot takes the place of all."""
         self.term += 1
         index = Index(self.log.terms.last + self.rng.randint(1, 9))
         self.snapshot = index, Term(self.term)
         self.log.stage_hard(HardState(Term(self.term)))
-        self.log.begin_anew(index)
+        self.log.reset(index)
         self.log.terms.reset(index, Term(self.term))
         self.may_be = [{}]
 
@@ -141,7 +141,7 @@ class Life:
                 case ["cut"]:
                     await self.cut()
                 case ["anew"]:
-                    self.begin_anew()
+                    self.reset()
                 case ["killed"]:
                     await self.open()
                 case ["power"]:

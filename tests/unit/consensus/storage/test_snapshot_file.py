@@ -204,7 +204,7 @@ def test_a_crash_at_any_moment_of_a_cut_or_of_a_new_beginning_leaves_a_log_that_
         disk.faults[rng.choice(["remove", "open", "write", "sync", "allocate", "sync_directory"])] = "power lost"
         try:
             if fresh:
-                log.begin_anew(index)
+                log.reset(index)
                 await log.flush()
             else:
                 await log.roll()

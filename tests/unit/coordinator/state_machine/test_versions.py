@@ -70,7 +70,7 @@ def test_what_is_older_than_the_least_version_is_refused_with_what_to_do(version
     with pytest.raises(Incompatible) as snapshot:
         _read(b"".join(snapshots.encode(snapshots.Head(snapshots.FORMAT, version, 1, 0), [])))
     for what, error in (("the log", str(log.value)), ("a snapshot", str(snapshot.value))):
-        assert error.startswith(f"{what} has machine version {version}, ")
+        assert error.startswith(f"{what} has state machine version {version}, ")
         assert error.endswith(": use the idunno that wrote it")
         assert "\n" not in error
 

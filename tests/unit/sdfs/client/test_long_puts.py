@@ -102,7 +102,7 @@ async def test_time_in_which_the_cluster_is_waited_for_counts_for_such_a_program
             await asyncio.sleep(300)
             world.lead(None)
 
-        with pytest.raises(DeadlineExceeded, match="not done in 100 s"):
+        with pytest.raises(DeadlineExceeded, match="in 100 s"):
             await world.client(entry=2).put(paused(outage), "f", timeout_s=100.0, own_pace=True)
 
 

@@ -293,7 +293,7 @@ async def test_a_range_outside_the_block_is_refused(offset: int, length: int) ->
         request = ReadBlock(block_id(SMALL), offset, length, local_only=True)
         with pytest.raises((InvalidArgument, Corrupt)):
             async with caller.open(READ_BLOCK, request, timeout_s=5) as stream:
-                await stream.answer()
+                await stream.response()
 
 
 async def test_callers_that_stand_still_lose_their_places() -> None:
@@ -311,7 +311,7 @@ async def test_callers_that_stand_still_lose_their_places() -> None:
             await asyncio.sleep(CONFIG.idle_s)
             assert (node.data._reads, node.blocks._reserved_bytes) == (0, 0)
             with pytest.raises(DeadlineExceeded, match="nothing arrived of block"):
-                await writes.answer()
+                await writes.response()
 
 
 async def test_readers_wait_for_their_turn_and_hold_nothing_meanwhile() -> None:
@@ -336,7 +336,7 @@ async def test_readers_wait_for_their_turn_and_hold_nothing_meanwhile() -> None:
             # A node does not wait: it may be one of those that others wait for.
             own = world.caller(node.id, Peer(Actor("n2", Role.NODE), node=NodeId("n2")))
             async with own.open(READ_BLOCK, ReadBlock(block, 0, 8 * MB, local_only=True), timeout_s=1) as stream:
-                await stream.answer()
+                await stream.response()
 
             assert await asyncio.gather(*getting) == [CONTENT] * 3
         assert told.count("block.read begins") == 2 + 3 * 2 + 1

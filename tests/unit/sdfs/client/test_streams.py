@@ -34,13 +34,13 @@ async def test_the_last_of_a_chain_writes_while_the_first_still_receives() -> No
                     await until(lambda: "write" in [doing for doing, _ in last.disk.story])
                 await stream.send(BLOCK[at : at + BODY_BYTES_MAX])
             await stream.end()
-            assert (await stream.answer()).stored == chain
+            assert (await stream.response()).stored == chain
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "at_once"),
-    [("block.write", upload.BLOCKS_UNDER_WAY), ("block.read", download.BLOCKS_UNDER_WAY)],
+    [("block.write", upload.BLOCKS_IN_FLIGHT), ("block.read", download.BLOCKS_IN_FLIGHT)],
     ids=["put", "get"],
 )
 async def test_several_blocks_are_under_way_at_once(method: str, at_once: int) -> None:

@@ -57,7 +57,7 @@ async def test_a_rotten_copy_is_no_copy_and_is_written_again() -> None:
         assert sorted(created(world)) == sorted([*before, "n3"])
         assert answer.copies == 4
         assert len(world.durable(BLOCKS[0])) == 4
-        assert world.node(3).blocks.rotten == 1
+        assert world.node(3).blocks.corrupt == 1
 
 
 async def test_a_block_is_pinned_for_the_put_before_it_is_looked_at() -> None:
@@ -77,7 +77,7 @@ async def test_a_block_is_pinned_for_the_put_before_it_is_looked_at() -> None:
         world.before = before
         request = WriteBlock(put, BLOCKS[0], 8 * MB, [node.id], opened.term)
         async with caller.open(WRITE_BLOCK, request, timeout_s=5) as stream:
-            answer = await stream.answer()  # not a byte of it was sent
+            answer = await stream.response()  # not a byte of it was sent
 
         assert seen == [True]
         assert answer.stored == [node.id]

@@ -224,7 +224,7 @@ async def _begun(world: World, content: bytes, *, holders: int, entry: int = 1) 
         async with caller.open(WRITE_BLOCK, request, timeout_s=10) as stream:
             await stream.send(content)
             await stream.end()
-            assert (await stream.answer()).stored == chain
+            assert (await stream.response()).stored == chain
     return caller, BlockCopies(block_id(content), len(content), chain)
 
 
@@ -303,7 +303,7 @@ async def test_who_only_knows_the_name_of_anothers_block_does_not_get_it_into_a_
         async def without_bytes() -> None:
             async with caller.open(WRITE_BLOCK, request, timeout_s=5) as stream:
                 await stream.end()
-                await stream.answer()
+                await stream.response()
 
         with pytest.raises(InvalidArgument, match="ended after 0 of 50000 bytes"):  # nobody "has it already"
             await without_bytes()
@@ -346,7 +346,7 @@ async def _read_block(world: World, actor: Actor, content: bytes) -> bytes:
         got = bytearray()
         while (item := await stream.receive()) is not None:
             got += item.body
-        await stream.answer()
+        await stream.response()
     return bytes(got)
 
 

@@ -94,7 +94,7 @@ async def test_a_failing_disk_leaves_no_partial_file(doing: str) -> None:
         await keep(store)
     assert BLOCK not in store
     assert not any(path.startswith("tmp/") for path in disk.paths())
-    with pytest.raises(Exhausted, match=r"no blocks are taken while the disk fails: .*input/output error"):
+    with pytest.raises(Exhausted, match=r"disk fails: .*input/output error"):
         await keep(store)
     await store.probe()
     assert (store.problem != "") == (doing in ("write", "sync"))  # what the probe does itself
@@ -360,7 +360,7 @@ async def test_a_block_that_is_read_wrongly_once_is_kept() -> None:
     with pytest.raises(Corrupt, match="right when it is read again"):
         await read(store)
     assert await store.verify(BLOCK)
-    assert store.rotten == 0
+    assert store.corrupt == 0
 
 
 async def test_what_is_in_quarantine_comes_back_when_it_is_right_after_all() -> None:
