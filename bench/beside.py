@@ -2,7 +2,7 @@
 the same measurements.
 
 The harness (a script that is given an adapter, `kill N` or `idle SECONDS`, and prints a JSON object
-a line) starts ten agents in a network namespace, kills, counts packets and processor time. It needs
+a line) starts ten agents in a network namespace, kills, counts packets and CPU time. It needs
 root, iproute2 and iptables, and the peer installed.
 """
 
@@ -138,17 +138,17 @@ def beside(peers: Path, adapter: str, kills: int, lock: Path | None) -> bool:
 
 
 def _print(theirs: Side, ours: Side) -> bool:
-    print(f"{'figure':<66} {theirs.name[:22]:>22} {ours.name[:16]:>16} {'bound':>8}")
+    print(f"{'metric':<66} {theirs.name[:22]:>22} {ours.name[:16]:>16} {'bound':>8}")
     kept = True
 
-    def row(figure: str, unit: str, value: Any, bound: float | None, digits: int = 2) -> None:
+    def row(metric: str, unit: str, value: Any, bound: float | None, digits: int = 2) -> None:
         nonlocal kept
         a, b = value(theirs), value(ours)
         missed = bound is not None and b > bound
         kept = kept and not missed
         limit = "" if bound is None else f"{bound:g}"
         mark = "  MISSED" if missed else ""
-        print(f"{figure:<66} {f'{a:.{digits}f}{unit}':>22} {f'{b:.{digits}f}{unit}':>16} {limit:>8}{mark}", flush=True)
+        print(f"{metric:<66} {f'{a:.{digits}f}{unit}':>22} {f'{b:.{digits}f}{unit}':>16} {limit:>8}{mark}", flush=True)
 
     def of(statistic: Any, what: str) -> Any:
         return lambda side: statistic(side.times(what))
@@ -161,7 +161,7 @@ def _print(theirs: Side, ours: Side) -> bool:
     row("a restarted process: from its start until all see it, median", " s", of(statistics.median, "join_all_s"), None)
     row("idle: UDP bytes sent per node and second (IP length), median", " B", _idle("udp_tx_Bps"), 1_200, 0)
     row("      TCP bytes sent (ours: consensus too), median", " B", _idle("tcp_tx_Bps"), None, 0)
-    row("      processor per node, median", " %", _idle("cpu_pct_per_agent"), 1.0)
+    row("      CPU per node, median", " %", _idle("cpu_pct_per_agent"), 1.0)
     row("      memory per node (PSS), median", " MiB", _idle("pss_mib"), None, 0)
     return kept
 

@@ -34,7 +34,7 @@ ROWS: Final = ("puts1", "puts16", "puts64", "reads64", "killed", "frozen", "cut"
 
 
 class Etcd:
-    """etcd's side, by the peers' own Python; None of it: only our figures."""
+    """etcd's side, by the peers' own Python; None of it: only our metrics."""
 
     def __init__(self, peers: str | None, python: str | None) -> None:
         self._peers, self._python = peers, python
@@ -49,9 +49,9 @@ class Etcd:
         return [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
 
 
-def say(figure: str, ours: str, theirs: str, ratio: str, goal: str) -> None:
+def say(metric: str, ours: str, theirs: str, ratio: str, goal: str) -> None:
     busy = os.getloadavg()[0]
-    print(f"| {figure} | {ours} | {theirs or '-'} | {ratio or '-'} | {goal} | {busy:.1f} |", flush=True)
+    print(f"| {metric} | {ours} | {theirs or '-'} | {ratio or '-'} | {goal} | {busy:.1f} |", flush=True)
 
 
 def against(ours: float, theirs: float | None) -> str:
@@ -76,14 +76,14 @@ async def rate(nodes: Nodes, etcd: Etcd, what: str, in_flight: int, seconds: flo
     for title, mine, key, wanted in (
         ("p50", ours.p50_ms, "p50_ms", ""),
         ("p99", ours.p99_ms, "p99_ms", "<= etcd's"),
-        ("processor ms an operation, servers", ours.server_ms, "server_ms", "<= 0.17"),
+        ("CPU ms an operation, servers", ours.server_ms, "server_ms", "<= 0.17"),
     ):
         if in_flight == 64 or key == "p50_ms":
             unit = "" if key == "server_ms" else " ms"
             other_text = f"{other[key]:.3g}{unit}" if other else ""
             say(f"- {title}", f"{mine:.3g}{unit}", other_text, against(mine, other.get(key)), wanted)
     if in_flight == 64:
-        say("- processor ms an operation, client", f"{ours.client_ms:.3g}", "", "", "")
+        say("- CPU ms an operation, client", f"{ours.client_ms:.3g}", "", "", "")
 
 
 async def gaps(nodes: Nodes, etcd: Etcd, name: str, fault: failover.Fault, trials: int, goal: str) -> None:
@@ -102,13 +102,13 @@ async def gaps(nodes: Nodes, etcd: Etcd, name: str, fault: failover.Fault, trial
 
 async def measure(asked: argparse.Namespace) -> None:
     etcd, rows, seconds, trials = Etcd(asked.etcd, asked.etcd_python), asked.rows or ROWS, asked.seconds, asked.trials
-    print("| figure | ours | etcd | ratio | goal | load |\n| --- | --- | --- | --- | --- | --- |")
+    print("| metric | ours | etcd | ratio | goal | load |\n| --- | --- | --- | --- | --- | --- |")
     if "memory" in rows:
-        for figure, value, goal in await asyncio.to_thread(memory.measure, asked.files):
-            say(figure, value, "", "", goal)
+        for metric, value, goal in await asyncio.to_thread(memory.measure, asked.files):
+            say(metric, value, "", "", goal)
     if "sent" in rows:
-        for figure, value, goal in await asyncio.to_thread(sent.measure, asked.files, asked.directory):
-            say(figure, value, "", "", goal)
+        for metric, value, goal in await asyncio.to_thread(sent.measure, asked.files, asked.directory):
+            say(metric, value, "", "", goal)
     if not {*rows} - {"memory", "sent"}:
         return
     with Nodes(directory=asked.directory) as nodes:
@@ -132,13 +132,13 @@ async def plain(nodes: Nodes, seconds: float) -> None:
     stays."""
     ours = await load.run(nodes, load.put, 64, seconds, tls=False)
     say("commits/s, 64 in flight, clients without TLS", f"{ours.per_s:,.0f}", "", "", "")
-    say("- processor ms an operation, servers", f"{ours.server_ms:.3g}", "", "", "")
+    say("- CPU ms an operation, servers", f"{ours.server_ms:.3g}", "", "", "")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="The coordinator against etcd in the same run.")
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"of {', '.join(ROWS)}; none given: all")
-    parser.add_argument("--etcd", metavar="DIR", help="where etcd_ref.py and lib.py lie; without it only our figures")
+    parser.add_argument("--etcd", metavar="DIR", help="where etcd_ref.py and lib.py lie; without it only our metrics")
     parser.add_argument("--etcd-python", metavar="PYTHON", help="a Python with grpcio for them")
     parser.add_argument("--directory", help="where the nodes' directories go")
     parser.add_argument("--seconds", type=float, default=6.0, help="of each rate")

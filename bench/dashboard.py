@@ -1,4 +1,4 @@
-"""What the dashboard costs: the time to its first view, and processor time while a page is open.
+"""What the dashboard costs: the time to its first view, and CPU time while a page is open.
 Also the series of /metrics, and what the sample of a model's rows costs. It needs Chromium.
 
 Usage: python -m bench.dashboard [models] [seconds] [port]
@@ -33,18 +33,18 @@ SHOWN_MS = """new Promise(done => {
 })"""
 
 
-def processor_s(pid: int) -> float:
+def cpu_s(pid: int) -> float:
     """Of the process and all that it has started."""
     tasks = list(Path(f"/proc/{pid}/task").iterdir())
     own_s = sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1e9
-    return own_s + sum(processor_s(int(child)) for task in tasks for child in (task / "children").read_text().split())
+    return own_s + sum(cpu_s(int(child)) for task in tasks for child in (task / "children").read_text().split())
 
 
 def shares(pids: dict[str, int], seconds: float) -> str:
     time.sleep(3)
-    before = {name: processor_s(pid) for name, pid in pids.items()}
+    before = {name: cpu_s(pid) for name, pid in pids.items()}
     time.sleep(seconds)
-    return ", ".join(f"{name} {(processor_s(pid) - before[name]) / seconds:.2%}" for name, pid in pids.items())
+    return ", ".join(f"{name} {(cpu_s(pid) - before[name]) / seconds:.2%}" for name, pid in pids.items())
 
 
 def sampling() -> None:

@@ -1,11 +1,11 @@
-"""The file store's figures: five real nodes on this machine, four copies, synced; limits from the
+"""The file store's metrics: five real nodes on this machine, four copies, synced; limits from the
 same run.
 
 Usage: python bench/files.py [--rows put,get,small,repair] [--runs 3] [--mb 500] [--kills 10]
        [--dir DIR]
 
 Rows: a large put and get beside `cp` + fsync; puts and gets of 4 KB files, 1 and 64 in flight;
-processor seconds of all nodes and the client; peak memory; how late the nodes' loops ran meanwhile;
+CPU seconds of all nodes and the client; peak memory; how late the nodes' loops ran meanwhile;
 how soon 40 MB that were lost with a node have their copies again. The client is a process of its
 own (`bench/files_client.py`), through the node's Unix socket. `machine` is how busy the two cores
 were before the bench began: with others at work only ratios of one run say something.
@@ -49,7 +49,7 @@ nice = 0
 
 def favour(pid: int) -> None:
     """Give the process's session the priority that was asked for: each node and the bench itself
-    are sessions of their own, among which the system divides the processors whatever the priority
+    are sessions of their own, among which the system divides the CPUs whatever the priority
     of a process is."""
     if nice:
         Path(f"/proc/{pid}/autogroup").write_text(str(nice))
@@ -115,7 +115,7 @@ class Cluster:
         return total
 
 
-def processor_s(pid: int) -> float:
+def cpu_s(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
@@ -189,9 +189,9 @@ def large(cluster: Cluster, folder: Path, runs: int, mb: int, rows: set[str]) ->
             put_limits.append(copies_s(source, folder, 4))
             pids = [*cluster.pids().values(), one.pid]
             touch_memory(folder, 4 * size)
-            late_before, before = cluster.late(), sum(map(processor_s, pids))
+            late_before, before = cluster.late(), sum(map(cpu_s, pids))
             puts.append(one("put", path=str(source), name=f"large{run}")["seconds"])
-            cpu.append((sum(map(processor_s, pids)) - before) / gb)
+            cpu.append((sum(map(cpu_s, pids)) - before) / gb)
             late += cluster.late() - late_before  # not while the limit is measured: `cp` holds up the log's syncs, too
         for run in range(runs if "get" in rows else 0):
             get_limits.append(copies_s(source, folder, 1))
@@ -204,7 +204,7 @@ def large(cluster: Cluster, folder: Path, runs: int, mb: int, rows: set[str]) ->
     report(f"put {mb} MB, s", puts, put_limits, 2.2, "4 x cp + fsync at once")
     if gets:
         report(f"get {mb} MB, s", gets, get_limits, 2.0, "cp + fsync")
-    print(f"{'processor s per GB put':<28} {middle(cpu):>24}   bound 9")
+    print(f"{'CPU s per GB put':<28} {middle(cpu):>24}   bound 9")
     print(
         f"{'loop late during puts, ms':<28} p50 {percentile_ms(late, 0.5):g}  p99 {percentile_ms(late, 0.99):g}  p99.9 "
         f"{percentile_ms(late, 0.999):g} of {sum(late.values())} samples   bound 20 at p99.9"
@@ -233,7 +233,7 @@ def small(cluster: Cluster, runs: int) -> None:
             ):
                 rates, cpu = [], []
                 for run in range(runs):
-                    before = sum(map(processor_s, pids))
+                    before = sum(map(cpu_s, pids))
                     if what == "puts":
                         answer = one(
                             what, name=f"{entry}-{in_flight}-{run}/", count=count, in_flight=in_flight, seconds=SMALL_S
@@ -242,11 +242,11 @@ def small(cluster: Cluster, runs: int) -> None:
                     else:
                         name, known = f"{entry}-{in_flight}-0/", max(1, put[in_flight] - in_flight)
                         answer = one(what, name=name, count=count, known=known, in_flight=in_flight, seconds=SMALL_S)
-                    cpu.append((sum(map(processor_s, pids)) - before) / answer["done"] * 1e6)
+                    cpu.append((sum(map(cpu_s, pids)) - before) / answer["done"] * 1e6)
                     rates.append(answer["done"] / answer["seconds"])
                 print(
                     f"{what} of 4 KB, {in_flight} in flight: {statistics.median(rates):,.0f}/s "
-                    f"({min(rates):,.0f}-{max(rates):,.0f}), {statistics.median(cpu):,.0f} us of processor each, {which}"
+                    f"({min(rates):,.0f}-{max(rates):,.0f}), {statistics.median(cpu):,.0f} us of CPU each, {which}"
                     f"   bound {bound:,}",
                     flush=True,
                 )

@@ -1,4 +1,4 @@
-"""What an idle cluster costs: start-up time, and resident memory and processor share of each node.
+"""What an idle cluster costs: start-up time, and resident memory and CPU share of each node.
 
 Usage: python bench/idle.py [nodes] [seconds]
 """
@@ -17,7 +17,7 @@ from idunno.node.directory.identity import running_pid
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
-def processor_s(pid: int) -> float:
+def cpu_s(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
@@ -37,14 +37,14 @@ def main() -> None:
             print(f"{nodes} nodes ready in {began['seconds']:.1f} s (bound: 10 s)")
             time.sleep(5)  # what starting up left to do is not idleness
             pids = {node.name: running_pid(node) or 0 for node in existing_nodes(directory)}
-            before = {node: processor_s(pid) for node, pid in pids.items()}
+            before = {node: cpu_s(pid) for node, pid in pids.items()}
             start = time.monotonic()
             time.sleep(seconds)
             passed = time.monotonic() - start
             print("node  role        resident MB (bound: 90)   % of a core (bound: 1.5)")
             for node, pid in pids.items():
                 role = "scheduler" if node == began["scheduler"] else "worker"
-                share = (processor_s(pid) - before[node]) / passed
+                share = (cpu_s(pid) - before[node]) / passed
                 print(f"{node:<5} {role:<11} {resident_mb(pid):>10.1f} {share:>24.2%}")
         finally:
             down(directory)

@@ -10,7 +10,7 @@ deaths    how long a job is slow after a worker or the scheduler was killed
 arrays    a convolutional net on two workers, beside a pool of two processes
 photos    the same from JPEG files
 
-The processor time is that of all nodes and their models together.
+The CPU time is that of all nodes and their models together.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def digits(count: int) -> np.ndarray:
     return np.random.default_rng(1).integers(0, 16, (count, 1, 8, 8), np.uint8)
 
 
-def processor_s(directory: Path) -> float:
+def cpu_s(directory: Path) -> float:
     nodes, ticks = {running_pid(node.parent) for node in directory.glob("n*/node.toml")}, 0
     for process in Path("/proc").glob("[0-9]*"):
         try:
@@ -60,10 +60,10 @@ def processor_s(directory: Path) -> float:
 
 @contextlib.contextmanager
 def timed(directory: Path, count: int, what: str) -> Iterator[None]:
-    before_s, start = processor_s(directory), time.monotonic()
+    before_s, start = cpu_s(directory), time.monotonic()
     yield
-    passed_s, used_s = time.monotonic() - start, processor_s(directory) - before_s
-    print(f"{what}: {passed_s:.2f} s, {count / passed_s:,.0f}/s, {used_s / count * 1e6:,.1f} us of processor time each")
+    passed_s, used_s = time.monotonic() - start, cpu_s(directory) - before_s
+    print(f"{what}: {passed_s:.2f} s, {count / passed_s:,.0f}/s, {used_s / count * 1e6:,.1f} us of CPU time each")
 
 
 def tasks(port: int) -> None:
@@ -172,8 +172,8 @@ def _answer(path: Path, begin: int) -> np.ndarray:
 
 
 def _save_arrays(folder: Path) -> Path:
-    np.save(folder / "pictures.npy", np.random.default_rng(3).integers(0, 256, (IMAGES, *SHAPE), np.uint8))
-    return folder / "pictures.npy"
+    np.save(folder / "images.npy", np.random.default_rng(3).integers(0, 256, (IMAGES, *SHAPE), np.uint8))
+    return folder / "images.npy"
 
 
 def _save_photos(folder: Path) -> Path:

@@ -51,17 +51,17 @@ T_DELETE_S = SwimConfig().t_delete_ms / 1000
 
 
 class Table:
-    """Prints each figure beside its bound as soon as it is there."""
+    """Prints each metric beside its bound as soon as it is there."""
 
     def __init__(self) -> None:
         self.missed = 0
-        print(f"{'figure':<66} {'bound':>12} {'ours':>12}")
+        print(f"{'metric':<66} {'bound':>12} {'ours':>12}")
 
-    def row(self, figure: str, ours: float, bound: float | None, unit: str = "", digits: int = 2) -> None:
+    def row(self, metric: str, ours: float, bound: float | None, unit: str = "", digits: int = 2) -> None:
         missed = bound is not None and ours > bound
         self.missed += missed
         limit = "" if bound is None else f"{bound:,.{digits}f}{unit}"
-        print(f"{figure:<66} {limit:>12} {f'{ours:,.{digits}f}{unit}':>12}{'  MISSED' if missed else ''}", flush=True)
+        print(f"{metric:<66} {limit:>12} {f'{ours:,.{digits}f}{unit}':>12}{'  MISSED' if missed else ''}", flush=True)
 
 
 # -- simulated -------------------------------------------------------------------------------------
@@ -236,7 +236,7 @@ def wait_text(directory: Path, text: str, timeout_s: float) -> None:
         time.sleep(0.02)
 
 
-def processor_s(pid: int) -> float:
+def cpu_s(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
@@ -312,7 +312,7 @@ def newcomer(table: Table, directory: Path, port: int) -> None:
         table.row("           from the start of its process until all see it", last_s - started_s, None, " s")
         table.row("           from the moment its detector is up until all see it", last_s - up_s, 0.40, " s")
         # A start that is broken off ends without a word, and the others would call it failed while
-        # the next figure is measured.
+        # the next metric is measured.
         wait_text(new, "node started", 10)
     finally:
         process.terminate()
@@ -338,7 +338,7 @@ def real(table: Table, kills: int, port: int, seed: int) -> None:
     asyncio.run(idle_bytes(table))
     rng = random.Random(seed)
     with cluster(port) as directory:
-        idle_processor(table, directory)
+        idle_cpu(table, directory)
         rounds = []
         for _ in range(kills):
             time.sleep(rng.uniform(2.0, 3.5))
@@ -371,21 +371,21 @@ def three(table: Table, trios: int, port: int, seed: int) -> None:
             deaths(table, f"real: kill -9 of three at once ({words}), {len(rounds)} times", rounds)
 
 
-def deaths(table: Table, figure: str, rounds: list[Round]) -> None:
+def deaths(table: Table, metric: str, rounds: list[Round]) -> None:
     failed = [one.failed for one in rounds]
-    table.row(f"{figure}, median", statistics.median(failed), 2.0, " s")
+    table.row(f"{metric}, median", statistics.median(failed), 2.0, " s")
     table.row("           max", max(failed), 3.2, " s")
     table.row("           out of the list, max", max(failed) + T_DELETE_S, 4.3, " s")
     table.row("           false failures meanwhile", sum(one.false_failures for one in rounds), 0, digits=0)
 
 
-def idle_processor(table: Table, directory: Path) -> None:
+def idle_cpu(table: Table, directory: Path) -> None:
     pids = [running_pid(node) or 0 for node in existing_nodes(directory)]
-    before, began_s = [processor_s(pid) for pid in pids], time.monotonic()
+    before, began_s = [cpu_s(pid) for pid in pids], time.monotonic()
     time.sleep(15)
     passed_s = time.monotonic() - began_s
-    shares = [100 * (processor_s(pid) - then) / passed_s for pid, then in zip(pids, before, strict=True)]
-    table.row("real: processor per idle node, whole process, mean", statistics.mean(shares), 1.0, " %")
+    shares = [100 * (cpu_s(pid) - then) / passed_s for pid, then in zip(pids, before, strict=True)]
+    table.row("real: CPU per idle node, whole process, mean", statistics.mean(shares), 1.0, " %")
 
 
 @contextmanager
@@ -471,7 +471,7 @@ def main() -> None:
     if wanted.beside is not None:
         table.missed += not beside(wanted.beside, wanted.adapter, wanted.kills, wanted.lock)
     if table.missed:
-        raise SystemExit(f"{table.missed} figures miss their bound")
+        raise SystemExit(f"{table.missed} metrics miss their bound")
 
 
 if __name__ == "__main__":

@@ -1,14 +1,14 @@
-"""How fast the gateway answers, each figure beside its limit or its peer in the same minute.
+"""How fast the gateway answers, each metric beside its limit or its peer in the same minute.
 
     python bench/online.py [ROW ...] [--mosec PYTHON]
 
-digits      one picture of 64 values a request, beside mosec. PYTHON is that of an environment with
+digits      one image of 64 values a request, beside mosec. PYTHON is that of an environment with
             `mosec onnxruntime numpy msgspec`; without it only idunno is measured
 elsewhere   the same at a node without the model, beside the node that has it
 job         the same while a job keeps the model busy, beside without one
 large       the same while another client sends megabytes of JSON, beside without it
 heartbeats  how late the node's timers are under full load
-pictures    a convolutional net in two processes, beside onnxruntime alone
+images      a convolutional net in two processes, beside onnxruntime alone
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def digits(options: argparse.Namespace) -> None:
         targets = {"idunno": digits_at(cluster, "n1")}
         if options.mosec:
             targets["mosec"] = stack.enter_context(mosec(options.mosec, options.port + 2))
-        print("| server | connections | requests/s | p99, ms | processor a request, us | x the last server |")
+        print("| server | connections | requests/s | p99, ms | CPU a request, us | x the last server |")
         for connections in options.connections:
             found = in_turn(list(targets.values()), connections, options.rounds)
             for name, bursts in zip(targets, found, strict=True):
@@ -166,7 +166,7 @@ def images(options: argparse.Namespace) -> None:
             for _ in range(options.rounds)
         ]
         ours, raw = map(statistics.median, zip(*rounds, strict=True))
-        print(f"{ours:.0f} pictures/s, onnxruntime alone {raw:.0f}: {statistics.median(a / b for a, b in rounds):.2f}")
+        print(f"{ours:.0f} images/s, onnxruntime alone {raw:.0f}: {statistics.median(a / b for a, b in rounds):.2f}")
 
 
 ROWS = {row.__name__: row for row in (digits, elsewhere, job, large, heartbeats, images)}

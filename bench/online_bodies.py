@@ -54,7 +54,7 @@ SORTS: dict[str, Callable[[random.Random], bytes]] = {
     "another model": lambda rng: post(f"/models/m{rng.getrandbits(40)}", BODY),
     "nested lists": lambda rng: post(rng.choice((PATH, PLAIN)), b"[" * rng.randrange(100, 5000)),
     "cut JSON": lambda rng: post(PATH, cut(BODY, rng)),
-    "cut picture": lambda rng: post(PLAIN, cut(IMAGE, rng)),
+    "cut image": lambda rng: post(PLAIN, cut(IMAGE, rng)),
     "cut gzip": lambda rng: post(PATH, cut(gzip.compress(BODY), rng), "content-encoding: gzip"),
     "cut tensor": lambda rng: post(PATH, BODY, f"inference-header-content-length: {rng.randrange(1000, 10**9)}"),
     "wrong chunk": lambda rng: chunked(b"zz\r\n" + rng.randbytes(20)),

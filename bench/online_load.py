@@ -63,7 +63,7 @@ class Burst(NamedTuple):
     per_s: float
     median_ms: float
     p99_ms: float
-    processor_us: float
+    cpu_us: float
     """Of all processes of the server, for a request."""
 
 
@@ -83,11 +83,11 @@ class Target:
             Path(folder, "post.lua").write_text(SCRIPT % f"{folder}/body")
             headers = [f"-H{name}: {value}" for name, value in self._headers.items()]
             command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", f"-s{folder}/post.lua", *headers, self.url]
-            before_s = self._processor_s()
+            before_s = self._cpu_s()
             output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
         requests, took_us, median_us, p99_us, errors = map(float, output.split("FOUND ")[1].split())
         assert not errors, output
-        spent_us = (self._processor_s() - before_s) * 1e6 / requests
+        spent_us = (self._cpu_s() - before_s) * 1e6 / requests
         return Burst(requests / took_us * 1e6, median_us / 1000, p99_us / 1000, spent_us)
 
     def _wait(self) -> None:
@@ -98,7 +98,7 @@ class Target:
             time.sleep(0.1)
         raise SystemExit(f"nobody answers at {self.url}")
 
-    def _processor_s(self) -> float:
+    def _cpu_s(self) -> float:
         found = 0.0
         for process in family(self._process):
             for thread in Path(f"/proc/{process}/task").glob("*/schedstat"):

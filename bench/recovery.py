@@ -4,7 +4,7 @@
 # python -m bench.recovery [FILES [snapshot]]: makes a machine with that many files of one version
 # (default 1,000,000), writes it as a node and a client would write a backup, beside the bare
 # encoding of the same rows; reads it back and, unless told not to, restores it into a new
-# directory. Times are the processor's.
+# directory. Times are CPU times.
 from __future__ import annotations
 
 import resource

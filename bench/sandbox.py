@@ -2,7 +2,7 @@
 
     python bench/sandbox.py [ROW ...]
 
-cost    the digits in a confined process and in a free one, in turns
+cost    the digits in a sandboxed process and in a free one, in turns
 deploy  a model whose numpy is installed already, on four workers (the first deploy needs an index)
 """
 
@@ -59,8 +59,8 @@ def cost(port: int) -> None:
                 for step, ms in (await one_process(ChildFactory(Sandboxes(str(folder), is_on=is_on)), folder)).items():
                     times[step, is_on].append(ms)
         for step in dict.fromkeys(step for step, _ in times):
-            free, confined = (statistics.median(times[step, is_on]) for is_on in (False, True))
-            print(f"{step}: {free:.3f} ms free, {confined:.3f} ms confined")
+            free, sandboxed = (statistics.median(times[step, is_on]) for is_on in (False, True))
+            print(f"{step}: {free:.3f} ms free, {sandboxed:.3f} ms sandboxed")
 
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)

@@ -30,7 +30,7 @@ READY_S: Final = 60.0
 
 
 def cpu_s(pid: int) -> float:
-    """Processor seconds that a process has used, its threads included."""
+    """CPU seconds that a process has used, its threads included."""
     fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
@@ -142,7 +142,7 @@ class Nodes:
 
 
 class _First(random.Random):
-    """Begins with the first door."""
+    """Begins with the first endpoint."""
 
     def randrange(self, start: int, stop: int | None = None, step: int = 1) -> int:
         return 0 if stop is None else start

@@ -2,8 +2,8 @@
 # off.
 #
 # A put every 10 ms to the survivors, whatever became of those before (open loop). The gap is the
-# longest time between two successes from just before the fault on: what somebody who writes all the
-# time sees.
+# longest time between two successes from just before the fault on: what a client that writes all
+# the time sees.
 from __future__ import annotations
 
 import asyncio

@@ -23,7 +23,7 @@ VALUE: Final = os.urandom(256)
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """Times in milliseconds; `server_ms` and `client_ms` are processor time for each operation."""
+    """Times in milliseconds; `server_ms` and `client_ms` are CPU time for each operation."""
 
     in_flight: int
     per_s: float

@@ -25,7 +25,7 @@ PIECE_BYTES: Final = 256 * 1024
 
 
 def measure(files: int) -> list[tuple[str, str, str]]:
-    """(figure, value, goal) of each."""
+    """(metric, value, goal) of each."""
     with tempfile.TemporaryDirectory(prefix="idunno-bench-") as directory:
         path = str(Path(directory) / "snapshot")
         made, restored = _child("make", path, str(files)), _child("restore", path)
@@ -33,7 +33,7 @@ def measure(files: int) -> list[tuple[str, str, str]]:
         (f"memory, {files:,} files of one version, as built", f"{made['mb']:,.0f} MB", "<= 1.2 GB"),
         ("- restored", f"{restored['mb']:,.0f} MB", "<= 1.2 GB"),
         ("- at most during the restore", f"{restored['peak_mb']:,.0f} MB", "<= 1.2 GB"),
-        ("- to restore", f"{restored['seconds']:.1f} s, {restored['cpu_s']:.1f} s of a processor", "<= 20 s"),
+        ("- to restore", f"{restored['seconds']:.1f} s, {restored['cpu_s']:.1f} s of a CPU", "<= 20 s"),
         ("- the loop stands still: capture", f"{made['capture_ms']:.0f} ms", "<= 50 ms"),
         ("- the loop stands still: longest piece", f"{made['piece_ms']:.1f} ms", "<= 50 ms"),
     ]

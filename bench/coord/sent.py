@@ -37,7 +37,7 @@ READY_S: Final = 300.0
 
 
 def measure(count: int, directory: str | None) -> list[tuple[str, str, str]]:
-    """(figure, value, goal) of each."""
+    """(metric, value, goal) of each."""
     with Nodes(directory=directory) as nodes:
         leader, follower = _prepare(nodes, count)
         time.sleep(QUIET_S)
@@ -49,7 +49,7 @@ def measure(count: int, directory: str | None) -> list[tuple[str, str, str]]:
         sent, taken = _late(nodes, leader) - quiet, _late(nodes, follower)
         size = (nodes.directory / leader / files.PATH).stat().st_size
     return [
-        (f"a snapshot of {count:,} files ({size / 1e6:,.0f} MB) sent and taken in", f"{took:.1f} s", ""),
+        (f"a snapshot of {count:,} files ({size / 1e6:,.0f} MB) sent and installed", f"{took:.1f} s", ""),
         ("- the leader's loop stands still: 99 % / longest", _told(sent), "<= 50 ms"),
         ("- the follower's", _told(taken), "<= 50 ms"),
         (f"- the leader's, {QUIET_S:g} s of nothing", _told(quiet), ""),
@@ -120,7 +120,7 @@ async def _make(top: Path, count: int, names: list[str]) -> None:
     stored = machine.namespace.find("file")
     assert stored is not None
     (block,) = stored.blocks
-    for number in random.Random(1).sample(range(count), count):  # people do not make files in the order of their names
+    for number in random.Random(1).sample(range(count), count):  # users do not make files in the order of their names
         blocks = (Block(BlockId(block.block), block.size),)
         name, request = f"data/set{number // 1000:04}/{number:08}.bin", os.urandom(16).hex()
         machine.namespace.add(name, block.size, blocks, "somebody", request, 1, small=False)

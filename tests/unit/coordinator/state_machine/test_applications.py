@@ -84,7 +84,7 @@ def test_nobody_takes_the_requests_for_a_name_of_another() -> None:
         (application(VariantRecord("a"), VariantRecord("a")), InvalidArgument, "names a version twice"),
         (application(VariantRecord("a"), mode="choose"), InvalidArgument, "no stage before it"),
         (application(VariantRecord("a", weight=2), mode="join"), InvalidArgument, "only a split has weights"),
-        (application(VariantRecord("a"), default="1" * 2000), InvalidArgument, "default answer is 2000"),
+        (application(VariantRecord("a"), default="1" * 2000), InvalidArgument, "is 2000"),
         (c.SetApplication(ApplicationRecord("app")), InvalidArgument, "number of stages is 0"),
     ],
 )

@@ -116,7 +116,7 @@ async def test_as_long_as_somebody_is_silent_the_missing_may_be_there() -> None:
     peers = Peers()
     mine, store, _ = await node(peers, ME)
     peers.nodes[A] = (await node(peers, A, b"one"))[0]
-    with pytest.raises(Unavailable, match="1 small contents are missing.*: b: b is away"):
+    with pytest.raises(Unavailable, match=r"1 small contents are missing.*: b: b is away"):
         await mine.fetch(names(b"one", b"two"), [A, B])
     assert names(b"one")[0] in store  # what was got stays
     peers.nodes[B] = (await node(peers, B))[0]
