@@ -232,7 +232,7 @@ class Coordinator:
 
         This waits for a leader, and follows it when it changes. `again`: the request may be sent
         again although it may have happened.
-        A handler uses `answer_at_leader`.
+        A handler uses `respond_at_leader`.
         Raises the leader's error; NoQuorum (nothing happened), DeadlineExceeded or Unconfirmed
         (something may have).
         """

@@ -101,5 +101,6 @@ def _row(record: NodeRecord, response: Knows | IdunnoError, newest: int) -> Upgr
         return UpgradeNode(record.name, record.node, record.software, 0, why)
     why = response.problem
     if response.supports < newest:
-        why = f"idunno {response.software or '(unknown)'} supports state machine version {response.supports}: upgrade it, then restart"
+        release = response.software or "(unknown)"
+        why = f"idunno {release} supports only state machine version {response.supports}: upgrade it and restart it"
     return UpgradeNode(record.name, record.node, response.software, response.supports, why)

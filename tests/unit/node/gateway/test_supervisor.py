@@ -298,7 +298,7 @@ class _Stream:
         if self._outcome == "silent":
             await asyncio.Event().wait()
 
-    async def answer(self) -> Predicted:
+    async def response(self) -> Predicted:
         assert isinstance(self._outcome, Predicted)
         return self._outcome
 
