@@ -26,8 +26,10 @@ from unittest.mock import patch
 
 from idunno.cli.common.running import run
 from idunno.cli.root import cli
+from idunno.node.admin.background import spawn
 from idunno.node.directory.holder import find_holder
-from idunno.node.directory.identity import running_pid
+from idunno.node.directory.identity import BOOT_FILE, running_pid
+from tests.cluster import forks
 
 T = TypeVar("T")
 
@@ -85,6 +87,21 @@ def until(condition: Callable[[], T | None], what: str, *, timeout_s: float = 30
         time.sleep(0.05 if time.monotonic() - began < 2 else 0.2)  # each look takes time of the nodes
 
 
+def can_fork(node: Path) -> bool:
+    """Whether this is a node's first start in a test. A restart gets a new interpreter, because the
+    forks of one server share the random values that modules draw at import."""
+    return forks.is_enabled() and not (node / BOOT_FILE).exists()
+
+
+def _spawn(node: Path) -> subprocess.Popen[bytes] | forks.Forked:
+    if not can_fork(node):
+        return spawn(node)
+    (node / "logs").mkdir(exist_ok=True)
+    with open(node / "logs" / "stderr.log", "ab") as output:
+        args = ["idunno.node", "--quiet", "--dir", str(node)]
+        return forks.Forked(args, forks.NODE, os.environ, "/", output.fileno(), output.fileno())
+
+
 class CommandFailed(Exception):
     def __init__(self, words: tuple[str, ...], done: subprocess.CompletedProcess[str]) -> None:
         super().__init__(f"idunno {' '.join(words)}: exit {done.returncode}: {done.stderr.strip()[-2000:]}")
@@ -124,15 +141,18 @@ class Cluster:
 
     def command(self, *words: str, timeout_s: float = COMMAND_TIMEOUT_S, where: str | None = None) -> str:
         """Run `idunno WORDS` and return its standard output. Raises CommandFailed."""
-        done = subprocess.run(
-            [sys.executable, "-m", "idunno", *words],
-            env=self.environment(where),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=timeout_s + 30,
-            check=False,
-        )
+        if forks.is_enabled():
+            done = forks.run(words, self.environment(where), timeout_s + 30)
+        else:
+            done = subprocess.run(
+                [sys.executable, "-m", "idunno", *words],
+                env=self.environment(where),
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                timeout=timeout_s + 30,
+                check=False,
+            )
         if done.returncode != 0:
             raise CommandFailed(words, done)
         return done.stdout
@@ -170,7 +190,7 @@ class Cluster:
         )
 
     def up(self) -> Any:
-        with patch("idunno.node.admin.up_and_down.WARM_NODES_MAX", WARM_NODES_MAX):
+        with patch.multiple("idunno.node.admin.up_and_down", WARM_NODES_MAX=WARM_NODES_MAX, spawn=_spawn):
             return self.json("up", "--nodes", str(self.nodes), "--dir", str(self.directory), "--port", str(self.port))
 
     def down(self) -> Any:

@@ -4,17 +4,16 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 
 @contextmanager
-def running(*words: str, home: Path) -> Iterator[subprocess.Popen[bytes]]:
+def running(*words: str, home: Path, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
     """A command in the foreground of its own process; stopped with SIGTERM, as a service manager
     would."""
-    environment = {**os.environ, "IDUNNO_HOME": str(home), "IDUNNO_VENV": str(Path(sys.prefix))}
+    environment = {**os.environ, "IDUNNO_HOME": str(home), **variables}
     process = subprocess.Popen(list(words), env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
     try:
         yield process

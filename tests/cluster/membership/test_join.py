@@ -14,6 +14,15 @@ from tests.cluster.membership.support import running
 pytestmark = pytest.mark.cluster
 
 
+def installed_venv(tmp_path: Path) -> str:
+    """The programs of this environment with a new stamp, so that the script installs nothing."""
+    venv = tmp_path / "venv"
+    venv.mkdir()
+    (venv / "bin").symlink_to(Path(sys.prefix) / "bin")
+    (venv / ".installed").touch()
+    return str(venv)
+
+
 def test_a_cluster_grows_by_joins_and_says_as_long_as_it_has_one_voter(tmp_path: Path) -> None:
     cluster = Cluster(0)  # only its ports, its home and its commands are used
     first, second, third = (tmp_path / name for name in ("first", "second", "third"))
@@ -40,7 +49,15 @@ def test_a_cluster_grows_by_joins_and_says_as_long_as_it_has_one_voter(tmp_path:
         address = f"127.0.0.1:{ports[0]}"
         with (
             running(*idunno, "node", "run", "--dir", str(second), home=cluster.home),
-            running(script, address, made["token"], str(third), f"127.0.0.1:{ports[2]}", home=cluster.home),
+            running(
+                script,
+                address,
+                made["token"],
+                str(third),
+                f"127.0.0.1:{ports[2]}",
+                home=cluster.home,
+                IDUNNO_VENV=installed_venv(tmp_path),
+            ),
         ):
             until(
                 lambda: [m["state"] for m in members(first)] == ["active"] * 3 and listens(third),

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from idunno.node.directory.identity import running_pid
-from tests.cluster.harness import Cluster, CommandFailed, until
+from tests.cluster import forks
+from tests.cluster.harness import Cluster, CommandFailed, can_fork, until
 
 pytestmark = pytest.mark.cluster
 
@@ -25,7 +26,7 @@ class Grown:
     def __init__(self, directory: Path, settings: str = "") -> None:
         self.directory, self.settings, self.token = directory, settings, ""
         self.cluster = Cluster(0)  # only its ports, its home and its commands are used
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, subprocess.Popen[bytes] | forks.Forked] = {}
 
     def __enter__(self) -> Grown:
         return self
@@ -52,13 +53,14 @@ class Grown:
         (where / "node.toml").write_text("\n".join([*kept, self.settings, ""]))
         self.start(name)
 
-    def run(self, name: str) -> subprocess.Popen[bytes]:
-        self.processes[name] = subprocess.Popen(
-            [sys.executable, "-m", "idunno", "node", "run", "--dir", str(self.directory / name)],
-            env={**os.environ, "IDUNNO_HOME": str(self.cluster.home)},
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-        )
+    def run(self, name: str) -> subprocess.Popen[bytes] | forks.Forked:
+        args = ["idunno", "node", "run", "--dir", str(self.directory / name)]
+        env = {**os.environ, "IDUNNO_HOME": str(self.cluster.home)}
+        with open(os.devnull, "r+b") as null:
+            if can_fork(self.directory / name):
+                self.processes[name] = forks.Forked(args, forks.NODE, env, os.getcwd(), null.fileno(), 2)
+            else:
+                self.processes[name] = subprocess.Popen([sys.executable, "-m", *args], env=env, stdin=null, stdout=null)
         return self.processes[name]
 
     def start(self, name: str) -> None:
