@@ -16,6 +16,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.loops import run
+from tests.support.seeds import examples
 
 # The tests start hundreds of processes. Each would compile idunno anew if nothing compiled were
 # kept.
@@ -34,7 +35,12 @@ def _seed_properties() -> None:
 
     is_seeded = not os.environ.get("IDUNNO_LONG")
     settings.register_profile(
-        "idunno", derandomize=is_seeded, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+        "idunno",
+        max_examples=examples(100),
+        derandomize=is_seeded,
+        database=None,
+        deadline=None,
+        suppress_health_check=[HealthCheck.too_slow],
     )
     settings.load_profile("idunno")
     if is_seeded and hasattr(providers, "_get_local_constants"):

@@ -26,7 +26,8 @@ class _Jump(selectors.SelectSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         assert timeout is not None, "nothing is left to do and nothing will happen any more: the test would hang"
         self.now_s += max(0.0, timeout)
-        return super().select(0)
+        # The loop's own wake-up pipe needs no system call: its callbacks are queued directly.
+        return super().select(0) if len(self.get_map()) > 1 else []
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):

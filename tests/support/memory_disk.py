@@ -79,7 +79,7 @@ class _MemoryFile:
 
     async def read(self, offset: int, length: int, *, also: Also | None = None) -> bytes:
         self._check("read")
-        data = bytes(self._inode.live[offset : offset + length])
+        data = bytes(memoryview(self._inode.live)[offset : offset + length])
         if also is not None:
             also([data])
         return data

@@ -20,6 +20,11 @@ def share(amount: int) -> int:
     return round(amount * SHARE)
 
 
+def examples(count: int) -> int:
+    """For Hypothesis: a third, but at least ten."""
+    return count if SHARE == 1 else min(count, max(10, count // 3))
+
+
 def cases(usual: Sequence[T], long: Sequence[T]) -> list[T]:
     """`long` are more of the same kind, which only the long search tries."""
     return [*usual, *long] if SHARE == 1 else [*usual]

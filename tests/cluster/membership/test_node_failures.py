@@ -101,9 +101,9 @@ def test_three_nodes_of_ten_are_killed_at_once(tmp_path: Path) -> None:
         writer.check(cluster, tmp_path)
 
 
-@pytest.mark.parametrize("how", ["killed", "stopped"])
-def test_the_whole_cluster_comes_back(how: str, tmp_path: Path) -> None:
-    with Cluster(5) as cluster:
+@pytest.mark.parametrize(("how", "nodes"), cases([("killed", 5), ("stopped", 3)], [("stopped", 5)]))
+def test_the_whole_cluster_comes_back(how: str, nodes: int, tmp_path: Path) -> None:
+    with Cluster(nodes) as cluster:
         cluster.json("deploy", "digits", str(DIGITS / "digits.onnx"))
         done = cluster.json("infer", "digits", str(DIGITS / "digits.zip"), "--output", str(tmp_path / "first.jsonl"))
         content = random.Random(1).randbytes(200_000)
@@ -117,7 +117,7 @@ def test_the_whole_cluster_comes_back(how: str, tmp_path: Path) -> None:
                 cluster.kill(name)
         else:
             ended = cluster.down()
-            assert (ended["stopped"], ended["killed"], ended["purged"]) == (5, 0, False)
+            assert (ended["stopped"], ended["killed"], ended["purged"]) == (nodes, 0, False)
         assert cluster.living() == []
         cluster.up()
         assert cluster.json("models")[0]["state"] == "deployed"

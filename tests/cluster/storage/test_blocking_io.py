@@ -75,7 +75,7 @@ def test_client_and_node_hash_and_write_blocks_in_threads(tmp_path: Path, monkey
     source.write_bytes(CONTENT)
     config = NodeConfig(name="n1", listen=f"127.0.0.1:{free_ports(1)}", warm_runner=False, disk_reserve_bytes=0)
     make_cluster([tmp_path / "n1"], [config])
-    monkeypatch.setattr(SyncLatency, "is_prompt", lambda self: False)  # the log's small writes may be made on the loop
+    monkeypatch.setattr(SyncLatency, "is_fast", lambda self: False)  # the log's small writes may be made on the loop
     asyncio.run(story())
     assert (tmp_path / "got").read_bytes() == CONTENT
     assert {what: threads - {"log"} for what, threads in where.done.items()} == {

@@ -32,6 +32,7 @@ from tests.simulation.checks.linearizable import (
     told,
     versions_too_far,
 )
+from tests.support.seeds import examples
 
 
 def op(begin: float, end: float | None, asked: Any, answer: Any = OPEN) -> Operation:
@@ -189,7 +190,7 @@ def tiny_files(draw: st.DrawFn) -> list[Operation]:
     return history
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(tiny_registers())
 def test_every_tiny_history_of_a_register_is_judged_as_by_trying_all_orders(history: list[Operation]) -> None:
     wanted = brute_force(register, 0, history)
@@ -197,7 +198,7 @@ def test_every_tiny_history_of_a_register_is_judged_as_by_trying_all_orders(hist
     assert (check(register, 0, plain(history)).verdict is Verdict.LEGAL) == wanted
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(tiny_files())
 def test_every_tiny_history_of_a_file_is_judged_as_by_trying_all_orders(history: list[Operation]) -> None:
     wanted = brute_force(file, FileState(), history)

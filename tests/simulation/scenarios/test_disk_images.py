@@ -108,7 +108,7 @@ def test_an_old_image_does_not_help_those_who_were_away_to_elect_and_comes_back_
     cluster.world.run(story)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", cases([1], [2, 3]))
 def test_a_witness_that_believes_everything_loses_what_was_acknowledged(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -286,7 +286,7 @@ def test_old_images_of_most_voters_come_back_by_no_way_round_a_majority() -> Non
     cluster.world.run(story)
 
 
-@pytest.mark.parametrize("seed", cases([2, 3], [0, 1]))
+@pytest.mark.parametrize("seed", cases([2], [0, 1, 3]))
 def test_killed_at_any_step_of_coming_back_it_comes_back_all_the_same(seed: int) -> None:
     async def story(world: World) -> None:
         await cluster.begin(jobs=False)

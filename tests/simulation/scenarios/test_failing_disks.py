@@ -13,6 +13,7 @@ from idunno.sdfs.core.api import PutResponse
 from idunno.sdfs.core.block_id import block_id
 from tests.simulation.scenario import make
 from tests.simulation.world import World
+from tests.support.seeds import share
 
 FORGIVEN_S = 25.0
 """A leader that hangs is deposed after 10 s, and failed after 10 more."""
@@ -114,6 +115,7 @@ def test_a_backup_has_what_is_rotten_on_the_node_that_makes_it() -> None:
 @pytest.mark.parametrize("how", ["fails", "hangs"])
 def test_one_bad_disk_of_three_stops_nobody_for_long(who: str, how: str) -> None:
     cluster = make(f"the disk of a {who} {how}", 3, clients=1)
+    bad_s = share(300)
 
     async def story(world: World) -> None:
         world.start()
@@ -130,7 +132,7 @@ def test_one_bad_disk_of_three_stops_nobody_for_long(who: str, how: str) -> None
         assert (await put("before")).copies == 3
         bad = next(machine for machine in world.machines if (machine is leader) == (who == "leader"))
         if how == "hangs":
-            bad.disk.stalled_until = world.scheduler.now + 300
+            bad.disk.stalled_until = world.scheduler.now + bad_s
         else:
             bad.disk.refuse.update(dict.fromkeys(("write", "sync", "replace"), "Input/output error"))
         assert (await put("meanwhile")).copies == 2
@@ -138,7 +140,7 @@ def test_one_bad_disk_of_three_stops_nobody_for_long(who: str, how: str) -> None
         assert (await put("and then")).degraded
         assert world.scheduler.now - began_s < 1.0
         bad.disk.refuse.clear()
-        await asyncio.sleep(330)  # the disk is well again, and the node has the log
+        await asyncio.sleep(bad_s + 30)  # the disk is well again, and the node has the log
         assert (await put("afterwards")).copies == 3
 
     cluster.world.run(story, limit_s=600)

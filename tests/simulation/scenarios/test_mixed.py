@@ -14,7 +14,7 @@ from tests.simulation.faults import KINDS
 from tests.simulation.scenario import Report
 from tests.support.seeds import SHARE
 
-FRESH = 4 if SHARE == 1 else 2
+FRESH = 4 if SHARE == 1 else 1
 NODES = 5
 
 

@@ -15,6 +15,7 @@ from idunno.base.buffers import BUFFER_BYTES, borrow, is_pooled
 from idunno.base.descriptors import ALIGN_BYTES, STEP_BYTES, is_direct, read_direct, read_view, write_direct
 from idunno.base.disk import Buffer
 from idunno.node.system.disk import RealDisk, ThreadOffload
+from tests.support.seeds import examples
 
 PIECE_BYTES = 512 * 1024
 """Read into a room (buffers.py), as is a little less, whose end fills no sector."""
@@ -30,7 +31,7 @@ def opened(path: Path) -> int:
 
 
 @pytest.mark.slow
-@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(40), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(writes=st.lists(st.lists(sizes, max_size=4), max_size=5), begin=sizes, at=sizes, length=sizes)
 @example(writes=[[PIECE_BYTES]], begin=0, at=0, length=300_001)
 def test_whatever_the_sizes_what_is_written_is_read(

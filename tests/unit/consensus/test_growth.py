@@ -9,6 +9,7 @@ import pytest
 from idunno.base.ids import NodeId, Term
 from idunno.consensus.core import events as e
 from idunno.coordinator.state_machine.voter_policy import next_change, voters_of
+from tests.support.seeds import cases
 from tests.unit.consensus.registers import Registers
 from tests.unit.consensus.world import CONFIG, Store
 
@@ -100,7 +101,7 @@ class Growing:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 3))
+@pytest.mark.parametrize("seed", cases([1], [2]))
 def test_from_one_node_to_ten_and_back_through_deaths(seed: int) -> None:
     growing = Growing(seed)
     world = growing.world

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from idunno.fs import IdunnoFileSystem
 from tests.support.fake_cluster import FakeCluster
+from tests.support.seeds import examples
 
 PAGE = 3  # rows in a page of the fake cluster
 
@@ -144,7 +145,7 @@ NAMES = st.lists(st.lists(PARTS, min_size=1, max_size=4).map("/".join), max_size
 
 
 @pytest.mark.slow
-@settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(150), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(names=NAMES, path=st.sampled_from(["", "a", "a/b", "a/\U0010ffff"]), depth=st.sampled_from([None, 1, 2, 3]))
 def test_any_listing_is_what_the_names_say(
     fake: FakeCluster, fs: IdunnoFileSystem, names: list[str], path: str, depth: int | None

@@ -18,6 +18,7 @@ from idunno.fs import IdunnoFileSystem
 from idunno.fs.streams import AHEAD, Reader
 from idunno.sdfs.core.api import BlockCopies, FileInfo
 from tests.support.fake_cluster import FakeCluster
+from tests.support.seeds import examples
 
 BLOCK = 8 * 1024 * 1024
 LARGE = random.Random(1).randbytes(5 * BLOCK + 1000)
@@ -79,7 +80,7 @@ def test_lines_and_text(fake: FakeCluster, fs: IdunnoFileSystem) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(40), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps=st.lists(st.tuples(st.integers(0, len(LARGE) + 10), st.integers(0, BLOCK + 10)), max_size=5))
 def test_any_seeks_and_reads_give_the_bytes_there(
     fake: FakeCluster, fs: IdunnoFileSystem, steps: list[tuple[int, int]]

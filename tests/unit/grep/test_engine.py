@@ -17,6 +17,7 @@ from idunno.grep import engine
 from idunno.grep.engine import LINE_BYTES_MAX, Search, check, is_literal, log_order, whole_lines
 from idunno.grep.messages import Line, LineBatch, Query
 from idunno.wire.calls import HEADER_BYTES_MAX
+from tests.support.seeds import examples
 
 
 def find(query: Query, data: bytes, chunk: int = 7) -> tuple[list[Line], engine.Found]:
@@ -47,7 +48,7 @@ T0 = int(datetime(2026, 1, 1, 12, tzinfo=UTC).timestamp() * 1000)
 
 
 @pytest.mark.slow
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(
     st.text(alphabet="ab\n\xe9", max_size=60),
     st.sampled_from(["a", "ab", "b", "é", "a.b", "^a", "b$", "[^a]", "a|b", "(?!a)b"]),
@@ -67,7 +68,7 @@ def test_lines_found_are_those_that_match_one_by_one(
 
 
 @pytest.mark.slow
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(st.lists(st.booleans(), max_size=30), st.integers(0, 3), st.integers(0, 3))
 def test_context_is_the_neighbours_once_and_in_order(hits: list[bool], before: int, after: int) -> None:
     data = b"".join(b"hit\n" if hit else b"miss\n" for hit in hits)

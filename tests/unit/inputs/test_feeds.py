@@ -12,6 +12,7 @@ from idunno.inputs.common import values
 from idunno.inputs.common.rows import Bad, Chunk, Table
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models.signature import Signature, TensorSpec
+from tests.support.seeds import examples
 
 
 def port(shape: tuple[int | None, ...], kind: str = "float32", name: str = "x", batch: int | None = 0) -> TensorSpec:
@@ -105,7 +106,7 @@ CELLS = st.one_of(
     st.lists(st.lists(CELLS, min_size=2, max_size=2), min_size=1, max_size=4),
     st.booleans(),
 )
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 def test_rows_are_read_alike_together_and_alone(kind: str, rows: list[Any], as_table: bool) -> None:
     wanted = port((None, 2), kind)
     written = as_table and all(isinstance(cell, str) for row in rows for cell in row)

@@ -20,6 +20,7 @@ from idunno.inputs.common.rows import Bad, Budget, EncodedImage
 from idunno.inputs.formats import KINDS, open_source
 from idunno.inputs.images import archives
 from idunno.inputs.legacy import readers
+from tests.support.seeds import examples
 from tests.support.worker import npy, png, zipped
 
 
@@ -100,7 +101,7 @@ def test_csv_with_and_without_a_header(tmp_path: Path) -> None:
 
 
 @given(st.lists(st.sampled_from([b"[1]\n", b"\n", b'"x"\n']), max_size=40), st.integers(0, 40), st.integers(1, 5))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 def test_any_part_of_a_text_file_is_that_part_of_the_whole(lines: list[bytes], first: int, every: int) -> None:
     path = Path(os.environ.get("TMPDIR", "/tmp")) / f"idunno-data-{os.getpid()}.jsonl"
     old, readers.INDEX_EVERY = readers.INDEX_EVERY, every  # type: ignore[misc]
@@ -126,7 +127,7 @@ def test_any_part_of_a_text_file_is_that_part_of_the_whole(lines: list[bytes], f
     st.binary(max_size=300),
     st.sampled_from([b"", b"PK\x03\x04", b"\x93NUMPY\x01\x00", b"\x1f\x8b\x08"]),
 )
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 def test_any_bytes_are_read_or_refused(kind: str, content: bytes, magic: bytes) -> None:
     path = Path(os.environ.get("TMPDIR", "/tmp")) / f"idunno-data-{os.getpid()}"
     try:

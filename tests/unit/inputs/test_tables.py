@@ -22,6 +22,7 @@ from idunno.inputs.common.rows import Budget
 from idunno.inputs.tables import json_files
 from idunno.inputs.tables.json_files import JsonLines
 from idunno.models.signature import Signature
+from tests.support.seeds import examples
 from tests.support.tables import FOUR, NAMED, ONE, TEXT, TITANIC, TOKENS, WHOLE, outcome, port, signature
 from tests.support.tables import given as read
 
@@ -64,7 +65,7 @@ MAGICS = [
     st.sampled_from(MAGICS),
     st.one_of(st.binary(max_size=200), st.text("01.,;\t\n\"'{}[]: -ax#", max_size=80).map(str.encode)),
 )
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 def test_any_bytes_are_read_or_refused(model: Signature, kind: str, magic: bytes, content: bytes) -> None:
     found = outcome(PATH, magic + content, model, kind)
     assert found
@@ -91,7 +92,7 @@ WRITERS = [
     st.integers(1, 5),
     st.integers(1, 4),
 )
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=examples(80), deadline=None)
 def test_a_table_of_numbers_reads_back_to_the_same_cells(
     cells: list[list[str]], way: dict[str, Any], header: bool, encoding: str, packed: bool, step: int, every: int
 ) -> None:
@@ -126,7 +127,7 @@ TEXTS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0\
 )
 @example(["one\r\ntwo", '"', "'", "\\", " a", "#b"], WRITERS[0])
 @example(["\\\\"], {"quoting": csv.QUOTE_ALL})
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=examples(80), deadline=None)
 def test_texts_read_back_as_they_were_written(texts: list[str], way: dict[str, Any]) -> None:
     assume(any(map(str.strip, texts)))
     out = io.StringIO(newline="")
@@ -141,7 +142,7 @@ def test_texts_read_back_as_they_were_written(texts: list[str], way: dict[str, A
     ),
     st.integers(0, 5),
 )
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 def test_json_of_any_form_holds_the_same_rows(values: list[list[Any]], form: int) -> None:
     names = ["a", "b", "c", "d"]
     objects = [dict(zip(names, row, strict=True)) for row in values]
@@ -199,7 +200,7 @@ def test_a_worker_without_pyarrow_fails_the_attempt_and_not_the_job(monkeypatch:
 )
 @example("\t", ["{0}{0}"])
 @example(",", ['""'])
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 def test_empty_lines_between_rows_move_no_row(separator: str, between: list[str]) -> None:
     lines = ["a{0}b{0}c", *["1.5{0}2.5{0}3.5"] * 10, *between, "7.5{0}8.5{0}9.5"]
     content = "".join(f"{line}\n" for line in lines).format(separator).encode()
@@ -265,7 +266,7 @@ def test_a_worker_that_has_not_counted_passes_by_the_same_rows_only_once() -> No
         st.sampled_from(['"', '""', '"a"', "1,2", '"1",2', '1,"2', 'a "b"', "", "ok", '3,4"', '"""']), max_size=12
     ),
 )
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=examples(30), deadline=None)
 def test_quotation_marks_move_no_row_between_workers(top: tuple[str, Signature], some: list[str]) -> None:
     """However the queries are shared out."""
     name, model = top

@@ -12,7 +12,7 @@ import pytest
 from idunno.membership.core.clocks import recent_clocks
 from idunno.membership.core.config import SwimConfig
 from idunno.membership.core.messages import State
-from tests.support.seeds import share
+from tests.support.seeds import seeds, share
 from tests.unit.membership.net import SimNet, node_id
 
 
@@ -285,7 +285,7 @@ def chaos(seed: int, ms: int = 60_000) -> SimNet:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(20))
 def test_after_any_faults_all_agree_that_all_live(seed: int) -> None:
     net = chaos(seed)
 

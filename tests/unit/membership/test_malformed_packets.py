@@ -45,6 +45,7 @@ from idunno.membership.core.messages import (
 from idunno.membership.core.states import STEP_MAX
 from idunno.membership.core.swim import LISTED_MAX, Swim
 from idunno.wire.sealed_datagrams import PAYLOAD_BYTES_MAX
+from tests.support.seeds import examples
 from tests.unit.membership.lone import ORDER, address, rumor
 from tests.unit.membership.net import node_id, seed_of
 
@@ -163,7 +164,7 @@ def whole_digest(core: Swim) -> int:
 
 
 @pytest.mark.slow
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(st.lists(st.tuples(st.one_of(st.integers(0, 400), st.integers(0, 5_000)), events), max_size=40))
 def test_no_sequence_of_events_raises_or_grows_beyond_the_bounds(story: list[tuple[int, Input]]) -> None:
     core = Swim(Self(node_id(1), "n1", address(1), 1), SwimConfig(members_max=8), random.Random(1))

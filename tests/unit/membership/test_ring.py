@@ -4,6 +4,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.membership.core.messages import State
+from tests.support.seeds import share
 from tests.unit.membership.net import SimNet, node_id
 
 
@@ -196,7 +197,7 @@ def test_a_removed_member_is_gone_and_late_rumours_do_not_bring_it_back() -> Non
 @pytest.mark.slow
 def test_fifty_nodes_with_ten_percent_loss_fail_nobody() -> None:
     net = SimNet(50, seed=7, loss=0.10)
-    net.run(60_000)
+    net.run(share(100_000))
     assert net.failures() == []
 
 

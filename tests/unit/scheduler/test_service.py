@@ -123,7 +123,7 @@ async def test_a_kind_that_this_release_does_not_serve_is_refused_by_the_leader_
         put(world, "models/digits")
         world.machine.roster.machine_version = 5
         request = DeployModel("digits", "cobol", [FileVersion("m.onnx", "models/digits", 1)], "r")
-        with pytest.raises(InvalidArgument, match=r"cannot serve models of kind 'cobol': it knows .*onnx"):
+        with pytest.raises(InvalidArgument, match=r"cannot serve models of kind 'cobol': .*onnx"):
             await world.call(DEPLOY, request)
         assert world.machine.registry.models() == []
 

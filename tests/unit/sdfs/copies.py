@@ -7,11 +7,12 @@ from idunno.base.ids import BlockId
 from idunno.sdfs.core.api import REPAIR, Repair, RepairResponse
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Peer
-from tests.unit.sdfs.world import MB, USER, Node, World, content_of, until
+from tests.unit.sdfs.scaled import UNIT
+from tests.unit.sdfs.world import USER, Node, World, content_of, until
 
-CONTENT = content_of(9 * MB)
+CONTENT = content_of(9 * UNIT)
 """Two blocks."""
-BLOCKS = [block_id(CONTENT[: 8 * MB]), block_id(CONTENT[8 * MB :])]
+BLOCKS = [block_id(CONTENT[: 8 * UNIT]), block_id(CONTENT[8 * UNIT :])]
 
 
 def good(world: World, block: BlockId) -> list[Node]:

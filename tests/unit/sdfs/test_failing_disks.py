@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from idunno.base.ids import BlockId
 from tests.unit.sdfs.copies import BLOCKS, CONTENT, asked, good, held, repaired, victim_of
-from tests.unit.sdfs.world import MB, World, content_of, run
+from tests.unit.sdfs.scaled import FACTOR, UNIT
+from tests.unit.sdfs.world import CONFIG, World, content_of, run
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("small_blocks")]
 
 
 async def test_a_node_whose_disk_fails_takes_no_blocks_and_says_so_until_it_works_again() -> None:
@@ -21,7 +23,7 @@ async def test_a_node_whose_disk_fails_takes_no_blocks_and_says_so_until_it_work
         await asyncio.sleep(15)
         assert "input/output error" in world.leading.disk_problems()[bad.id]
         assert "input/output error" in (await asked(world)).nodes[1].problem
-        assert not (await world.put(content_of(MB, 1), "g", entry=2)).degraded
+        assert not (await world.put(content_of(UNIT, 1), "g", entry=2)).degraded
         assert len(bad.blocks) == 0
         del bad.disk.faults["sync"]
         await asyncio.sleep(45)
@@ -77,7 +79,7 @@ async def test_a_block_that_could_not_be_read_once_is_read_again_by_the_next_scr
 
 
 async def test_a_flipped_byte_is_found_by_the_scrub_and_replaced() -> None:
-    async with World(5) as world:
+    async with World(5, config=replace(CONFIG, scrub_bytes_per_s=10_000_000 // FACTOR)) as world:
         await world.put(CONTENT, "f")
         node = victim_of(world, leader=False)
         node.disk.flip(f"blocks/{BLOCKS[1][:2]}/{BLOCKS[1]}", 1)

@@ -28,18 +28,19 @@ from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.wire.calls import Actor, Peer, Role
 from tests.support.seeds import seeds
+from tests.unit.sdfs.scaled import UNIT
 from tests.unit.sdfs.steps import Steps, strike_each
 from tests.unit.sdfs.uploads import CONTENT, SMALL, uploaded
-from tests.unit.sdfs.world import CONFIG, MB, OTHER, USER, Node, World, content_of, until
+from tests.unit.sdfs.world import CONFIG, OTHER, USER, Node, World, content_of, until
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("small_blocks")]
 
-THREE = content_of(17 * MB)
+THREE = content_of(17 * UNIT)
 """Three: each is written in few steps."""
 
 
 def blocks_of(content: bytes) -> list[bytes]:
-    return [content[at : at + 8 * MB] for at in range(0, len(content), 8 * MB)]
+    return [content[at : at + 8 * UNIT] for at in range(0, len(content), 8 * UNIT)]
 
 
 def check_durable(world: World, content: bytes, copies: int) -> None:
@@ -176,22 +177,22 @@ async def test_a_frozen_replica_is_blamed_alone_and_replaced(place: int) -> None
 
 @pytest.mark.slow
 async def test_a_full_node_is_passed_over_and_named_when_it_is_missed() -> None:
-    config = SdfsConfig(floor_bytes=20 * MB, floor_percent=0)
-    async with World(5, config=config, capacity_bytes=1000 * MB) as world:
-        world.node(2).disk.capacity_bytes = 20 * MB  # fills up after it has reported
+    config = SdfsConfig(floor_bytes=20 * UNIT, floor_percent=0)
+    async with World(5, config=config, capacity_bytes=1000 * UNIT) as world:
+        world.node(2).disk.capacity_bytes = 20 * UNIT  # fills up after it has reported
         answer = await world.put(CONTENT, "f")
         assert (answer.copies, "n2" in answer.replicas) == (4, False)
-        world.node(3).disk.capacity_bytes = 20 * MB
+        world.node(3).disk.capacity_bytes = 20 * UNIT
         await asyncio.sleep(30)  # both have reported it since
-        less = await world.put(content_of(9 * MB, 1), "g")
+        less = await world.put(content_of(9 * UNIT, 1), "g")
         assert (less.copies, less.degraded) == (3, True)
         assert less.why.startswith("3 of 4 copies; n2: ")
-        world.node(4).disk.capacity_bytes = 20 * MB
+        world.node(4).disk.capacity_bytes = 20 * UNIT
         await asyncio.sleep(30)
         with pytest.raises(Exhausted, match=r"3 copies.*2 nodes can take.*n2: .* bytes free.*lower write quorum"):
-            await world.put(content_of(9 * MB, 2), "h")
+            await world.put(content_of(9 * UNIT, 2), "h")
         assert world.machine.namespace.open_puts() == []
-        less = await world.put(content_of(9 * MB, 3), "h", write_quorum=2)
+        less = await world.put(content_of(9 * UNIT, 3), "h", write_quorum=2)
         assert (less.copies, less.degraded, less.why) == (2, True, "2 of 4 copies")
 
 
@@ -199,8 +200,8 @@ async def test_a_put_that_no_node_can_take_ends_and_keeps_nothing_from_being_rem
     """A node's first look removes nothing before all puts have ended that are open then; an open
     one would do for an hour."""
 
-    config = replace(CONFIG, floor_bytes=20 * MB, floor_percent=0)
-    async with World(4, config=config, capacity_bytes=100 * MB) as world:
+    config = replace(CONFIG, floor_bytes=20 * UNIT, floor_percent=0)
+    async with World(4, config=config, capacity_bytes=100 * UNIT) as world:
         await world.put(CONTENT, "f")
         with pytest.raises(Exhausted, match=r"no node can take 500,000,000 bytes.*bytes free"):
             await world.put(CONTENT, "g", size=500_000_000)
@@ -216,19 +217,19 @@ def fills_up_behind_the_first_block(world: World, *numbers: int) -> None:
 
     def before(node: Node, doing: str, path: str) -> None:
         if node in full and doing == "rename" and path.startswith("blocks/"):
-            node.disk.capacity_bytes = (20 + 8 + 7) * MB
+            node.disk.capacity_bytes = (20 + 8 + 7) * UNIT
 
     world.before = before
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("size", "room"), [(30 * MB, 16 * MB), (60 * MB, 58 * MB)])
+@pytest.mark.parametrize(("size", "room"), [(30 * UNIT, 16 * UNIT), (60 * UNIT, 58 * UNIT)])
 async def test_a_node_that_fills_up_in_the_middle_is_replaced_by_one_that_has_room_for_the_rest_only(
     size: int, room: int
 ) -> None:
-    config = SdfsConfig(floor_bytes=20 * MB, floor_percent=0)
-    async with World(5, config=config, capacity_bytes=1000 * MB) as world:
-        world.node(5).disk.capacity_bytes = 20 * MB + room
+    config = SdfsConfig(floor_bytes=20 * UNIT, floor_percent=0)
+    async with World(5, config=config, capacity_bytes=1000 * UNIT) as world:
+        world.node(5).disk.capacity_bytes = 20 * UNIT + room
         await asyncio.sleep(60)
         fills_up_behind_the_first_block(world, 1)
         content, begun_s = content_of(size), asyncio.get_running_loop().time()
@@ -241,10 +242,10 @@ async def test_a_node_that_fills_up_in_the_middle_is_replaced_by_one_that_has_ro
 @pytest.mark.slow
 @pytest.mark.parametrize("known", [True, False], ids=["a file", "a pipe"])
 async def test_a_put_for_whose_rest_too_few_nodes_have_room_says_so_after_a_minute(known: bool) -> None:
-    config = SdfsConfig(floor_bytes=20 * MB, floor_percent=0)
-    async with World(4, config=config, capacity_bytes=1000 * MB) as world:
+    config = SdfsConfig(floor_bytes=20 * UNIT, floor_percent=0)
+    async with World(4, config=config, capacity_bytes=1000 * UNIT) as world:
         fills_up_behind_the_first_block(world, 1, 2)
-        content, begun_s = content_of(30 * MB), asyncio.get_running_loop().time()
+        content, begun_s = content_of(30 * UNIT), asyncio.get_running_loop().time()
         with pytest.raises(
             Exhausted, match=r"f: 3 copies are asked for, but only 2 nodes can take .*n1: .* bytes free"
         ):
@@ -264,7 +265,7 @@ async def test_a_put_that_its_client_gives_up_pins_nothing(whole: bool) -> None:
                 stored.set()
 
         world.before = before
-        content = content_of(40 * MB)
+        content = content_of(40 * UNIT)
 
         async def put() -> None:
             if whole:
@@ -284,9 +285,9 @@ async def test_a_put_that_its_client_gives_up_pins_nothing(whole: bool) -> None:
 
 
 async def test_a_put_whose_time_is_over_before_its_commit_was_sent_pins_nothing() -> None:
-    config = replace(CONFIG, floor_bytes=20 * MB, floor_percent=0)
-    async with World(4, config=config, capacity_bytes=1000 * MB) as world:
-        world.node(2).disk.capacity_bytes = 20 * MB  # fills up after it has reported
+    config = replace(CONFIG, floor_bytes=20 * UNIT, floor_percent=0)
+    async with World(4, config=config, capacity_bytes=1000 * UNIT) as world:
+        world.node(2).disk.capacity_bytes = 20 * UNIT  # fills up after it has reported
         with pytest.raises(DeadlineExceeded, match=r"3 of 4 copies .*bytes free"):
             await world.put(CONTENT, "f", timeout_s=1.0)
         assert world.machine.namespace.open_puts() == []
@@ -363,7 +364,7 @@ async def test_a_node_that_comes_during_a_put_gets_its_copies_before_the_commit(
         async def source(length: int) -> Buffer:
             nonlocal read
             read += length
-            if read == 16 * MB:  # the first block is on its way to three
+            if read == 16 * UNIT:  # the first block is on its way to three
                 await asyncio.sleep(1)
                 world.set_presence(world.node(4).id, "present")
             return CONTENT[read - length : read]
@@ -414,7 +415,7 @@ async def test_blocks_are_taken_only_for_an_open_put_of_the_writer_and_of_this_t
         for bad in ([], chain * 2, [NodeId(str(i)) for i in range(9)]):
             with pytest.raises(InvalidArgument, match="chain"):
                 await write(world, WriteBlock("p1", block, len(SMALL), bad, term))
-        for size in (0, 8 * MB + 1, -1):
+        for size in (0, 8 * UNIT + 1, -1):
             with pytest.raises(InvalidArgument):
                 await write(world, WriteBlock("p1", block, size, chain, term))
         for size in (999, 1001):

@@ -4,9 +4,10 @@ from __future__ import annotations
 from idunno.sdfs.core.api import BEGIN, WRITE_BLOCK, Begin, BlockCopies, WriteBlock
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Peer
-from tests.unit.sdfs.world import MB, USER, World, content_of
+from tests.unit.sdfs.scaled import UNIT
+from tests.unit.sdfs.world import USER, World, content_of
 
-CONTENT = content_of(9 * MB)
+CONTENT = content_of(9 * UNIT)
 """Two blocks."""
 SMALL = content_of(1000)
 

@@ -25,6 +25,7 @@ from idunno.wire.codec import (
     encode_error,
     encode_request,
 )
+from tests.support.seeds import examples
 
 KINDS: list[type[Any]] = [
     RequestHead, ErrorHead, Greeting, Proposed, EnrollResponse, StatusResponse, BeginResponse, PollResponse, int
@@ -39,7 +40,7 @@ VALUES = st.recursive(
 )
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.binary(max_size=80), st.sampled_from(KINDS))
 def test_any_bytes_give_a_message_or_a_decode_error(data: bytes, kind: type[Any]) -> None:
     with contextlib.suppress(DecodeError):
@@ -47,7 +48,7 @@ def test_any_bytes_give_a_message_or_a_decode_error(data: bytes, kind: type[Any]
 
 
 @pytest.mark.slow
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(VALUES, st.sampled_from(KINDS))
 def test_any_messagepack_gives_a_message_or_a_decode_error(value: Any, kind: type[Any]) -> None:
     with contextlib.suppress(DecodeError):

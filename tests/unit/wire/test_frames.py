@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from idunno.base.errors import DecodeError
 from idunno.wire.calls import BODY_BYTES_MAX, HEADER_BYTES_MAX
 from idunno.wire.frames import HEAD_BYTES, RECEIVE_BYTES, Frame, FrameDecoder, Kind, encode_frame, frozen
+from tests.support.seeds import examples
 
 
 def feed(decoder: FrameDecoder, data: bytes) -> list[Frame]:
@@ -38,7 +39,7 @@ FRAMES = st.builds(
 )
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.lists(FRAMES, max_size=4), st.lists(st.integers(1, 70_000), max_size=12))
 def test_frames_arrive_as_they_were_sent_however_the_bytes_are_cut(frames: list[Frame], cuts: list[int]) -> None:
     stream = b"".join(encode_frame(frame) for frame in frames)
@@ -59,7 +60,7 @@ def test_one_byte_at_a_time_is_enough() -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(st.binary(max_size=200), st.integers(0, 40))
 def test_any_bytes_give_frames_or_a_decode_error(garbage: bytes, good: int) -> None:
     decoder = FrameDecoder()

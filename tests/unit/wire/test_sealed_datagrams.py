@@ -20,6 +20,7 @@ from idunno.wire.sealed_datagrams import (
     Sealer,
     _mark,
 )
+from tests.support.seeds import examples
 
 ME = NodeId("0123456789abcdef")
 OLD, NEW = b"k" * 32, b"n" * 32
@@ -70,7 +71,7 @@ def test_a_datagram_opens_once() -> None:
         opener.open(first)
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=examples(30), deadline=None)
 @given(st.randoms(use_true_random=False))
 def test_any_order_within_the_window_opens_each_once(rng: random.Random) -> None:
     sender, opener = sealer(), Opener([OLD])
@@ -166,7 +167,7 @@ def test_a_hundred_thousand_random_datagrams_open_nothing_and_leave_nothing() ->
     assert opener.open(sender.seal(b"a friend"))[2] == b"a friend"
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.binary(max_size=1500), st.integers(0, 60))
 def test_any_bytes_are_a_decode_error(garbage: bytes, prefix: int) -> None:
     with pytest.raises(DecodeError):

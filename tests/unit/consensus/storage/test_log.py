@@ -28,6 +28,7 @@ from idunno.consensus.storage.log_records import (
 )
 from tests.support.memory_disk import MemoryDisk
 from tests.support.memory_disk import _MemoryFile as MemoryFile
+from tests.support.seeds import examples
 from tests.unit.consensus.storage.support import add, content, run
 
 SEGMENT = "log/00000001.seg"
@@ -467,7 +468,7 @@ async def test_damage_met_while_reading_is_named() -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.data())
 def test_any_history_of_appends_cuts_flushes_and_crashes_reads_back(data: st.DataObject) -> None:
     async def story() -> None:

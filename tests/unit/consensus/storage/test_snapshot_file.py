@@ -20,6 +20,7 @@ from idunno.consensus.storage import snapshot_file as files
 from idunno.consensus.storage.log import STATE_PATH, Log
 from idunno.consensus.storage.log_records import encode_state
 from tests.support.memory_disk import MemoryDisk
+from tests.support.seeds import examples
 
 T = TypeVar("T")
 A, B, C = (NodeId(name) for name in "abc")
@@ -50,7 +51,7 @@ async def read(disk: MemoryDisk) -> tuple[files.Head, bytes]:
     return reader.head, content
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=examples(30), deadline=None)
 @given(st.lists(st.binary(max_size=3000), max_size=5), st.integers(0, 3))
 def test_what_was_written_is_read_again_after_a_crash(parts: list[bytes], large: int) -> None:
     async def story() -> None:
@@ -82,7 +83,7 @@ async def test_every_flipped_bit_and_every_cut_is_seen() -> None:
         await read(disk)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.binary(max_size=400))
 def test_what_is_no_snapshot_is_refused_with_a_known_error(data: bytes) -> None:
     for candidate in (data, files.MAGIC + data):
@@ -91,7 +92,7 @@ def test_what_is_no_snapshot_is_refused_with_a_known_error(data: bytes) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.sets(st.text(min_size=1, max_size=20), min_size=1, max_size=15))
 def test_voters_are_read_as_they_were_named(names: set[str]) -> None:
     payload = encode_voters(NodeId(name) for name in names)

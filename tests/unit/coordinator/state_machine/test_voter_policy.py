@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.voter_policy import Change, next_change, voters_of
+from tests.support.seeds import examples
 
 ALL = [NodeId(name) for name in "abcdefghij"]
 
@@ -98,7 +99,7 @@ def test_rule(why: str, state: dict[str, str], expected: str) -> None:
 
 
 @pytest.mark.slow
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(st.data())
 def test_it_comes_to_rest_and_never_gives_up_a_majority_of_the_living_on_the_way(data: st.DataObject) -> None:
     size = data.draw(st.integers(1, 10))

@@ -13,6 +13,7 @@ from idunno.gateway.http import config
 from idunno.gateway.http.connection import Site
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.request import Handler, Request
+from tests.support.seeds import examples
 from tests.unit.gateway.transport import Client
 
 DATE = "Wed, 23 Dec 2026 09:00:00 GMT"
@@ -373,7 +374,7 @@ def cut(data: bytes, places: list[int]) -> list[bytes]:
 
 
 @given(REQUESTS, st.lists(st.integers(0, 5000), max_size=20))
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 def test_requests_may_arrive_in_any_pieces(requests: list[tuple[bytes, bytes]], places: list[int]) -> None:
     site = new_site(App())
     client = Client(site)
@@ -385,7 +386,7 @@ def test_requests_may_arrive_in_any_pieces(requests: list[tuple[bytes, bytes]], 
 
 
 @given(REQUESTS, st.lists(st.tuples(st.integers(0, 5000), st.binary(max_size=3)), min_size=1, max_size=4), st.data())
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 def test_damaged_requests_are_answered_or_refused(
     requests: list[tuple[bytes, bytes]], damage: list[tuple[int, bytes]], data: st.DataObject
 ) -> None:

@@ -17,6 +17,7 @@ from idunno.inputs.common.rows import Budget
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.signature import Signature, TensorSpec
+from tests.support.seeds import examples
 
 
 def route(*ports: TensorSpec) -> ModelRoute:
@@ -72,7 +73,7 @@ def requests(draw: st.DrawFn) -> tuple[tuple[int, ...], object]:
 
 
 @given(requests(), st.sampled_from(sorted(CODES)), st.sampled_from([None, 0, 1]))
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=examples(400), deadline=None)
 @example(((3,), [[1, 2, 3], [4, 5, 6]]), "float32", None)
 @example(((3,), [2**53 + 1, 0, 0]), "float32", None)
 @example(((3,), [1e39, 0, 0]), "float32", None)

@@ -14,6 +14,7 @@ from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, Pac
 from idunno.gateway.protocols.oip.core.requests import AXES_MAX, DATATYPES, Reader, read
 from idunno.gateway.protocols.oip.core.responses import Writer
 from idunno.models.signature import Signature, TensorSpec
+from tests.support.seeds import examples
 
 TYPES = sorted(set(DATATYPES) - {"float16"})  # in JSON it is refused by clients
 
@@ -30,7 +31,7 @@ def tensors(draw: st.DrawFn) -> tuple[np.ndarray, int]:
 
 
 @given(tensors(), st.booleans(), st.booleans(), st.booleans())
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 def test_tensors_go_to_a_model_and_back(
     tensor: tuple[np.ndarray, int], binary: bool, nested: bool, is_open: bool
 ) -> None:

@@ -17,6 +17,7 @@ from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.health import PAUSE_FIRST_MS, PAUSE_MAX_MS, STRIKES, Health
 from idunno.scheduler.core.dispatch.leases import Lease, Output, Polled, PollResult
 from idunno.scheduler.core.dispatch.queues import PATIENCE_MS, JobHead
+from tests.support.seeds import examples
 from tests.unit.scheduler.ready import Readies
 
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
@@ -241,7 +242,7 @@ SPEEDS = st.lists(st.integers(20, 3_000), min_size=3, max_size=8)
 
 
 @pytest.mark.slow
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=examples(60), deadline=None, derandomize=True)
 @given(SPEEDS, st.integers(1, 2), st.integers(1, 60), st.sets(st.integers(0, 59), max_size=6))
 def test_two_bad_workers_lose_no_task_but_those_that_fail_everywhere(
     speeds: list[int], bad: int, tasks: int, poison: set[int]
@@ -253,7 +254,7 @@ def test_two_bad_workers_lose_no_task_but_those_that_fail_everywhere(
 
 
 @pytest.mark.slow
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=examples(60), deadline=None, derandomize=True)
 @given(SPEEDS, st.integers(3, 60))
 def test_a_job_that_fails_everywhere_leaves_every_worker_in_service(speeds: list[int], tasks: int) -> None:
     toil = Toil({f"w{number}": speed for number, speed in enumerate(speeds)}, poison=set(range(tasks)))

@@ -12,9 +12,10 @@ from idunno.client.connection.session import Link, Session
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.wire.calls import Peer
 from idunno.wire.loopback import LocalCaller, LocalLink
-from tests.unit.sdfs.world import MB, USER, Node, World, content_of, inline
+from tests.unit.sdfs.scaled import UNIT
+from tests.unit.sdfs.world import USER, Node, World, content_of, inline
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("small_blocks")]
 
 
 def client(world: World) -> FileClient:
@@ -59,7 +60,7 @@ async def test_a_frozen_entry_node_is_left_within_seconds(monkeypatch: pytest.Mo
                 left_s = now_s()
 
         world.before = before
-        content = content_of(50 * MB)
+        content = content_of(50 * UNIT)
         await client(world).put(source_of(content), "f")
         assert 0 < left_s - frozen_s < 11
         assert await world.get("f", entry=5) == content
@@ -78,5 +79,5 @@ async def test_an_entry_node_with_a_slow_disk_is_not_left() -> None:
                 entries.append(node.name)
 
         world.before, slow.disk.before = before, sync_slowly
-        await client(world).put(source_of(content_of(8 * MB)), "f")
+        await client(world).put(source_of(content_of(8 * UNIT)), "f")
         assert entries.count("n3") == 1

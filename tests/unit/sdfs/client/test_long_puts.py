@@ -19,7 +19,6 @@ from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.sdfs.core.api import BEGIN, Begin
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.core.messages import DROP, Drop
-from idunno.sdfs.leader import repair
 from idunno.wire.calls import Actor, Peer, Role
 from tests.support.state_machine import ADMIN, SYSTEM
 from tests.unit.sdfs.world import CONFIG, MB, USER, Node, World, content_of, inline, run
@@ -68,12 +67,6 @@ async def minutes(world: World, count: int) -> None:
         world.now_ms += 60_000
         world.machine.pass_to(world.now_ms)  # as the leader sees to
         await asyncio.sleep(60)
-
-
-@pytest.fixture
-def hours(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hours pass: the leader need not look at the copies twice a second."""
-    monkeypatch.setattr(repair, "TICK_S", 30.0)
 
 
 @pytest.mark.slow

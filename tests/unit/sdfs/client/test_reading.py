@@ -32,10 +32,11 @@ from idunno.sdfs.core.api import READ_BLOCK, WRITE_BLOCK, BlockCopies, ReadBlock
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Actor, Item, Peer, Role
 from tests.support.loops import VirtualLoop
+from tests.unit.sdfs.scaled import UNIT
 from tests.unit.sdfs.uploads import CONTENT, SMALL, uploaded
-from tests.unit.sdfs.world import CONFIG, MB, USER, Node, World, content_of, run
+from tests.unit.sdfs.world import CONFIG, USER, Node, World, content_of, run
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("small_blocks")]
 
 T = TypeVar("T")
 
@@ -58,10 +59,10 @@ async def test_rotten_copies_are_passed_over_and_put_away(rotten: int, through: 
     async with World(5) as world:
         holders, stranger = await stored(world)
         for node in holders[:rotten]:
-            rot(world, node, CONTENT[: 8 * MB], 8 * MB - 1)
+            rot(world, node, CONTENT[: 8 * UNIT], 8 * UNIT - 1)
         entry = holders[0] if through == "holder" else stranger
         assert await world.get("f", entry=int(entry.id, 16)) == CONTENT
-        put_away = [node for node in holders if block_id(CONTENT[: 8 * MB]) not in node.blocks]
+        put_away = [node for node in holders if block_id(CONTENT[: 8 * UNIT]) not in node.blocks]
         assert set(put_away) <= set(holders[:rotten])
         if through == "holder":
             assert holders[0] in put_away
@@ -71,8 +72,8 @@ async def test_when_every_copy_is_rotten_the_reader_is_told() -> None:
     async with World(4) as world:
         await world.put(CONTENT, "f")
         for node in world.living:
-            rot(world, node, CONTENT[: 8 * MB])
-        with pytest.raises((Corrupt, Unavailable), match=block_id(CONTENT[: 8 * MB])[:16]):
+            rot(world, node, CONTENT[: 8 * UNIT])
+        with pytest.raises((Corrupt, Unavailable), match=block_id(CONTENT[: 8 * UNIT])[:16]):
             await world.get("f")
 
 
@@ -153,7 +154,7 @@ async def test_a_sink_that_holds_up_the_loop_costs_no_block(held_s: int) -> None
     | mysql`."""
 
     async with World(4) as world:
-        content, rng = content_of(66 * MB), random.Random(held_s)
+        content, rng = content_of(66 * UNIT), random.Random(held_s)
         await world.put(content, "f")
 
         async def before(doing: str, path: str) -> None:
@@ -179,7 +180,7 @@ async def test_a_lost_block_is_soon_named_also_by_a_node_at_which_everybody_wait
         await world.put(CONTENT, "f")
         await world.put(bytes(reversed(CONTENT)), "g")
         for node in world.living:
-            rot(world, node, CONTENT[: 8 * MB])
+            rot(world, node, CONTENT[: 8 * UNIT])
         slow_disks(world, 0.5)
 
         async def read_on() -> None:
@@ -188,7 +189,7 @@ async def test_a_lost_block_is_soon_named_also_by_a_node_at_which_everybody_wait
 
         others = [asyncio.create_task(read_on()) for _ in range(3)]
         try:
-            with pytest.raises((Corrupt, Unavailable), match=block_id(CONTENT[: 8 * MB])[:16]):
+            with pytest.raises((Corrupt, Unavailable), match=block_id(CONTENT[: 8 * UNIT])[:16]):
                 await world.get("f", entry=1, timeout_s=300)
         finally:
             for other in others:
@@ -285,7 +286,9 @@ async def test_a_small_content_that_rotted_is_fetched_from_another_node_and_kept
         assert await node.small.get(block_id(SMALL)) == SMALL
 
 
-@pytest.mark.parametrize(("offset", "length"), [(-1, 10), (0, 8 * MB + 1), (8 * MB, 1), (10, -5), (0, 1001), (1000, 1)])
+@pytest.mark.parametrize(
+    ("offset", "length"), [(-1, 10), (0, 8 * UNIT + 1), (8 * UNIT, 1), (10, -5), (0, 1001), (1000, 1)]
+)
 async def test_a_range_outside_the_block_is_refused(offset: int, length: int) -> None:
     async with World(1) as world:
         await uploaded(world, SMALL)
@@ -301,13 +304,13 @@ async def test_callers_that_stand_still_lose_their_places() -> None:
         await world.put(CONTENT, "f")
         put, node = await uploaded(world, SMALL), world.node(1)
         caller = world.caller(node.id, Peer(USER))
-        block = block_id(CONTENT[: 8 * MB])
-        reads = caller.open(READ_BLOCK, ReadBlock(block, 0, 8 * MB), timeout_s=3600)
-        new = block_id(bytes(8 * MB))
-        writes = caller.open(WRITE_BLOCK, WriteBlock(put[0], new, 8 * MB, [node.id], world.term), timeout_s=3600)
+        block = block_id(CONTENT[: 8 * UNIT])
+        reads = caller.open(READ_BLOCK, ReadBlock(block, 0, 8 * UNIT), timeout_s=3600)
+        new = block_id(bytes(8 * UNIT))
+        writes = caller.open(WRITE_BLOCK, WriteBlock(put[0], new, 8 * UNIT, [node.id], world.term), timeout_s=3600)
         async with reads, writes:
             await asyncio.sleep(CONFIG.idle_s / 2)
-            assert (node.data._reads, node.blocks._reserved_bytes) == (1, 8 * MB)
+            assert (node.data._reads, node.blocks._reserved_bytes) == (1, 8 * UNIT)
             await asyncio.sleep(CONFIG.idle_s)
             assert (node.data._reads, node.blocks._reserved_bytes) == (0, 0)
             with pytest.raises(DeadlineExceeded, match="nothing arrived of block"):
@@ -320,8 +323,8 @@ async def test_readers_wait_for_their_turn_and_hold_nothing_meanwhile() -> None:
 
     async with World(1, config=replace(CONFIG, sends_max=2)) as world:
         await world.put(CONTENT, "f")
-        node, block = world.node(1), block_id(CONTENT[: 8 * MB])
-        request = ReadBlock(block, 0, 8 * MB)
+        node, block = world.node(1), block_id(CONTENT[: 8 * UNIT])
+        request = ReadBlock(block, 0, 8 * UNIT)
         told: list[str] = []
         world.before = lambda node, doing, path: told.append(doing)
         async with contextlib.AsyncExitStack() as streams:
@@ -335,7 +338,7 @@ async def test_readers_wait_for_their_turn_and_hold_nothing_meanwhile() -> None:
 
             # A node does not wait: it may be one of those that others wait for.
             own = world.caller(node.id, Peer(Actor("n2", Role.NODE), node=NodeId("n2")))
-            async with own.open(READ_BLOCK, ReadBlock(block, 0, 8 * MB, local_only=True), timeout_s=1) as stream:
+            async with own.open(READ_BLOCK, ReadBlock(block, 0, 8 * UNIT, local_only=True), timeout_s=1) as stream:
                 await stream.response()
 
             assert await asyncio.gather(*getting) == [CONTENT] * 3

@@ -9,14 +9,16 @@ import pytest
 from idunno.sdfs.client import download, upload
 from idunno.sdfs.core.api import BEGIN, WRITE_BLOCK, Begin, WriteBlock
 from idunno.sdfs.core.block_id import block_id
-from idunno.wire.calls import BODY_BYTES_MAX, Peer
+from idunno.wire import calls
+from idunno.wire.calls import Peer
+from tests.unit.sdfs.scaled import UNIT
 from tests.unit.sdfs.steps import Steps, strike_each
-from tests.unit.sdfs.world import MB, USER, Node, World, content_of, until
+from tests.unit.sdfs.world import USER, Node, World, content_of, until
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("small_blocks")]
 
-BLOCK = content_of(8 * MB)
-THREE = content_of(17 * MB)
+BLOCK = content_of(8 * UNIT)
+THREE = content_of(17 * UNIT)
 """Blocks; the last is small."""
 
 
@@ -29,10 +31,10 @@ async def test_the_last_of_a_chain_writes_while_the_first_still_receives() -> No
         last.disk.story.clear()
         request = WriteBlock("p1", block_id(BLOCK), len(BLOCK), chain, begun.term)
         async with caller.open(WRITE_BLOCK, request, timeout_s=60) as stream:
-            for at in range(0, len(BLOCK), BODY_BYTES_MAX):
-                if at == 5 * MB:
+            for at in range(0, len(BLOCK), calls.BODY_BYTES_MAX):
+                if at == 5 * UNIT:
                     await until(lambda: "write" in [doing for doing, _ in last.disk.story])
-                await stream.send(BLOCK[at : at + BODY_BYTES_MAX])
+                await stream.send(BLOCK[at : at + calls.BODY_BYTES_MAX])
             await stream.end()
             assert (await stream.response()).stored == chain
 
@@ -56,7 +58,7 @@ async def test_several_blocks_are_under_way_at_once(method: str, at_once: int) -
                 under_way += 1
                 node.running.clear()
 
-        content = content_of(5 * 8 * MB + 1)
+        content = content_of(5 * 8 * UNIT + 1)
         world.before = before
         if method == "block.read":
             await world.put(content, "f")

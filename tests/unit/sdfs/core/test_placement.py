@@ -12,6 +12,7 @@ from idunno.base.disk import Space
 from idunno.base.ids import NodeId
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.placement import Candidate, place, rank, unable
+from tests.support.seeds import examples
 
 GB = 10**9
 CONFIG = SdfsConfig()
@@ -107,7 +108,7 @@ def test_a_file_that_would_cross_the_floor_goes_elsewhere() -> None:
     assert "40,000,000,000 bytes free" in placed.left_out["n2"]
 
 
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=examples(20), deadline=None)
 @given(st.integers(0, 3))
 def test_an_unreported_node_counts_like_the_mean(seed: int) -> None:
     among = [node(i, free=100 if i else None) for i in range(4)]

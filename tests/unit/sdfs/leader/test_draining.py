@@ -10,9 +10,10 @@ from idunno.base.errors import Conflict, NotLeader
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.leader import repair
 from tests.unit.sdfs.copies import BLOCKS, CONTENT, good, held, victim_of
-from tests.unit.sdfs.world import MB, Node, World, content_of
+from tests.unit.sdfs.scaled import UNIT
+from tests.unit.sdfs.world import Node, World, content_of
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("small_blocks")]
 
 
 def hang(node: Node) -> None:
@@ -104,11 +105,11 @@ async def test_a_node_that_leaves_gives_its_copies_away_first() -> None:
         await world.put(CONTENT, "f")
         leaving = victim_of(world, leader=False)
         said = await world.leading.drain(leaving.id)
-        assert said.startswith("each of its 2 blocks (9,437,184 bytes) has its copies on other nodes")
+        assert said.startswith(f"each of its 2 blocks ({len(CONTENT):,} bytes) has its copies on other nodes")
         others = [node for node in good(world, BLOCKS[0]) if node is not leaving]
         assert len(others) == 4
-        await world.put(content_of(MB, 5), "g")
-        assert block_id(content_of(MB, 5)) not in leaving.blocks  # nothing new goes there
+        await world.put(content_of(UNIT, 5), "g")
+        assert block_id(content_of(UNIT, 5)) not in leaving.blocks  # nothing new goes there
         world.leading.undrain(leaving.id)
         await asyncio.sleep(60)
         assert len(held(world, BLOCKS[0])) == 4

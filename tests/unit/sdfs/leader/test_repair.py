@@ -13,15 +13,16 @@ from idunno.base.ids import NodeId, Term
 from idunno.coordinator.state_machine.schema.commands import RemoveNode
 from idunno.sdfs.core.messages import DROP, HAVE_BLOCK, Copy, Drop, HaveBlock
 from idunno.sdfs.core.repair_plan import Trimming
-from idunno.sdfs.leader import repair
+from idunno.sdfs.leader import early_purge, repair
 from idunno.sdfs.node.leader_orders import Orders
 from idunno.wire.calls import Actor, Peer, Role
 from tests.support import state_machine as coordinator
 from tests.unit.sdfs.copies import BLOCKS, CONTENT, asked, good, held, repaired, victim_of
+from tests.unit.sdfs.scaled import UNIT
 from tests.unit.sdfs.steps import Steps, strike_each
-from tests.unit.sdfs.world import MB, Node, World, until
+from tests.unit.sdfs.world import Node, World, until
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("small_blocks")]
 
 
 async def at_rest(world: World) -> None:
@@ -66,7 +67,7 @@ async def test_the_first_copies_are_made_at_once_and_then_a_node_rests_so_that_u
         orders._copy_from = slow  # type: ignore[method-assign]
         for _ in range(40):
             await orders._rest()
-            assert (await orders._copy(Copy(BLOCKS[0], 8 * MB, [world.node(1).id], world.term))).made
+            assert (await orders._copy(Copy(BLOCKS[0], 8 * UNIT, [world.node(1).id], world.term))).made
             made.append(asyncio.get_running_loop().time() - began_s)
         assert made[7] < 0.9  # nobody waits for the repair of a few
         assert 2.9 < (made[39] - made[19]) / (20 * 0.1) < 3.6
@@ -149,6 +150,7 @@ async def test_all_blocks_are_judged_again_but_that_takes_little_of_the_leaders_
     takes_s: int, looks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(repair, "TICK_S", 5.0)  # hours pass
+    monkeypatch.setattr(early_purge, "LOOK_S", 30.0)
     async with World(4) as world:
         core, loop = world.leading._repairing.core, asyncio.get_running_loop()
         touch_all, begun = core.touch_all, list[float]()
@@ -166,7 +168,7 @@ async def test_all_blocks_are_judged_again_but_that_takes_little_of_the_leaders_
 async def test_blocks_without_a_copy_are_named_with_their_files() -> None:
     async with World(6) as world:
         await world.put(CONTENT, "f", write_quorum=1)
-        await world.put(CONTENT[:MB], "g")
+        await world.put(CONTENT[:UNIT], "g")
         for node in held(world, BLOCKS[0]):
             path = f"blocks/{BLOCKS[0][:2]}/{BLOCKS[0]}"
             node.disk.flip(path, 5)
@@ -231,7 +233,7 @@ async def test_a_rotten_source_is_not_copied_from_and_is_replaced_too() -> None:
         await world.put(CONTENT, "f")
         lost, *others = held(world, BLOCKS[0])
         for node in others[:2]:
-            node.disk.flip(f"blocks/{BLOCKS[0][:2]}/{BLOCKS[0]}", 4 * MB)
+            node.disk.flip(f"blocks/{BLOCKS[0][:2]}/{BLOCKS[0]}", 4 * UNIT)
         world.kill(lost)
         for node in others[:2]:
             node.files.scrubber.begin()

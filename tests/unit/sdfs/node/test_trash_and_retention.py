@@ -33,7 +33,7 @@ from idunno.models.signature import signature_name
 from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.environment_names import environment_folder
-from idunno.sdfs.leader import expiry, repair
+from idunno.sdfs.leader import expiry
 from idunno.sdfs.leader.expiry import JOBS_S, Expiry
 from idunno.sdfs.node import trash_and_retention
 from idunno.sdfs.small.store import SmallStore
@@ -94,10 +94,8 @@ async def test_who_reads_what_was_deleted_is_told_how_to_have_it_back() -> None:
 
 
 @pytest.mark.slow
-async def test_what_was_put_for_a_job_or_a_model_that_never_came_goes_after_a_day(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(repair, "TICK_S", 30.0)  # hours pass
+@pytest.mark.usefixtures("hours")
+async def test_what_was_put_for_a_job_or_a_model_that_never_came_goes_after_a_day() -> None:
     async with World(3) as world:
         world.apply(RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
         names = [f".idunno/jobs/{job}/input" for job in ("a", "b", "c")] + [".idunno/models/m/1/a.onnx"]
@@ -132,10 +130,10 @@ async def test_what_was_put_for_a_job_or_a_model_that_never_came_goes_after_a_da
         assert not any(lost in node.blocks for node in world.living)
 
 
+@pytest.mark.usefixtures("hours")
 async def test_a_finished_job_goes_thirty_days_later_and_a_clock_that_leaps_takes_none(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(repair, "TICK_S", 30.0)  # hours pass
     monkeypatch.setattr(expiry, "FILES_MAX", 2)
     async with World(3) as world:
         world.apply(RaiseVersion(STATE_MACHINE_VERSION), ADMIN)

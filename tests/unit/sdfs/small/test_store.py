@@ -23,6 +23,7 @@ from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.small.segments import SEGMENT_MAGIC
 from idunno.sdfs.small.store import QUEUE_BYTES_MAX, STALL_S, SmallStore
+from tests.support.seeds import examples
 from tests.unit.sdfs.world import ToldDisk, inline, run, until
 
 FIRST = "small/0000000001.seg"
@@ -263,7 +264,7 @@ async def test_segments_roll_over(monkeypatch: pytest.MonkeyPatch) -> None:
     await again.close()
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.binary(max_size=300), st.booleans())
 def test_any_bytes_in_a_segment_are_survived(junk: bytes, with_magic: bool) -> None:
     async def story() -> None:

@@ -380,7 +380,7 @@ async def test_who_reads_a_segment_that_goes_reads_on_and_nothing_stays_open(tmp
         while not stop:
             assert await lacking(store, range(0, 200, 25)) == []
             rounds += 1
-            await asyncio.sleep(0)
+            await asyncio.sleep(0.002)  # without a pause the disk's threads hardly get the GIL
         return rounds
 
     readers = [asyncio.create_task(read()) for _ in range(4)]

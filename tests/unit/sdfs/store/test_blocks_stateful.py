@@ -18,6 +18,7 @@ from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.store.blocks import BlockStore
 from tests.support.loops import VirtualLoop
 from tests.support.memory_disk import MemoryDisk
+from tests.support.seeds import examples
 from tests.unit.sdfs.world import CONFIG
 
 CONTENTS = [random.Random(n).randbytes(size) for n, size in enumerate((1, 700, 5_000, 9_000))]
@@ -211,5 +212,5 @@ class Blocks(RuleBasedStateMachine):
 
 TestBlocks = pytest.mark.slow(Blocks.TestCase)
 TestBlocks.settings = settings(
-    max_examples=30, stateful_step_count=30, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=examples(30), stateful_step_count=30, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )

@@ -24,14 +24,16 @@ from idunno.sdfs.core.pins import Pins
 from idunno.sdfs.node.attestation import Witness
 from idunno.sdfs.store.sweep import BATCH, SLICE, Sweeper
 from idunno.wire.calls import Actor, Peer, Role
+from tests.support.seeds import examples
 from tests.support.state_machine import SYSTEM
+from tests.unit.sdfs.scaled import UNIT
 from tests.unit.sdfs.steps import Steps, strike_each
-from tests.unit.sdfs.world import CONFIG, MB, USER, Node, World, content_of, run
+from tests.unit.sdfs.world import CONFIG, USER, Node, World, content_of, run
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("small_blocks")]
 
-CONTENT = content_of(9 * MB)
-BLOCKS = [block_id(CONTENT[: 8 * MB]), block_id(CONTENT[8 * MB :])]
+CONTENT = content_of(9 * UNIT)
+BLOCKS = [block_id(CONTENT[: 8 * UNIT]), block_id(CONTENT[8 * UNIT :])]
 
 
 def files(world: World) -> int:
@@ -51,14 +53,14 @@ def purge_all(world: World) -> None:
 async def test_deleted_files_lie_in_the_trash_and_their_blocks_go_when_they_are_purged() -> None:
     async with World(5, config=replace(CONFIG, trash_ms=600_000)) as world:
         await world.put(CONTENT, "f")
-        await world.put(CONTENT[8 * MB :], "g")  # shares a block
+        await world.put(CONTENT[8 * UNIT :], "g")  # shares a block
         await world.client().delete("f")
         await asyncio.sleep(100)
         assert files(world) == 8
         purge_all(world)
         await asyncio.sleep(3)
         assert files(world) == 4
-        assert await world.get("g") == CONTENT[8 * MB :]
+        assert await world.get("g") == CONTENT[8 * UNIT :]
         await world.client().delete("g")
         world.now_ms += 590_000
         await world.put(b"x" * 5000, "h")  # machine time goes on with commands
@@ -88,7 +90,7 @@ async def test_the_blocks_of_an_aborted_put_go() -> None:
 async def test_what_is_left_over_from_before_a_restart_goes_but_not_before_the_puts_of_then_have_ended() -> None:
     async with World(4) as world:
         done = await world.client().upload(source_of(CONTENT), "f", system=False)
-        gone = await world.client().upload(source_of(content_of(MB, 1)), "g", system=False)
+        gone = await world.client().upload(source_of(content_of(UNIT, 1)), "g", system=False)
         world.apply(AbortPut(gone.put, "test"), SYSTEM)
         for node in list(world.living):
             world.kill(node)
@@ -308,7 +310,7 @@ async def test_a_surplus_copy_that_an_open_put_counts_on_is_not_dropped() -> Non
 async def test_a_block_that_comes_again_while_its_file_is_removed_is_there_afterwards() -> None:
     async with World(1) as world:
         node = world.node(1)
-        content = content_of(MB)
+        content = content_of(UNIT)
         block = block_id(content)
         for step in range(12):
             await world.put(content, f"f{step}")
@@ -389,5 +391,5 @@ class PinStories(RuleBasedStateMachine):
 
 TestPinStories = pytest.mark.slow(PinStories.TestCase)
 TestPinStories.settings = settings(
-    max_examples=60, stateful_step_count=30, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=examples(60), stateful_step_count=30, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )

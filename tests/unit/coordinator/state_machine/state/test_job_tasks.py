@@ -12,6 +12,7 @@ from idunno.coordinator.state_machine.schema.effects import FileDeleted, JobChan
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import KEPT_MS
+from tests.support.seeds import examples
 from tests.support.state_machine import ADMIN, N2, SYSTEM, World, block, done
 from tests.unit.coordinator.state_machine.support import Jobs, fail
 
@@ -25,7 +26,7 @@ class NewestJobs(Jobs):
 
 
 TestNewestJobs = NewestJobs.TestCase
-TestNewestJobs.settings = settings(max_examples=30, stateful_step_count=30, deadline=None)
+TestNewestJobs.settings = settings(max_examples=examples(30), stateful_step_count=30, deadline=None)
 
 
 def test_a_task_that_succeeded_at_once_costs_a_byte_and_others_keep_what_they_have_to_tell() -> None:

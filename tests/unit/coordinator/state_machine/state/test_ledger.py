@@ -26,6 +26,7 @@ from idunno.coordinator.state_machine.state import ledger as led
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.coordinator.state_machine.state.job_tasks import PART_TASKS
 from idunno.coordinator.state_machine.state.ledger import Ledger
+from tests.support.seeds import examples
 from tests.support.state_machine import ADMIN, BOB, N1, N2, SYSTEM, World, block, done, timing
 from tests.unit.coordinator.state_machine.support import Jobs, fail
 
@@ -414,5 +415,5 @@ def test_forget_removes_a_finished_job_with_its_files_and_open_puts() -> None:
 
 TestJobs = pytest.mark.slow(Jobs.TestCase)
 TestJobs.settings = settings(
-    max_examples=30, stateful_step_count=30, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=examples(30), stateful_step_count=30, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )

@@ -18,6 +18,7 @@ from idunno.coordinator.state_machine.schema.effects import FileDeleted, KeepSma
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.coordinator.state_machine.state import namespace as ns
 from idunno.coordinator.state_machine.state.block_checks import small_block
+from tests.support.seeds import examples
 from tests.support.state_machine import ADMIN, ALICE, BOB, SYSTEM, World, block
 from tests.unit.coordinator.state_machine.support import small
 
@@ -466,7 +467,7 @@ class Histories(RuleBasedStateMachine):
 
 TestHistories = pytest.mark.slow(Histories.TestCase)
 TestHistories.settings = settings(
-    max_examples=40, stateful_step_count=30, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=examples(40), stateful_step_count=30, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 
 
