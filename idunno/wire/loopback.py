@@ -2,7 +2,7 @@
 #
 # Rule 1: the same two sessions as over a socket are joined directly, with the same checks,
 #         deadlines, flow control, bounds and errors. Only the bytes are saved: frames are handed
-#         over, and bodies are passed by reference.
+#         over, and bodies are shared, not copied.
 # Rule 2: a frame is delivered in a later turn of the loop, so that no call runs inside another one.
 from __future__ import annotations
 

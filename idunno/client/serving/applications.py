@@ -10,7 +10,7 @@ from idunno.client.connection.base import DEPLOY_S, new_request
 from idunno.client.serving.models import Models
 from idunno.client.serving.stage_notation import read_stage
 from idunno.scheduler.api.applications import (
-    APPLICATION_FIGURES,
+    APPLICATION_STATS,
     APPLICATIONS,
     CONFIGURE,
     PROMOTE,
@@ -113,7 +113,7 @@ class Applications(Models):
         >>> (await cluster.application_stats("reader")).variants
         """
         found = await self.application(application) if isinstance(application, str) else application
-        return await self._call(APPLICATION_FIGURES, ByApplication(found.name, found.trial))
+        return await self._call(APPLICATION_STATS, ByApplication(found.name, found.trial))
 
     application_figures = application_stats  # the name of earlier releases
 

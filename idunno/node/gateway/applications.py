@@ -13,7 +13,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.gateway.control.messages import RpcRequest
 from idunno.node.gateway.predictions import GatewayRpcs
 from idunno.scheduler.api.applications import (
-    APPLICATION_FIGURES,
+    APPLICATION_STATS,
     ApplicationStats,
     ByApplication,
     VariantStats,
@@ -32,7 +32,7 @@ class AllStats:
     def __init__(self, machine: ClusterStateMachine, rpcs: GatewayRpcs, peers: Peers, server: Registrar) -> None:
         self._machine, self._rpcs, self._peers = machine, rpcs, peers
         server.register(OWN_FIGURES, self._own)
-        server.register(APPLICATION_FIGURES, self._figures)
+        server.register(APPLICATION_STATS, self._figures)
 
     async def _own(self, call: Call[ByApplication]) -> ApplicationStats:
         name, trial = call.request.name, call.request.trial

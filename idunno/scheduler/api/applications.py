@@ -180,7 +180,7 @@ class ConfigureModel(msgspec.Struct, frozen=True):
 SET_APPLICATION: Final = Method("application.set", PutApplication, Changed, Role.USER, known_by="request")
 REMOVE_APPLICATION: Final = Method("application.rm", DeleteApplication, Empty, Role.USER, known_by="request")
 APPLICATIONS: Final = Method("application.ls", ListApplications, Applications, Role.READER)
-APPLICATION_FIGURES: Final = Method("application.figures", ByApplication, ApplicationStats, Role.READER)
+APPLICATION_STATS: Final = Method("application.figures", ByApplication, ApplicationStats, Role.READER)
 PROMOTE: Final = Method("model.promote", PromoteVersion, ModelInfo, Role.USER, known_by="request")
 STORED_MODEL: Final = Method("model.stored", ByVersion, StoredModel, Role.READER)
 CONFIGURE: Final = Method("model.configure", ConfigureModel, Changed, Role.USER, known_by="request")
