@@ -91,7 +91,7 @@ def _render(text: str) -> None:
     markdown = Markdown(text, code_theme="ansi_dark", hyperlinks=False)
     with console.capture() as captured:
         console.print(markdown)
-    click.echo_via_pager(captured.get(), color=True)
+    click.echo_via_pager(captured.get())  # strips colours unless the pager shows them
 
 
 COMMANDS = [docs]

@@ -41,7 +41,7 @@ def test_a_terminal_gets_rendered_tables_with_nothing_cut_off(idunno, monkeypatc
     paged = []
     monkeypatch.setenv("COLUMNS", "50")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    monkeypatch.setattr(click, "echo_via_pager", lambda text, color: paged.append(click.unstyle(text)))
+    monkeypatch.setattr(click, "echo_via_pager", lambda text: paged.append(click.unstyle(text)))
     idunno.ok("docs", "errors")
     assert "| --- |" not in paged[0]
     assert "…" not in paged[0]
