@@ -35,19 +35,21 @@ class DecodeError(IdunnoError):
 
 class Unauthenticated(IdunnoError):
     """The caller is not authenticated: its certificate is missing or revoked, or its token is
-    wrong, expired or revoked."""
+    wrong, expired or revoked. Log in or join with a new token, or create a new HTTP key."""
 
     code, http_status, may_have_happened = "unauthenticated", 401, False
 
 
 class PermissionDenied(IdunnoError, PermissionError):
-    """The user is authenticated, but is not allowed to perform this operation."""
+    """The user is authenticated, but is not allowed to perform this operation. Ask the user that
+    the message names."""
 
     code, http_status, may_have_happened = "permission-denied", 403, False
 
 
 class NotFound(IdunnoError, LookupError):
-    """No file, version, model, job or node with that name exists."""
+    """No file, version, model, job or node with that name exists. Check with `idunno ls`, `models`,
+    `jobs` or `members`."""
 
     code, http_status, may_have_happened = "not-found", 404, False
 
@@ -60,15 +62,15 @@ class Conflict(IdunnoError):
 
 
 class NotReady(IdunnoError):
-    """The resource exists but cannot serve yet, such as an undeployed model or a recovering
-    node."""
+    """The resource exists but cannot serve yet, such as an undeployed model or a recovering node.
+    Wait for what the message names."""
 
     code, http_status, may_have_happened, retryable = "not-ready", 503, False, False
 
 
 class Exhausted(IdunnoError):
     """A limit was reached: a queue or disk is full, or there are too many connections. The message
-    names the limit."""
+    names the limit. Free something, or retry later."""
 
     code, http_status, may_have_happened = "exhausted", 429, False
 
@@ -102,7 +104,8 @@ class NotLeader(IdunnoError):
 
 
 class NoQuorum(IdunnoError):
-    """Too many nodes are down: no leader can be elected, or no majority responds."""
+    """Too many nodes are down: no leader can be elected, or no majority responds. Start them, or
+    run `idunno recover` if they are lost."""
 
     code, http_status, may_have_happened, retryable = "no-quorum", 503, False, True
 
@@ -115,13 +118,15 @@ WHEN_LOST: Final = "if too many voters are lost for good, see `idunno recover`"
 
 
 class Unavailable(IdunnoError):
-    """The node could not be reached. The request was not sent, so it is safe to retry."""
+    """The node could not be reached. The request was not sent, so it is safe to retry. Try another
+    node."""
 
     code, http_status, may_have_happened, retryable = "unavailable", 503, False, True
 
 
 class Unconfirmed(IdunnoError):
-    """The request was sent, but its outcome is unknown: it may have taken effect, or still may."""
+    """The request was sent, but its outcome is unknown: it may have taken effect, or still may.
+    Check before you retry."""
 
     code, http_status = "may-have-happened", 504
 
@@ -134,32 +139,35 @@ class ConnectionLost(Unconfirmed):
 
 
 class DeadlineExceeded(Unconfirmed):
-    """The caller's timeout expired. The message says what the call was waiting for."""
+    """The caller's timeout expired. The message says what the call was waiting for. Check whether
+    it took effect, or raise the timeout."""
 
     code = "deadline-exceeded"
 
 
 class Cancelled(IdunnoError):
-    """The operation was cancelled by the caller, or by another authorized user."""
+    """The operation was cancelled by the caller, or by another authorized user. Check what has
+    taken effect."""
 
     code, http_status = "cancelled", 499
 
 
 class StaleTerm(IdunnoError):
-    """A request was refused because it came from a former leader."""
+    """A request was refused because it came from a former leader. The new leader sends its own."""
 
     code, http_status, may_have_happened = "stale-term", 409, False
 
 
 class Corrupt(IdunnoError):
-    """Stored data differs from what was written. The message names the file or block."""
+    """Stored data differs from what was written. The message names the file or block. Follow the
+    step that it gives."""
 
     code, http_status, may_have_happened = "corrupt", 500, False
 
 
 class DiskFailed(IdunnoError):
     """A disk operation failed: the disk is full, or the device has an error. The message includes
-    the operating system's error."""
+    the operating system's error. Free space, or replace the disk."""
 
     code, http_status = "disk-failed", 507
 
@@ -172,7 +180,8 @@ class ModelFailed(IdunnoError):
 
 
 class Incompatible(IdunnoError):
-    """Two versions of idunno are incompatible, or the data belongs to another cluster."""
+    """Two versions of idunno are incompatible, or the data belongs to another cluster. Upgrade what
+    the message names."""
 
     code, http_status, may_have_happened = "incompatible", 409, False
 

@@ -3,7 +3,7 @@
 #
 # Such a node has forgotten promises: votes, and acknowledged entries. Its word may count again when
 # every promise that it can have made is on its disk or does not matter any more. The argument is in
-# docs/proofs/forgetful-disks.md.
+# docs/internals/proofs/forgetful-disks.md.
 #
 # Rule 1: the disk first records that the log is an old one (`log/readmission`); nothing else is
 #         done about it before. The record stays until the log is whole. A process that finds it

@@ -3,7 +3,7 @@
 #
 # Rule 1: A snapshot does not hold the contents of small files. All contents to which it refers must
 #         be synced in this node's own store before the log that brought them is cut, and before a
-#         received snapshot counts (docs/consensus.md). When a snapshot counts, the store drops the
+#         received snapshot counts (docs/internals/consensus.md). Then the store drops the
 #         contents to which neither the snapshot nor any later entry refers. If the store could not
 #         take a content when its entry came, it takes the content from the log before that is cut.
 #         Only a content that is neither there nor on another node is lost.

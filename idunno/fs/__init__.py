@@ -1,4 +1,4 @@
-# The file store as an fsspec filesystem, `idunno://` (docs/fs.md).
+# The file store as an fsspec filesystem, `idunno://` (docs/guides/fsspec.md).
 from __future__ import annotations
 
 from idunno.fs.errors import ConflictError

@@ -65,7 +65,7 @@ _inherited: list[dict[Key, Connection]] = []
 
 
 def connection(where: str | None, timeout_s: float | None) -> Connection:
-    """The connection to `where` (docs/commands.md), made on first use. Raises OSError."""
+    """The connection to `where`, made on first use. Raises OSError."""
     chosen = where or os.environ.get("IDUNNO_CLUSTER", "")
     key = (chosen, os.environ.get("IDUNNO_HOME", ""), timeout_s)
     with _lock:

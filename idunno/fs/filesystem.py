@@ -44,10 +44,10 @@ T = TypeVar("T")
 
 
 class IdunnoFileSystem(LiteralNames):
-    """The files of a cluster. See docs/fs.md.
+    """The files of a cluster. See `idunno docs fsspec`.
 
-    `where`: the cluster, as the commands take it (docs/commands.md); by default $IDUNNO_CLUSTER,
-    then the local one.
+    `where`: the cluster, as the commands take it (see `idunno docs command-line`); by default
+    $IDUNNO_CLUSTER, then the local one.
 
     `timeout_s`: for every call; by default 30 s for a metadata request and an hour for a file's
     content.

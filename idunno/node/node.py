@@ -3,7 +3,7 @@
 # Rule 1: the parts do not know each other. Only this file decides which part receives which events.
 # Rule 2: parts start from the bottom up and stop from the top down. Every part that was started is
 #         stopped, even when the start failed half-way.
-# Rule 3: an applied command's effects are dispatched in one fixed order (docs/node.md).
+# Rule 3: an applied command's effects are dispatched in one fixed order (docs/internals/node.md).
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,4 @@
-# Client methods about applications and rollouts (docs/applications.md).
+# Client methods about applications and rollouts (docs/guides/pipelines.md).
 from __future__ import annotations
 
 import json

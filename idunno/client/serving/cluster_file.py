@@ -1,5 +1,5 @@
 # All models and applications as one TOML file
-# (docs/applications.md).
+# (docs/guides/pipelines.md).
 #
 # Rule 1: an unknown key is refused, because a misspelt one would silently do nothing.
 # Rule 2: what `write` writes, `read` reads back to the same.

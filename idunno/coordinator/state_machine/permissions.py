@@ -1,5 +1,5 @@
 # What each role may do. This is the table of
-# docs/roles.md, as code.
+# docs/concepts/roles.md, as code.
 #
 # Rule 1: Every command has exactly one rule here. Nobody may give a command without a rule.
 # Rule 2: The leader checks before it proposes, and apply checks again, because the state may have

@@ -1,4 +1,4 @@
-# Durable requests (docs/durable-requests.md): the call that
+# Durable requests (docs/guides/durable-requests.md): the call that
 # makes one, and its answer as it is stored.
 from __future__ import annotations
 

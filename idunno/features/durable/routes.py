@@ -1,5 +1,5 @@
 # Requests that are stored before they are answered, and GET /jobs/ID
-# (docs/durable-requests.md).
+# (docs/guides/durable-requests.md).
 #
 # Rule 1: the gateway only stores and waits. If it dies, or the client leaves, the job goes on.
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # The scheduler's node has durable requests answered, and
-# stores their answers (docs/durable-requests.md).
+# stores their answers (docs/guides/durable-requests.md).
 #
 # Rule 1: it asks as any client does, so applications, trials and batches are those of all requests.
 # Rule 2: all that counts is in the ledger. A new leader asks again what has no answer there, and

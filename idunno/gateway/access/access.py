@@ -1,4 +1,4 @@
-# Who may ask for what (docs/http.md#who-may).
+# Who may ask for what (docs/guides/tls-and-keys.md#access-rules).
 #
 # Rule 1: on loopback everybody may look and predict. Elsewhere each request needs a key, which is
 #         checked before its body is read, and again when it is carried out: a known head comes

@@ -1,5 +1,5 @@
 # A link between the gateways of two nodes, and what they say over it
-# (docs/decisions/0017-gateways-talk-to-each-other.md).
+# (docs/internals/decisions/0017-gateways-talk-to-each-other.md).
 #
 # Rule 1: the guest asks, the host answers. A gateway that needs both has two links.
 # Rule 2: a link has two connections. What is large takes the second one, and holds up nothing else.

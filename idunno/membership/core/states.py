@@ -111,8 +111,8 @@ def runs_ahead(claimed: Version, known: Version) -> bool:
 
 
 def diagram() -> str:
-    """TRANSITIONS as a Mermaid state diagram, for docs/membership.md. Steps from many states are
-    drawn from `any`."""
+    """TRANSITIONS as a Mermaid state diagram, for `idunno docs membership`. Steps from many states
+    are drawn from `any`."""
     lines = ["stateDiagram-v2", "    direction LR", "    [*] --> unknown: named by the roster or by a member"]
     for step in TRANSITIONS:
         if len(step.olds) > 3:

@@ -1,4 +1,4 @@
-# The interface that plug-ins and built-in model kinds implement (docs/plugins.md).
+# The interface that plug-ins and built-in model kinds implement (docs/reference/plugins.md).
 #
 # Rule 1: `find` runs where the user deploys, outside any sandbox. It only reads files: it never
 #         imports, unpickles or evaluates any part of a model.

@@ -1,5 +1,5 @@
 # Repartitions the rest of a running job when its tasks take far more or
-# less time than they should (docs/decisions/0019-running-jobs-are-repartitioned.md).
+# less time than they should (docs/internals/decisions/0019-running-jobs-are-repartitioned.md).
 #
 # Rule 1: The median of the last tasks decides, so one slow worker or one odd task changes nothing.
 # Rule 2: Each cut waits for twice as many results as the one before.

@@ -1,5 +1,5 @@
 # The applications: names under which models answer in
-# stages, side by side, or within a bound of time (docs/applications.md).
+# stages, side by side, or within a bound of time (docs/guides/pipelines.md).
 #
 # Rule 1: A variant names a model, never an application. So there are no circles.
 # Rule 2: A version that is named by its number exists, and stays for as long as it is named. A

@@ -7,7 +7,7 @@
 #         same counts as the log did.
 # Rule 3: A command costs a step for each block that it names itself, and nothing else.
 # Rule 4: If only files of jobs mention a block, only the clients of these jobs may read it
-#         (docs/roles.md). So the client is noted for each such mention.
+#         (docs/concepts/roles.md). So the client is noted for each such mention.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator

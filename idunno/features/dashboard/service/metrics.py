@@ -1,4 +1,4 @@
-# The node's part of /metrics (docs/metrics.md).
+# The node's part of /metrics (docs/reference/metrics.md).
 #
 # Rule 1: the node calls no other node. Only the scheduler exports what only it knows, so that no
 #         node reports 0 for an unknown value.

@@ -1,4 +1,4 @@
-# Answers as Boat does (docs/from-boat.md).
+# Answers as Boat does (docs/guides/migrate/boat.md).
 #
 # Rule 1: every prediction is a durable request.
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # How often and how quickly queries were answered, in the terms of
-# Clipper's metrics (docs/from-clipper.md).
+# Clipper's metrics (docs/guides/migrate/clipper.md).
 from __future__ import annotations
 
 import math

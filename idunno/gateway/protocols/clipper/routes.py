@@ -1,4 +1,4 @@
-# Answers as Clipper's query frontend does (docs/from-clipper.md).
+# Answers as Clipper's query frontend does (docs/guides/migrate/clipper.md).
 # Its management frontend is in clipper_admin.py; every address has both.
 #
 # Rule 1: clients compare the texts of Clipper's errors, so those are kept to the letter.

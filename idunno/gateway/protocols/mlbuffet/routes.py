@@ -1,4 +1,4 @@
-# Answers as MLBuffet 1 does (docs/from-mlbuffet.md).
+# Answers as MLBuffet 1 does (docs/guides/migrate/mlbuffet.md).
 #
 # Rule 1: MLBuffet's texts are kept to the letter. The status of an answer is the code in its body.
 # Rule 2: a model that is uploaded here gets pixels of 0 to 255, as it did there.

@@ -1,5 +1,5 @@
 # Answers as the inference interface of TorchServe does, and lists
-# the models as its management interface does (docs/other-servers.md).
+# the models as its management interface does (docs/guides/migrate/other-servers.md).
 #
 # Rule 1: a version in a path is the one that the model's archive states, however often it was
 #         deployed. Only for other models it is idunno's number.

@@ -48,7 +48,7 @@ def _parameters(body: bytes) -> dict[str, Any]:
 def _check_config(text: Any) -> None:
     for setting in CHANGE_ANSWERS:
         if f'"{setting}"' in str(text):
-            raise InvalidArgument(f"the config's {setting} cannot be followed: see docs/models.md for model.toml")
+            raise InvalidArgument(f"the config's {setting} cannot be followed: see `idunno docs model-toml`")
 
 
 def _content(path: str, text: Any) -> bytes:
