@@ -119,6 +119,7 @@ class GatewaySupervisor:
         self._untold_applications: dict[str, None] = {}
         self._routes_due = False  # even if there are no models
         self._unopened: dict[int, ProcessChannel] = {}
+        self._withdrawn: set[int] = set()  # channels, until their processes have ended
         self._telling: asyncio.TimerHandle | None = None
         self._closing: dict[int, tuple[asyncio.Event, asyncio.Timeout]] = {}
         # The answers to questions to the gateway, by their numbers.
@@ -176,11 +177,10 @@ class GatewaySupervisor:
             self._keys_due, self._routes_due = self._people is not None, True
             self._tell_soon()
 
-    def has(self, model: str, version: int) -> bool:
-        """Whether a process of this node can answer."""
-        return self._packets is not None and any(
-            (channel.model, channel.version) == (model, version) for channel in self._channels
-        )
+    def has(self, model: str, version: int, *, or_withdrawn: bool = False) -> bool:
+        """Whether a process of this node takes requests. A withdrawn one finishes its streams."""
+        channels = (one for one in self._channels if or_withdrawn or one.number not in self._withdrawn)
+        return self._packets is not None and any((one.model, one.version) == (model, version) for one in channels)
 
     def route(self, model: str) -> ModelRoute | None:
         return self._models.of(model)
@@ -189,7 +189,7 @@ class GatewaySupervisor:
         """Have a process of this node answer. Raises Exhausted, NotReady, DeadlineExceeded."""
         self.check_caught_up()
         model = asked.model
-        if not self.has(model, asked.version):
+        if not self.has(model, asked.version, or_withdrawn=True):
             raise NotReady(f"node {self._name} has no process of model {model} now")
         self.tell_now()  # the gateway must know the door
         self._number += 1
@@ -243,6 +243,7 @@ class GatewaySupervisor:
 
     async def channel_closes(self, channel: ProcessChannel) -> None:
         self._unopened.pop(channel.number, None)
+        self._withdrawn.add(channel.number)
         free, timeout = self._closing[channel.number] = asyncio.Event(), asyncio.timeout(CLOSES_S)
         try:
             if self._tell(ChannelCloses(channel.number)):
@@ -255,6 +256,7 @@ class GatewaySupervisor:
 
     def channel_closed(self, channel: ProcessChannel) -> None:
         self._unopened.pop(channel.number, None)
+        self._withdrawn.discard(channel.number)
 
     # -- the process -------------------------------------------------------------------------------
 

@@ -233,6 +233,24 @@ async def test_a_process_ends_when_the_gateway_has_left_its_channel(monkeypatch:
         await closing
 
 
+async def test_a_withdrawn_process_gets_only_the_steps_of_its_streams(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If it counted as a process, the relay would hand each request back to the gateway at once."""
+    async with world(monkeypatch) as w:
+        channel = w.load()
+        await next_kind(w, ChannelOpened)
+        closing = asyncio.create_task(w.channels.withdraw(channel))
+        await next_kind(w, ChannelCloses)
+        assert not w.process.has("m", 1)
+        step = asyncio.create_task(w.process.ask(Predict(0, "m", 1, b"step"), b"", 20.0))
+        w.gateways.say(Predicted((await next_kind(w, Predict)).id, b"chunk"))
+        await step
+        w.gateways.say(ChannelFree(channel.number))
+        await closing
+        assert not w.process.has("m", 1)
+        w.load()
+        assert w.process.has("m", 1)
+
+
 def test_a_port_that_somebody_chose_must_be_free_and_the_default_is_the_next_one() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
