@@ -34,15 +34,16 @@ class Streams:
 
     def open(self, stream_id: int, chunks: Generator[bytes, None, None], now_s: float) -> None:
         """Raises Exhausted."""
-        if len(self._open) >= STREAMS_MAX:
+        if len(self._open) >= STREAMS_MAX and stream_id not in self._open:
             raise Exhausted(f"the model's process has {STREAMS_MAX} open streams: try again later")
         self._open.setdefault(stream_id, _Stream(chunks, now_s))  # a retry continues the first try
 
     def chunk(self, stream_id: int, sequence: int, expires_s: float) -> bytes | None:
         """The chunk with this number; None: the stream is complete. Raises ModelFailed."""
-        stream = self._open.pop(stream_id, None)
-        if stream is None or sequence - stream.sequence not in (0, 1):
+        stream = self._open.get(stream_id)
+        if stream is None or sequence - stream.sequence not in (0, 1):  # a late copy must not end it
             raise ModelFailed("the model's process has lost this stream: send the request again")
+        del self._open[stream_id]  # it stays out if the generator ends or raises
         if sequence != stream.sequence:  # else its response was lost between two nodes
             stream.sequence, stream.last = sequence, next(stream.chunks, b"")
         if stream.last:

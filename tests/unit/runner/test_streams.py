@@ -91,12 +91,20 @@ def test_a_repeated_step_gets_the_same_chunk_and_a_skipped_one_an_error(serve): 
     assert step("next", 1, stream=2).startswith("model-failed")
 
 
+def test_a_late_copy_of_an_earlier_step_does_not_end_the_stream(serve):  # noqa: F811
+    step = Steps(serve(ENDLESS))
+    assert [step("open"), step("next", 1)] == [[1], [2]]
+    assert step("open").startswith("model-failed")
+    assert step("next", 2) == [3]
+
+
 def test_a_generator_is_closed_on_request_or_when_its_gateway_is_silent(serve, monkeypatch):  # noqa: F811
     monkeypatch.setattr(streams, "STREAMS_MAX", 3)
     step = Steps(serve(ENDLESS))
     for number, now_s in enumerate((0, 0, 50)):
         step("open", query=number, stream=number, now_s=now_s)
     assert step("open", stream=9).startswith("exhausted")
+    assert step("open", stream=0) == [1]  # a retry needs no room
     assert step("close", stream=1) == []
     step.handler._streams.expire(100)
     assert sys.modules["model"].closed == [1, 0]
