@@ -31,10 +31,20 @@ from idunno.scheduler.api.applications import (
     Stage,
     Variant,
 )
-from idunno.scheduler.api.calls import DEPLOY, GET_JOB, ROLLBACK, DeployModel, FileVersion, GetJob, RollbackModel
+from idunno.scheduler.api.calls import (
+    DEPLOY,
+    GET_JOB,
+    GET_MODEL,
+    ROLLBACK,
+    DeployModel,
+    FileVersion,
+    GetJob,
+    GetModel,
+    RollbackModel,
+)
 from idunno.sdfs.client.file_client import source_of
 from tests.simulation.clients import GET_S, PUT_S, VERIFY_S, Client
-from tests.simulation.fakes.models import answer_to
+from tests.simulation.fakes.requests import answer_to
 
 ASKED: Final = "asked"
 """The application that gets the durable requests."""
@@ -63,6 +73,8 @@ class ApplicationUser:
     async def verify(self) -> None:
         for name in self._possible:
             await self._check(name, VERIFY_S)
+        if self._requests:
+            await self._deploy_if_missing()
         for job in self._requests:
             end = self._client.loop.time() + 90.0
             while not await self._check_answer(job, VERIFY_S):
@@ -141,6 +153,15 @@ class ApplicationUser:
             await self._check_answer(older, GET_S)
         except IdunnoError as error:
             self._promises.count(f"request: {error.code}")
+
+    async def _deploy_if_missing(self) -> None:
+        """Faults may have prevented every deploy of the model that the requests wait for."""
+        try:
+            if (await self._call(GET_MODEL, GetModel("model"))).state != "failed":
+                return
+        except NotFound:
+            pass
+        await self._client.deploy("model")
 
     async def _check_answer(self, job: str, timeout_s: float) -> bool:
         """Returns whether it has one."""

@@ -46,9 +46,9 @@ from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.sdfs.core.api import PutResponse
 from idunno.wire.rpc import connect_tcp
 from tests.simulation.fakes.loop import new_loop
-from tests.simulation.fakes.models import answer_to
 from tests.simulation.fakes.network import Host
-from tests.simulation.machine import PORT, TLS, certificate_of
+from tests.simulation.fakes.requests import answer_to
+from tests.simulation.machine import PORT, TLS, Machine, certificate_of
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -110,7 +110,8 @@ class Promises:
 class Client:
     """One user's program. `begin` work on it; `inside` runs something and waits for it."""
 
-    def __init__(self, world: World, number: int, promises: Promises) -> None:
+    def __init__(self, world: World, number: int, promises: Promises, nodes: list[Machine] | None = None) -> None:
+        """`nodes`: the only ones that it connects to."""
         self.world, self.promises, self.name = world, promises, f"c{number}"
         self.host = Host(world.network, f"10.0.1.{number}", certificate_of(ADMIN))
         self.loop = self.host.loop = new_loop(world.scheduler, self.name, self.host)
@@ -118,7 +119,7 @@ class Client:
         self.stopping = False
         self._working: list[asyncio.Future[None]] = []
         world.know_client(self.host)
-        endpoints = tuple(TcpEndpoint(machine.address, PORT, machine.name) for machine in world.machines)
+        endpoints = tuple(TcpEndpoint(machine.address, PORT, machine.name) for machine in nodes or world.machines)
         self._place = Place("the world", endpoints, "look at the story")
 
     def inside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
@@ -261,14 +262,16 @@ class Client:
                 deployed = await self.deploy(model)
             await asyncio.sleep(self.rng.random() * self.rng.choice([1.0, 1.0, 6.0]))
 
-    async def deploy(self, model: str, weights: bytes = b"") -> bool:
+    async def deploy(self, model: str, weights: bytes = b"", workers: int = 0) -> bool:
         promises, rng = self.promises, self.rng
         request = f"{rng.getrandbits(128):032x}"
         name = f".idunno/models/{model}/{request}/weights.onnx"
         promises.deploys_under_way += 1
         try:
             put = await self.files.put(source_of(weights or rng.randbytes(20_000)), name, timeout_s=PUT_S, system=True)
-            deploy = DeployModel(model, "onnx", [FileVersion("weights.onnx", name, put.version)], request)
+            deploy = DeployModel(
+                model, "onnx", [FileVersion("weights.onnx", name, put.version)], request, workers=workers
+            )
             info = await self.session.call(DEPLOY, deploy, timeout_s=PUT_S)
             promises.weights[info.version] = weights
             while info.state == "undeployed" and not self.stopping:

@@ -10,6 +10,7 @@ from typing import TextIO
 
 from tests.simulation.dose import Dose
 from tests.simulation.faults import KINDS
+from tests.simulation.online import online_world
 from tests.simulation.scenario import Report, mixed
 
 SECONDS = 20.0
@@ -22,13 +23,23 @@ def replay_command(seed: str, nodes: int, seconds: float, kinds: list[str] | Non
 
 
 def one(
-    seed: str, nodes: int, seconds: float, kinds: list[str] | None, *, watch: bool, trace: TextIO | None = None
+    seed: str,
+    nodes: int,
+    seconds: float,
+    kinds: list[str] | None,
+    *,
+    watch: bool,
+    trace: TextIO | None = None,
+    online: bool = False,
 ) -> Report:
     """One world. Raises AssertionError whose last line is the command that replays it."""
     try:
+        if online:
+            return online_world(seed, nodes=nodes, seconds=seconds, kinds=kinds, watch=watch, trace=trace)
         return mixed(seed, nodes=nodes, seconds=seconds, kinds=kinds, applications=True, watch=watch, trace=trace)
     except AssertionError as error:
-        raise AssertionError(f"{error}\nreplay: {replay_command(seed, nodes, seconds, kinds)}") from error
+        replay = replay_command(seed, nodes, seconds, kinds) + " --online" * online
+        raise AssertionError(f"{error}\nreplay: {replay}") from error
 
 
 def main() -> int:
@@ -39,6 +50,9 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=SECONDS / 60, help="of virtual time under faults")
     parser.add_argument("--faults", default="all", help="all, none, or a list of " + ", ".join(KINDS))
     parser.add_argument("--trace", metavar="FILE", help="write every event of the one world: two runs must not differ")
+    parser.add_argument(
+        "--online", action="store_true", help="clients send predictions and streams, not files and jobs"
+    )
     parser.add_argument("--quiet", action="store_true", help="no story")
     asked = parser.parse_args()
     kinds = None if asked.faults == "all" else [] if asked.faults == "none" else asked.faults.split(",")
@@ -47,16 +61,20 @@ def main() -> int:
         parser.error(f"no such fault: {', '.join(unknown)}; known are {', '.join(KINDS)}")
     seconds = asked.minutes * 60
     if asked.seeds is None:
-        return _one(asked.seed, asked.nodes, seconds, kinds, watch=not asked.quiet, trace=asked.trace)
+        return _one(
+            asked.seed, asked.nodes, seconds, kinds, watch=not asked.quiet, trace=asked.trace, online=asked.online
+        )
     first, _, last = asked.seeds.partition("-")
-    return _many(range(int(first), int(last or first) + 1), asked.nodes, seconds, kinds)
+    return _many(range(int(first), int(last or first) + 1), asked.nodes, seconds, kinds, online=asked.online)
 
 
-def _one(seed: str, nodes: int, seconds: float, kinds: list[str] | None, *, watch: bool, trace: str | None) -> int:
+def _one(
+    seed: str, nodes: int, seconds: float, kinds: list[str] | None, *, watch: bool, trace: str | None, online: bool
+) -> int:
     began = time.perf_counter()
     try:
         with open(trace, "w", encoding="utf-8") if trace else contextlib.nullcontext() as file:
-            report = one(seed, nodes, seconds, kinds, watch=watch, trace=file)
+            report = one(seed, nodes, seconds, kinds, watch=watch, trace=file, online=online)
     except AssertionError as error:
         print(f"FAILED: {error}", file=sys.stderr)  # noqa: T201
         return 1
@@ -67,12 +85,12 @@ def _one(seed: str, nodes: int, seconds: float, kinds: list[str] | None, *, watc
     return 0
 
 
-def _many(seeds: range, nodes: int, seconds: float, kinds: list[str] | None) -> int:
+def _many(seeds: range, nodes: int, seconds: float, kinds: list[str] | None, *, online: bool) -> int:
     dose, done, failed, virtual_s = Dose(), Counter[str](), 0, 0.0
     began = time.perf_counter()
     for seed in seeds:
         try:
-            report = one(str(seed), nodes, seconds, kinds, watch=False)
+            report = one(str(seed), nodes, seconds, kinds, watch=False, online=online)
         except AssertionError as error:
             failed += 1
             print(f"seed {seed} FAILED: {error}\n", flush=True)  # noqa: T201

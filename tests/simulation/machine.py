@@ -26,12 +26,15 @@ from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import PEERS_FILE, Identity, KnownPeers, Secrets, encode_peers
 from idunno.node.node import Node
 from idunno.node.platform import Platform
+from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.process import Runner
 from tests.simulation.fakes.disk import DiskView, SimDisk
-from tests.simulation.fakes.gateway import answer_durable_requests
+from tests.simulation.fakes.gateway import GatewayChild, SimGateway
 from tests.simulation.fakes.loop import SimLoop, State, new_loop
-from tests.simulation.fakes.models import Cost, SimRunner
+from tests.simulation.fakes.models import Cost, ServingRunner, SimRunner
 from tests.simulation.fakes.network import Host, Network
+from tests.simulation.fakes.packets import pair
+from tests.simulation.fakes.requests import Generated, SimChannel
 from tests.simulation.fakes.signatures import CA
 
 if TYPE_CHECKING:
@@ -70,7 +73,6 @@ class WatchedNode(Node):
 
     made: Callable[[Node], None]
     supports: int
-    gateway_rng: random.Random
     started = False
 
     async def start(self) -> None:
@@ -86,7 +88,7 @@ class WatchedNode(Node):
         # is still referred to.
         self.small.segment_bytes, self.small.live_share_max = SMALL_SEGMENT_BYTES, 1.0
         self.machine.supports = self.supports
-        answer_durable_requests(self, _offload, self.gateway_rng)
+        self.dashboard = None  # it reads the pages that real model processes share
         self.made(self)
 
 
@@ -99,9 +101,16 @@ class Machine:
         self.disk = SimDisk(random.Random(f"{seed} disk {number}"), trace, self.name)
         self.disk.capacity_bytes = DISK_BYTES
         self.config = NodeConfig(
-            name=self.name, listen=f"{self.address}:{PORT}", slots=1, snapshot_entries=SNAPSHOT_ENTRIES
+            name=self.name, listen=f"{self.address}:{PORT}", http="off", slots=1, snapshot_entries=SNAPSHOT_ENTRIES
         )
         self.cost, self.counts = Cost(), Counter[str]()
+        self.has_gateway = False
+        """Whether its node serves predictions and durable requests, from the next start."""
+        self.generated: list[Generated] = []
+        """The streams that its models have started."""
+        self._gateway: SimGateway | None = None
+        self._runners: list[SimRunner] = []
+        self._channels = ProcessChannels()
         self.supports = STATE_MACHINE_VERSION
         """The newest machine version that the release installed here knows; it counts from the next
         start."""
@@ -189,7 +198,6 @@ class Machine:
         """Called in the process's own loop."""
         node = WatchedNode(self.config, self._platform(), self.seed)
         node.made, node.supports = lambda node: made(self, node), self.supports
-        node.gateway_rng = random.Random(f"{self._seed} gateway {self.number} boot {self.starts}")
         self.node = node
         return node
 
@@ -204,9 +212,29 @@ class Machine:
             self.disk.lose_power()
         loop.bury()
 
+    # -- faults of its other processes, called in its loop -----------------------------------------
+
+    def kill_gateway(self) -> None:
+        if self._gateway is not None:
+            self._gateway.exit("signal 9 (killed)")
+
+    def kill_model(self) -> None:
+        """The process that had the last request."""
+        if used := [one for one in self._runners if one.alive and one.asked_s]:
+            max(used, key=lambda one: one.asked_s).die()
+
+    def unload_models(self) -> None:
+        """As the agent does when it needs the memory."""
+        if self.started and self.node is not None and self.loop is not None:
+            for host in self.node.agent._hosts.values():
+                self.loop.create_task(host.sleep())
+
+    # -- inside ------------------------------------------------------------------------------------
+
     def _platform(self) -> Platform:
         loop = self.loop
         assert loop is not None
+        self._gateway, self._runners, self._channels = None, [], ProcessChannels()
         rng = random.Random(f"{self._seed} node {self.number} boot {self.starts}")  # a set-back disk repeats its boot
         disk = DiskView(self.disk, serial=False)
         cluster_key = bytes.fromhex(self.disk.content("cluster.key").decode())
@@ -230,6 +258,9 @@ class Machine:
             random_bytes=rng.randbytes,
             spawn_runner=self._spawn_runner,
             spawn_search=self._spawn_search,
+            spawn_gateway=self._spawn_gateway if self.has_gateway else None,
+            packet_pair=lambda: pair(loop),
+            channels=self._channels,
             server_tls=TLS,
             client_tls=TLS,
             socket_path=None,
@@ -243,7 +274,20 @@ class Machine:
     async def _spawn_runner(self) -> Runner:
         await asyncio.sleep(self.cost.start_s)
         rng = random.Random(f"{self._seed} runner {self.number} {self.host.network.scheduler.next_serial()}")
-        return SimRunner(f"/{self.name}/", DiskView(self.disk, serial=False), self.cost, rng, self.counts)
+        args = f"/{self.name}/", DiskView(self.disk, serial=False), self.cost, rng, self.counts
+        if not self.has_gateway:
+            return SimRunner(*args)
+        assert self.loop is not None
+        # Numbers repeat after a restart, as those of real channels do.
+        channel = SimChannel(self.loop, len(self._runners) + 1, rng, self.cost.request_s, self.generated)
+        self._runners.append(ServingRunner(*args, channel=channel, channels=self._channels))
+        return self._runners[-1]
+
+    async def _spawn_gateway(self, control: Any) -> GatewayChild:
+        assert self.loop is not None
+        rng = random.Random(f"{self._seed} gateway {self.number} {self.host.network.scheduler.next_serial()}")
+        self._gateway = SimGateway(self.loop, control, rng)
+        return GatewayChild(self._gateway)
 
 
 async def _offload(work: Callable[[], T], /) -> T:

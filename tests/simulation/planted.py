@@ -1,5 +1,5 @@
-# Mistakes that somebody could make in the file store, and worlds in
-# which they cost something.
+# Mistakes that somebody could make in the file store or in streaming, and worlds in which they cost
+# something.
 #
 # Rule 1: a mistake is the product with one thing changed; its world is one in which that matters
 #         often. The same world without it must find nothing.
@@ -24,7 +24,10 @@ from blake3 import blake3
 from idunno.base.errors import IdunnoError, StaleTerm
 from idunno.base.ids import BlockId, Term
 from idunno.consensus.apply_loop import Applying
+from idunno.gateway.inference.core.request import Chunk
+from idunno.gateway.inference.core.stream import Stream
 from idunno.node.node import Node
+from idunno.runner.streams import Streams
 from idunno.sdfs.core.messages import Attest, AttestResponse, Drop
 from idunno.sdfs.leader.repair import Repairing
 from idunno.sdfs.node.attestation import Witness
@@ -36,6 +39,7 @@ from tests.simulation.checks.copies import MOMENT_S, watch_copies
 from tests.simulation.fakes.disk import DiskView, SimFile
 from tests.simulation.losses import losses
 from tests.simulation.machine import Machine
+from tests.simulation.online import online_world
 from tests.simulation.scenario import make
 from tests.simulation.world import World
 
@@ -151,6 +155,34 @@ def _no_look_at_the_term() -> Iterator[None]:
         yield
 
 
+@contextlib.contextmanager
+def _repeated_step_advances() -> Iterator[None]:
+    """A step that is sent again, because its response was lost, gets the next chunk."""
+    chunk = Streams.chunk
+
+    def always_next(self: Streams, stream_id: int, sequence: int, expires_s: float) -> bytes | None:
+        stream = self._open.get(stream_id)
+        return chunk(self, stream_id, stream.sequence + 1 if stream else sequence, expires_s)
+
+    with patch.object(Streams, "chunk", always_next):
+        yield
+
+
+@contextlib.contextmanager
+def _broken_stream_ends() -> Iterator[None]:
+    """A stream whose step has failed ends like a complete one."""
+    step_failed = Stream.step_failed
+
+    def complete(self: Stream, error: IdunnoError) -> None:
+        if self.chunks and not self.request.over:
+            self._end()
+            self.request.done(Chunk(self._version))
+        step_failed(self, error)
+
+    with patch.object(Stream, "step_failed", complete):
+        yield
+
+
 # -- worlds ----------------------------------------------------------------------------------------
 
 
@@ -170,6 +202,12 @@ def _storm(*kinds: str) -> Callable[[str], object]:
         cluster.world.run(story, limit_s=900.0)
 
     return world
+
+
+def _streams(kinds: list[str], *process_faults: Callable[[Machine], None]) -> Callable[[str], object]:
+    return functools.partial(
+        online_world, seconds=3.0, kinds=kinds, every_s=0.3, process_faults=process_faults, wait_for_expiry=False
+    )
 
 
 def _swept_while_claimed(seed: str) -> None:
@@ -328,6 +366,8 @@ MISTAKES: Final = {
     "deposed leader trims": Mistake(
         _no_look_at_the_term, _trims_of_a_deposed_leader, r"lets its copy of \w+ go, and it is durable on .* only", 1
     ),
+    "repeated step advances": Mistake(_repeated_step_advances, _streams(["reset"]), "is not a prefix", 1),
+    "broken stream ends": Mistake(_broken_stream_ends, _streams([], Machine.kill_model), "is reported complete", 1),
     "below quorum": Mistake(
         _below_quorum,
         _storm("disk_errors", "disk_full"),

@@ -19,6 +19,9 @@ from tests.simulation.world import World
 CALM_S: Final = 60.0
 """After everything is mended, a cluster is one again within this."""
 CLIENTS: Final = 2
+DURABLE_S: Final = 1.5
+"""The longest time that a model takes for a durable request. It is long, so that faults often
+strike before the response is stored."""
 EVERY_S: Final = 1.0
 """Between two faults, on average: about as long as one lasts, so that often two overlap and
 sometimes four."""
@@ -127,8 +130,11 @@ def make(
     watch: bool = False,
     clients: int = CLIENTS,
     machine_version: int = STATE_MACHINE_VERSION,
+    gateways: bool = False,
 ) -> Cluster:
     world = World(seed, nodes, watch=watch, machine_version=machine_version)
+    for machine in world.machines:
+        machine.has_gateway = gateways
     checkers, promises, dose = Checkers(world), Promises(), Dose()
     people = [Client(world, number, promises) for number in range(1, clients + 1)]
     admin = Admin(world, people[0] if people else Client(world, 99, promises))
@@ -149,7 +155,9 @@ def mixed(
 ) -> Report:
     """One world with faults of these kinds (all by default). `applications`: a user also changes
     those, and sends durable requests. Raises AssertionError with the end of its story."""
-    cluster = make(seed, nodes, watch=watch)
+    cluster = make(seed, nodes, watch=watch, gateways=applications)
+    for machine in cluster.world.machines:
+        machine.cost.request_s = DURABLE_S
     cluster.world.trace.file = trace
     chosen = list(KINDS) if kinds is None else kinds
     user = ApplicationUser(client := cluster.clients[-1])
@@ -166,6 +174,10 @@ def mixed(
         await client.inside(user.verify)
 
     cluster.world.run(story, limit_s=seconds + 600.0)
+    return report_of(cluster)
+
+
+def report_of(cluster: Cluster) -> Report:
     world = cluster.world
     return Report(
         world.seed,
@@ -177,4 +189,4 @@ def mixed(
     )
 
 
-__all__ = ["Cluster", "Machine", "Report", "make", "mixed"]
+__all__ = ["Cluster", "Machine", "Report", "make", "mixed", "report_of"]

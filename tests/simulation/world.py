@@ -176,6 +176,7 @@ class World:
         """A machine that is no member yet; at `address`, or at one of its own."""
         number = max(machine.number for machine in self.by_id.values()) + 1
         machine = Machine(number, self.network, self.seed, self.trace, voter=False, address=address)
+        machine.has_gateway = self.machines[0].has_gateway
         self.by_id[machine.id] = machine
         self._waiting[machine] = {}
         return machine

@@ -1,37 +1,78 @@
-# What stands for a node's gateway, as far as durable requests need it.
+# A gateway without a process of its own: the shipped code runs in the node's loop.
 #
-# Rule 1: it never gives the same answer twice. So a checker can tell when a request that was
-#         computed again has got a second answer.
+# Rule 1: it has no HTTP address. Its requests come from the node, and from other gateways over the
+#         simulated network.
+# Rule 2: once it has ended, whatever its remaining timers send goes nowhere.
 from __future__ import annotations
 
-import asyncio
 import random
+from collections.abc import Sequence
+from typing import Any, Final
 
-import msgspec
+from idunno.gateway.channels.node_link import NodeLink
+from idunno.gateway.process import Process
+from idunno.ipc.packets import Bytes
+from tests.simulation.fakes.loop import SimLoop
+from tests.simulation.fakes.packets import SimPackets
 
-from idunno.features.durable.service import DurableRequests
-from idunno.node.node import Node
-from idunno.scheduler.api.calls import PREDICT, PredictFile, Prediction
-from idunno.sdfs.client.file_client import FileClient
-from idunno.wire.calls import Call
-from tests.simulation.fakes.models import answer_to
-
-ANSWER_S = 1.5
-"""At most. It is long, so that faults often strike between the question and its stored answer."""
+START_S: Final = 0.2
+MESSAGES_MAX: Final = 2_000
+"""To the node within one second. Clients cause far fewer, so more are a retry without a pause."""
 
 
-def answer_durable_requests(node: Node, offload, rng: random.Random) -> None:
-    """Give the node the shipped service, which it makes only if it has a gateway."""
+class _ToNode(SimPackets):
+    def __init__(self, sock: Any) -> None:
+        super().__init__(sock)
+        self.is_closed = False
+        self._loop: SimLoop = sock.loop
+        self._second = self._sent = 0
 
-    async def predict(call: Call[PredictFile]) -> Prediction:
-        content = b""
-        while (item := await call.receive()) is not None:
-            content += bytes(item.body)
-        await asyncio.sleep(ANSWER_S * rng.random())
-        # As long as the request, so that some answers are too large for the log.
-        await call.send(msgspec.json.encode([answer_to(content), rng.randbytes(8 + len(content) // 2).hex()]))
-        return Prediction(call.request.model, 1, 1)
+    def send(self, head: bytes, data: Sequence[Bytes] = (), descriptors: Sequence[int] = (), **more: bool) -> bool:
+        second = int(self._loop.time())
+        self._second, self._sent = second, self._sent + 1 if second == self._second else 1
+        if self._sent == MESSAGES_MAX:  # not raised, because the gateway would catch it
+            self._loop.call_exception_handler({"message": f"the gateway spins: {head[:200]!r}"})
+        return self.is_closed or super().send(head, data, descriptors, **more)
 
-    node.server.register(PREDICT, predict)
-    files = FileClient(lambda: node.local, offload=offload, rng=rng)
-    node.requests = DurableRequests(node.me, node.coordinator, node.applier, node.peers.to(node.me), files)
+
+class SimGateway(Process):
+    """The shipped gateway, which ends without ending the test's process."""
+
+    def __init__(self, loop: SimLoop, control: Any, rng: random.Random) -> None:
+        self._loop, self._to_node = loop, _ToNode(control)
+        link = NodeLink(self._to_node, loop.time, rng)
+        super().__init__(loop, link, loop.time)
+        link.gateway = self
+        self.how = ""
+        """How it ended; "": it runs."""
+        self._start = loop.call_later(START_S, loop.add_reader, link.fileno(), link.readable)
+
+    def exit(self, how: str) -> None:
+        if not self.how:
+            self.how, self._to_node.is_closed = how, True
+            self._start.cancel()
+            self._to_node.close()
+            self._tasks.cancel()
+            self.dispatcher.close()
+            self.ended.set()
+
+    def has_no_node(self) -> None:
+        self.exit("exit status 0")
+
+    def fail(self, name: str, error: BaseException) -> None:
+        self._loop.call_exception_handler({"message": f"the gateway fails: {name}", "exception": error})
+
+
+class GatewayChild:
+    """ipc.spawn.Child."""
+
+    def __init__(self, gateway: SimGateway) -> None:
+        self._gateway = gateway
+
+    async def ended(self) -> str:
+        await self._gateway.ended.wait()
+        self._gateway.exit("exit status 0")
+        return self._gateway.how
+
+    async def kill(self) -> None:
+        self._gateway.exit("signal 9 (killed)")

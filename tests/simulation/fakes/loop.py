@@ -69,13 +69,6 @@ def _nothing() -> None:
     return None
 
 
-def _close_dropped(generator: Any) -> None:
-    """As asyncio does: an asynchronous generator that was dropped half-way is closed by a task."""
-    loop = events._get_running_loop()
-    if isinstance(loop, SimLoop) and loop.state is State.RUNNING:
-        loop.create_task(generator.aclose())
-
-
 class SimFuture(asyncio.Future[Any]):
     def __init__(self, loop: SimLoop) -> None:
         super().__init__(loop=loop)
@@ -130,13 +123,20 @@ class Scheduler:
     def stop(self) -> None:
         self._stopping = True
 
+    def _close_dropped(self, generator: Any) -> None:
+        """As asyncio does: an asynchronous generator that was dropped half-way is closed by a task.
+        One that is collected during a later world must not affect that world."""
+        loop = events._get_running_loop()
+        if isinstance(loop, SimLoop) and loop.scheduler is self and loop.state is State.RUNNING:
+            loop.create_task(generator.aclose())
+
     def run(self, until_s: float) -> None:
         """Until `stop`, or until virtual time is `until_s`. Raises Stuck."""
         self._stopping = False
         ready, timers = self.ready, self._timers
         before = events._get_running_loop()  # a test may itself run in a loop
         hooks = sys.get_asyncgen_hooks()
-        sys.set_asyncgen_hooks(finalizer=_close_dropped)
+        sys.set_asyncgen_hooks(finalizer=self._close_dropped)
         current: SimLoop | None = None
         steps = at_this_moment = 0
         try:
@@ -184,6 +184,8 @@ class SimLoop(asyncio.AbstractEventLoop):
         self.state = State.RUNNING
         self.tasks: dict[SimTask, None] = {}
         """Under way, in the order in which they began."""
+        self.descriptors: dict[int, Any] = {}
+        """The open sockets of packets.py."""
         self._rate = 1.0
         self._since = self._local = 0.0  # when the rate was last set, by the world's clock and by this machine's
         self._held: list[Handle] = []
@@ -285,6 +287,14 @@ class SimLoop(asyncio.AbstractEventLoop):
         await asyncio.sleep(0)
         return func(*args)
 
+    def add_reader(self, fd: Any, callback: Any) -> None:  # type: ignore[override]
+        self.descriptors[fd].watch(callback)
+
+    def remove_reader(self, fd: Any) -> bool:
+        if fd in self.descriptors:
+            self.descriptors[fd].watch(None)
+        return fd in self.descriptors
+
     # -- the network -------------------------------------------------------------------------------
 
     def _network(self) -> Host:
@@ -307,7 +317,9 @@ class SimLoop(asyncio.AbstractEventLoop):
     ) -> Any:
         if ssl is None:
             return await self._network().connect(self, protocol_factory, host, port)
-        handshake = tls.Handshake(self, protocol_factory(), server=False, timeout_s=kw["ssl_handshake_timeout"])
+        handshake = tls.Handshake(
+            self, protocol_factory(), server=False, timeout_s=kw.get("ssl_handshake_timeout", 60.0)
+        )
         await self._network().connect(self, lambda: handshake, host, port)
         return await handshake.secured(), handshake.app
 

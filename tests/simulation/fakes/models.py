@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-import zlib
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import msgspec
 
@@ -21,9 +21,13 @@ from idunno.base.errors import ModelFailed
 from idunno.base.latency import TimingTotal
 from idunno.ipc.control import Counted, Loaded, Ran
 from idunno.models.signature import Signature
+from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.process import ModelDied
+from tests.simulation.fakes.requests import SimChannel, answer_to
 
 READ_MAX = 1 << 30
+END_S = 0.02
+"""For a process to exit."""
 BROKEN, SIGNS = b"broken", b"signed "
 """How the weights of a model begin that cannot be loaded, and of one that signs its answers with
 them."""
@@ -34,16 +38,14 @@ class Cost:
     start_s: float = 0.3
     load_s: float = 0.4
     query_s: float = 0.01
+    request_s: float = 0.05
+    """The longest time for a batch of online requests, or for a chunk."""
     noise: float = 0.2
     """Relative, of each task."""
     crash: float = 0.0
     """The chance that a task kills the process."""
     refuses: bool = False
     """Every task is refused at once, and the process lives on: a worker without enough memory."""
-
-
-def answer_to(line: bytes) -> int:
-    return zlib.crc32(line)
 
 
 class SimRunner:
@@ -59,6 +61,7 @@ class SimRunner:
         return self._alive
 
     memory_bytes = 0
+    cores_used = 0.0
     asked_s = 0.0
 
     async def load(self, model: str, folder: str, runtime: str, *, timeout_s: float, **more: object) -> Loaded:
@@ -105,7 +108,7 @@ class SimRunner:
         await self._take(took_s, timeout_s)
         if self._cost.crash and self._rng.random() < self._cost.crash:
             self._counts["model crashed"] += 1
-            self._alive = False
+            self.die()
             raise ModelDied("model died: signal 9 (killed)", "signal 9 (killed)", killed=True)
         encode = msgspec.json.encode
         out = b"".join(
@@ -121,6 +124,9 @@ class SimRunner:
         return Ran(len(lines), 0, len(out), timing.record())
 
     async def close(self) -> None:
+        self.die()
+
+    def die(self) -> None:
         self._alive = False
 
     async def _lines(self, path: str) -> list[bytes]:
@@ -130,12 +136,47 @@ class SimRunner:
         try:
             await asyncio.sleep(min(seconds, timeout_s))
         except asyncio.CancelledError:
-            self._alive = False  # who stops waiting has killed the process
+            self.die()  # who stops waiting has killed the process
             raise
         if seconds > timeout_s:
-            self._alive = False
+            self.die()
             raise ModelFailed(f"killed after {timeout_s:g} s")
 
     def _path(self, absolute: str) -> str:
         assert absolute.startswith(self._prefix), f"{absolute} is not below {self._prefix}"
         return absolute[len(self._prefix) :]
+
+
+class ServingRunner(SimRunner):
+    """Also serves the gateway. Opens, withdraws and ends its channel as ChildRunner does."""
+
+    def __init__(self, *args: Any, channel: SimChannel, channels: ProcessChannels) -> None:
+        super().__init__(*args)
+        self._channel: Any = channel
+        self._channels = channels
+        self._ended: Callable[[bool], None] = lambda was_useful: None
+
+    @property
+    def asked_s(self) -> float:  # type: ignore[override]
+        return float(self._channel.last_request_s)
+
+    async def load(self, model: str, folder: str, runtime: str, *, timeout_s: float, **more: Any) -> Loaded:
+        self._ended = more["ended"]
+        loaded = await super().load(model, folder, runtime, timeout_s=timeout_s)
+        if not self.alive:
+            raise ModelDied("model died: signal 9 (killed)", "signal 9 (killed)", killed=True)
+        self._channel.model, self._channel.version = model, more["version"]
+        self._channels.opened(self._channel, None)
+        return loaded
+
+    async def close(self) -> None:
+        await self._channels.withdraw(self._channel)
+        await asyncio.sleep(END_S)
+        self.die()
+
+    def die(self) -> None:
+        if self.alive:
+            super().die()
+            self._channels.ended(self._channel)
+            self._channel.close()
+            asyncio.get_running_loop().call_soon(self._ended, self._channel.last_request_s > 0)

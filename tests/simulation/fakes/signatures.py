@@ -7,6 +7,7 @@
 # Rule 2: nothing here is drawn by chance, so that a world is still its seed.
 from __future__ import annotations
 
+import asyncio
 import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,6 +16,7 @@ from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.coordinator import enrolment
+from idunno.gateway.channels import inbound, outbound
 from idunno.node.admin import init_and_join
 from idunno.node.admin.init_and_join import Newcomer
 from idunno.node.members import cluster_keys
@@ -31,6 +33,12 @@ CA_KEY: Final = b"key of the CA"
 def _sign(ca_pem: bytes, ca_key_pem: bytes, csr_pem: bytes, *, common_name: str, role: Role) -> bytes:
     assert (ca_pem, ca_key_pem) == (CA, CA_KEY), "signed with another key than the CA's"
     return b"certificate of %s %s" % (role.value.encode(), common_name.encode())
+
+
+def _own_certificate() -> bytes:
+    """A gateway shows the certificate of its machine."""
+    loop: Any = asyncio.get_running_loop()
+    return bytes(loop.host.certificate)
 
 
 class Signatures:
@@ -50,6 +58,8 @@ class Signatures:
             (cluster_keys, "is_key_of", lambda ca_pem, key_pem: (ca_pem, key_pem) == (CA, CA_KEY)),
             (init_and_join, "client_context", lambda *_: tls),
             (init_and_join, "_begun", self._begun),
+            (inbound, "own_context", lambda: (tls, certificates.fingerprint(_own_certificate()))),
+            (outbound, "client_context", lambda *_: tls),
         )
         self._world = world
         self._before: list[Any] = []

@@ -43,7 +43,11 @@ def test_clients_of_a_quiet_world_are_never_refused() -> None:
 def test_the_same_seed_gives_the_same_trace_in_every_process() -> None:
     digests = set()
     for hash_seed in ("1", "4711"):
-        code = "from tests.simulation.scenario import mixed; r = mixed(3, seconds=9, applications=True); print(r.digest, r.steps)"
+        code = (
+            "from tests.simulation.online import online_world; from tests.simulation.scenario import mixed\n"
+            "for r in mixed(3, seconds=9, applications=True), online_world(3, seconds=4, wait_for_expiry=False):\n"
+            "    print(r.digest, r.steps)"
+        )
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         root = Path(__file__).resolve().parents[3]
         done = subprocess.run(
