@@ -47,10 +47,14 @@ class Forked:
         self.args = args
         self.returncode: int | None = None
         self._reports, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        with theirs:
-            request = json.dumps([args, dict(env), cwd]).encode()
-            socket.send_fds(_server(preloaded), [request], [theirs.fileno(), out, err])
-        self.pid = int(self._reports.recv(100))
+        try:
+            with theirs:
+                request = json.dumps([args, dict(env), cwd]).encode()
+                socket.send_fds(_server(preloaded), [request], [theirs.fileno(), out, err])
+            self.pid = int(self._reports.recv(100))
+        except (ConnectionError, ValueError) as error:
+            _server.cache_clear()  # the next test starts another one
+            raise AssertionError("the fork server has exited: see the captured stderr") from error
 
     def __del__(self) -> None:
         self._reports.close()
