@@ -24,7 +24,8 @@ class Grown:
     """Nodes made one by one, by `init` and `join`. Use as a context manager."""
 
     def __init__(self, directory: Path, settings: str = "") -> None:
-        self.directory, self.settings, self.token = directory, settings, ""
+        self.directory, self.token = directory, ""
+        self.settings = settings + "warm_runner = false\n"  # these nodes never get a model
         self.cluster = Cluster(0)  # only its ports, its home and its commands are used
         self.processes: dict[str, subprocess.Popen[bytes] | forks.Forked] = {}
 
