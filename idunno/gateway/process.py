@@ -1,4 +1,4 @@
-# The process of a node that answers people's requests, started by the
+# The process of a node that serves online requests, started by the
 # node as `python -m idunno.gateway.process`.
 #
 # Rule 1: the process ends with the node. What it needs comes over its socket to the node
@@ -25,8 +25,18 @@ from idunno.base.safe_logs import text_of, trace_of
 from idunno.base.tasks import Tasks
 from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.channels.node_link import NodeLink
-from idunno.gateway.control.messages import GRPC, Invitation, Invite, Listen, Look, Routes, RpcControl, RpcRequest, Seen
-from idunno.gateway.http.tls import follow, http_context
+from idunno.gateway.control.messages import (
+    GRPC,
+    ControlResponse,
+    GetStats,
+    Invitation,
+    Invite,
+    Listen,
+    Routes,
+    RpcControl,
+    RpcRequest,
+)
+from idunno.gateway.http.tls import http_context, reload_on_change
 from idunno.gateway.inference.core.request import InferenceRequest
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.service import InferenceService
@@ -39,16 +49,16 @@ from idunno.ipc.parent import die_with
 log = logging.getLogger("idunno.gateway")
 
 GARBAGE: Final = 10_000
-"""New objects before the collector looks at them. Requests make many, and hardly any cycles."""
+"""Allocations between garbage collections. Requests make many, and hardly any cycles."""
 COLLECT_S: Final = 10.0
-"""How often it looks at all, because it counts objects, and an error may hold a body of
+"""The interval of full collections: the threshold counts objects, but one error may hold a body of
 megabytes."""
 KEPT_BYTES: Final = 4 * 1024 * 1024
-"""Of free memory, so that a stream of pictures needs no fresh pages."""
+"""Of free memory, so that a stream of images needs no fresh pages."""
 
 
-class ToNode(logging.Handler):
-    """Gives what is logged here to the log of the node."""
+class NodeLogHandler(logging.Handler):
+    """Forwards this process's log records to the node's log."""
 
     def __init__(self, link: NodeLink) -> None:
         super().__init__(logging.INFO)
@@ -59,7 +69,7 @@ class ToNode(logging.Handler):
         fields = {name: str(value)[:1000] for name, value in vars(record).items() if name not in self._standard}
         if record.exc_info and record.exc_info[1] is not None:
             fields["trace"] = trace_of(record.exc_info[1])[-8000:]
-        self._link.say(record.levelno, text_of(record)[:1000], fields)
+        self._link.log(record.levelno, text_of(record)[:1000], fields)
 
 
 class Process:
@@ -69,24 +79,24 @@ class Process:
         self.ended = asyncio.Event()
         self.dispatcher = Dispatcher(loop, link, clock)
         self.reader = ReaderProcess()
-        self.models = InferenceService(self.dispatcher, clock, link.rng)
-        self._rpcs = RpcRequests(self.models, link.answer)
+        self.service = InferenceService(self.dispatcher, clock, link.rng)
+        self._rpcs = RpcRequests(self.service, link.respond)
         self._link, self._keys = link, Keys()
         self._servers: list[HttpServer] = []
         self._tasks = Tasks(self.fail)
 
-    def listen(self, told: Listen, sockets: Sequence[socket.socket]) -> None:
-        self.dispatcher.node, self.dispatcher.guests.place = told.node, told.place
-        for address, listener in zip(told.addresses, sockets, strict=True):
+    def listen(self, listen: Listen, sockets: Sequence[socket.socket]) -> None:
+        self.dispatcher.node, self.dispatcher.inbound.place = listen.node, listen.place
+        for address, listener in zip(listen.addresses, sockets, strict=True):
             tls = None
             if address.is_open:
-                tls = http_context(told.certificate, told.key, "h2" if address.dialect == GRPC else "http/1.1")
-                self._tasks.begin(follow(tls, told.certificate, told.key), "certificate")
+                tls = http_context(listen.certificate, listen.key, "h2" if address.protocol == GRPC else "http/1.1")
+                self._tasks.begin(reload_on_change(tls, listen.certificate, listen.key), "certificate")
             http = HttpServer(
                 self.dispatcher,
-                hosts=told.hosts,
+                hosts=listen.hosts,
                 address=address,
-                models=self.models,
+                service=self.service,
                 keys=self._keys,
                 read_large=self.reader.read,
                 connect=self._link.connect,
@@ -100,10 +110,10 @@ class Process:
 
     def change_routes(self, routes: Routes) -> None:
         self.dispatcher.change_routes(routes.changed, routes.gone, are_all=routes.are_all)
-        self.models.applications.change(routes.applications, routes.applications_gone)
-        self.models.clashes = frozenset(routes.clashes)
-        self.dispatcher.guests.keep(routes.nodes)
-        self.dispatcher.neighbours.keep(routes.nodes)
+        self.service.applications.change(routes.applications, routes.applications_gone)
+        self.service.clashes = frozenset(routes.clashes)
+        self.dispatcher.inbound.keep(routes.nodes)
+        self.dispatcher.outbound.keep(routes.nodes)
 
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         self.dispatcher.open(number, key, packets)
@@ -111,26 +121,28 @@ class Process:
     def withdraw(self, number: int) -> None:
         self.dispatcher.withdraw(number)
 
-    def submit(self, prediction: InferenceRequest) -> None:
-        self.dispatcher.submit(prediction)
+    def submit(self, request: InferenceRequest) -> None:
+        self.dispatcher.submit(request)
 
-    def look(self, look: Look) -> Seen:
-        if look.counts:
-            return Seen(look.id, counts=self.models.all_counts())
-        history, node = self.models.history, self.dispatcher.node
-        return Seen(look.id, history.last(node, after=look.after, limit=look.limit, only_traced=look.only_traced))
+    def get_stats(self, message: GetStats) -> ControlResponse:
+        if message.counts:
+            return ControlResponse(message.id, counts=self.service.all_counts())
+        history, node = self.service.history, self.dispatcher.node
+        return ControlResponse(
+            message.id, history.last(node, after=message.after, limit=message.limit, only_traced=message.only_traced)
+        )
 
     def invite(self, invite: Invite) -> None:
         self._tasks.begin(self._invite(invite), "invitation")
 
     def invited(self, node: str, invitation: Invitation) -> None:
-        self.dispatcher.neighbours.invited(node, invitation)
+        self.dispatcher.outbound.invited(node, invitation)
 
     def serve_rpc(self, message: RpcRequest | RpcControl, data: bytes) -> None:
         self._rpcs.receive(message, data)
 
     def drain(self, grace_s: float) -> None:
-        self.dispatcher.guests.leave()
+        self.dispatcher.inbound.leave()
         self._tasks.begin(self._drain(grace_s), "end")
 
     def has_no_node(self) -> None:
@@ -138,25 +150,25 @@ class Process:
 
     def fail(self, name: str, error: BaseException) -> None:
         """Without its sockets or routes this process is of no use: the node starts another one."""
-        log.critical("gateway fails", extra={"task": name}, exc_info=error)
+        log.critical("gateway failed", extra={"task": name}, exc_info=error)
         os._exit(1)  # at once: it may hold keys that the lost message would have revoked
 
     async def _invite(self, invite: Invite) -> None:
-        self._link.answer(Seen(invite.id, invitation=await self.dispatcher.guests.invite(invite.node)))
+        self._link.respond(ControlResponse(invite.id, invitation=await self.dispatcher.inbound.invite(invite.node)))
 
     async def _drain(self, grace_s: float) -> None:
         stopping = Unavailable("this node is stopping: send the request to another one")
         # Before the connections are closed, so that clients of streams get the error.
-        asyncio.get_running_loop().call_later(grace_s / 2, self.models.streams.fail_all, stopping)
+        asyncio.get_running_loop().call_later(grace_s / 2, self.service.streams.fail_all, stopping)
         await asyncio.gather(*(server.close(grace_s) for server in self._servers))
-        self.models.streams.fail_all(stopping)
+        self.service.streams.fail_all(stopping)
         self.ended.set()
 
 
 async def _run(control: int) -> None:
     loop = asyncio.get_running_loop()
     link = NodeLink(Packets(socket.socket(fileno=control)), loop.time)
-    logging.getLogger().addHandler(ToNode(link))
+    logging.getLogger().addHandler(NodeLogHandler(link))
     logging.getLogger().setLevel(logging.INFO)
     process = link.gateway = Process(loop, link, time.monotonic)
     loop.add_reader(link.fileno(), link.readable)

@@ -37,7 +37,7 @@ class _Read(msgspec.Struct):
     json_size: int | None
 
 
-class _Found(msgspec.Struct):
+class _Parsed(msgspec.Struct):
     """The data is a Body of this `kind`, or else the inputs of so many `rows`."""
 
     id: str | None = None
@@ -57,39 +57,41 @@ class ReaderProcess:
         self._turn, self._idle = asyncio.Lock(), Tasks()
         self._running: tuple[Child, Packets] | None = None
 
-    async def read(self, route: ModelRoute, body: bytes, json_size: int | None) -> tuple[oip.Asked, PackedRows | Body]:
+    async def read(
+        self, route: ModelRoute, body: bytes, json_size: int | None
+    ) -> tuple[oip.ParsedRequest, PackedRows | Body]:
         """As oip.Reader.read. Raises Exhausted, too."""
         try:
             async with asyncio.timeout(DEADLINE_S), self._turn:
-                packet = await self._ask(msgspec.msgpack.encode(_Read(route, json_size)), body)
-                found, data = msgspec.json.decode(packet.head, type=_Found), bytes(packet.data)
+                packet = await self._call(msgspec.msgpack.encode(_Read(route, json_size)), body)
+                found, data = msgspec.json.decode(packet.head, type=_Parsed), bytes(packet.data)
         except TimeoutError:
             raise Exhausted(f"the request was not read within {DEADLINE_S:g} s: {BINARY}") from None
         except (Ended, OSError):
             raise Exhausted(f"the process that reads large requests has ended or does not start: {BINARY}") from None
         if found.error is not None:
             raise from_code(*found.error)
-        asked = oip.InferRequest([], found.id, found.parameters, found.outputs)
+        parsed = oip.InferRequest([], found.id, found.parameters, found.outputs)
         if found.kind:
-            return asked, Body(data, found.kind)
+            return parsed, Body(data, found.kind)
         inputs, rest = [], memoryview(data)
         for size in found.sizes:
             inputs.append(rest[:size])
             rest = rest[size:]
-        return asked, PackedRows(tuple(inputs), found.rows, route.digest)
+        return parsed, PackedRows(tuple(inputs), found.rows, route.digest)
 
     async def close(self) -> None:
         await self._idle.end()
         await self._end()
 
-    async def _ask(self, head: bytes, body: bytes) -> Packet:
+    async def _call(self, head: bytes, body: bytes) -> Packet:
         self._idle.cancel()
         try:
             _, packets = self._running = self._running or await _started()
             packets.send(head, [body])
             while (packet := packets.receive()) is None:
                 await _readable(packets)
-        except BaseException:  # it must not give this answer to the next request
+        except BaseException:  # it must not give this response to the next request
             await self._end()
             raise
         self._idle.begin(self._end_later(), "end of the reader")
@@ -128,14 +130,16 @@ async def _readable(packets: Packets) -> None:
 # -- in the process --------------------------------------------------------------------------------
 
 
-def _read(packet: Packet) -> tuple[_Found, tuple[Bytes, ...]]:
+def _read(packet: Packet) -> tuple[_Parsed, tuple[Bytes, ...]]:
     wanted = msgspec.msgpack.decode(packet.head, type=_Read)
     try:
-        asked, content = oip.Reader(wanted.route).read(bytes(packet.data), wanted.json_size)
+        parsed, content = oip.Reader(wanted.route).read(bytes(packet.data), wanted.json_size)
     except IdunnoError as error:
-        return _Found(error=(error.code, str(error)[:1000])), ()
-    outputs = [oip.WantedOutput(one.name, _heeded(one.parameters)) for one in (asked.outputs or [])[: oip.OUTPUTS_MAX]]
-    found = _Found(asked.id, _heeded(asked.parameters), outputs)
+        return _Parsed(error=(error.code, str(error)[:1000])), ()
+    outputs = [
+        oip.WantedOutput(one.name, _supported(one.parameters)) for one in (parsed.outputs or [])[: oip.OUTPUTS_MAX]
+    ]
+    found = _Parsed(parsed.id, _supported(parsed.parameters), outputs)
     if isinstance(content, Body):
         found.kind = content.kind
     else:
@@ -143,11 +147,11 @@ def _read(packet: Packet) -> tuple[_Found, tuple[Bytes, ...]]:
     return found, parts_of(content)
 
 
-def _heeded(parameters: dict[str, Any] | None) -> dict[str, Any]:
+def _supported(parameters: dict[str, Any] | None) -> dict[str, Any]:
     return {name: value for name in oip.PARAMETERS if isinstance(value := (parameters or {}).get(name), int)}
 
 
-def _answer(packets: Packets) -> None:
+def _serve(packets: Packets) -> None:
     if (packet := packets.receive()) is not None:
         found, data = _read(packet)
         packets.send(msgspec.json.encode(found), data)
@@ -161,7 +165,7 @@ def main() -> None:
     arrivals.register(control, select.POLLIN)
     with suppress(Ended):
         while arrivals.poll():
-            _answer(packets)
+            _serve(packets)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from idunno.gateway.http.router import HttpRoute, Router
 from idunno.gateway.http.server import Server
 from idunno.gateway.inference.core.request import Backend
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.common.interface import dialect
+from idunno.gateway.protocols.common.interface import load_protocol
 from idunno.gateway.protocols.common.starting import until_caught_up
 from idunno.gateway.protocols.native.openapi import with_document
 from idunno.gateway.protocols.native.routes import NativeRoutes
@@ -31,46 +31,46 @@ from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, read_here
 from idunno.wire.calls import Role
 
 OTHER_DESCRIPTORS: Final = 64
-"""For doors to models, and what else the process has open."""
+"""For channels to models, and what else the process has open."""
 OWN: Final = Address()
 
 
 class HttpServer(Server):
-    """`hosts`: names by which this machine may be asked, besides localhost and its addresses.
+    """`hosts`: names by which this machine may be addressed, besides localhost and its addresses.
     `share`: how many servers share the memory and descriptors of this process."""
 
     def __init__(
         self,
-        predictions: Backend,
+        backend: Backend,
         clock: Callable[[], float] = time.monotonic,
         wall_time: Callable[[], float] = time.time,
         hosts: Collection[str] = (),
         *,
         address: Address = OWN,
-        models: InferenceService | None = None,
+        service: InferenceService | None = None,
         keys: Keys | None = None,
         read_large: ReadLarge = read_here,
         connect: Connect = no_node,
         own_user: OwnUser = own_user,
         share: int = 1,
     ) -> None:
-        models = models or InferenceService(predictions, clock)
-        access = Access(keys or Keys(), clock, own_user, models.check_knows)
-        people, refusal = UserClients(access, connect), request.refusal
+        service = service or InferenceService(backend, clock)
+        access = Access(keys or Keys(), clock, own_user, service.check_caught_up)
+        clients, refusal = UserClients(access, connect), request.refusal
         durable = Durable(access, connect)
-        if address.dialect == GRPC:
+        if address.protocol == GRPC:
             from idunno.gateway.protocols.grpc.routes import GrpcRoutes  # its libraries are an extra
 
-            routes = list(GrpcRoutes(models, read_large, people).routes())
-        elif address.dialect:
-            spoken = dialect(address.dialect)
-            routes, refusal = [*spoken.routes(models, people), durable.route()], spoken.refusal
+            routes = list(GrpcRoutes(service, read_large, clients).routes())
+        elif address.protocol:
+            protocol = load_protocol(address.protocol)
+            routes, refusal = [*protocol.routes(service, clients), durable.route()], protocol.refusal
         else:
-            routes = own_routes(models, people, durable, read_large)
+            routes = own_routes(service, clients, durable, read_large)
         dashboard = None
-        if connect is not no_node and not address.dialect:
-            dashboard = Dashboard(models, people, is_open=address.is_open)
-            metrics = people.action(partial(scrape, models=models, people=people))
+        if connect is not no_node and not address.protocol:
+            dashboard = Dashboard(service, clients, is_open=address.is_open)
+            metrics = clients.action(partial(scrape, service=service, clients=clients))
             routes.append(HttpRoute("GET", "/metrics", metrics, early=True))
         # Where a key is needed, none can be checked before the node has caught up.
         early = [one for one in routes if one.early and (one.role is Role.ANYONE or not address.is_open)]
@@ -79,12 +79,12 @@ class HttpServer(Server):
         if dashboard is not None:
             pages = list(dashboard.routes(index=next(route.action for route in routes if route.path == "/")))
             routes += pages
-            early += [one for one in pages if one.early]  # they check by themselves who asks
+            early += [one for one in pages if one.early]  # they authenticate the caller themselves
         guard = Guard(None if address.is_open else hosts)
         router: request.Router = Router(routes, guard)
         if address.is_open:
             router = access.before_bodies(router, dashboard.needs_no_key if dashboard else None)
-        router = until_caught_up(predictions, Router(early, guard), router)
+        router = until_caught_up(backend, Router(early, guard), router)
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 10
         super().__init__(
@@ -95,16 +95,16 @@ class HttpServer(Server):
             bytes_max=max(config.BODY_BYTES_MAX, min(config.MEMORY_BYTES_MAX, memory) // share),
         )
         self._site.refusal = refusal
-        self._site.durably = None if connect is no_node else durable.submit
-        if address.dialect == GRPC:
+        self._site.store_durable = None if connect is no_node else durable.submit
+        if address.protocol == GRPC:
             from idunno.gateway.protocols.grpc.connection import GrpcConnection
 
             self._connection = GrpcConnection
 
 
 def own_routes(
-    models: InferenceService, people: UserClients, durable: Durable, read_large: ReadLarge = read_here
+    service: InferenceService, clients: UserClients, durable: Durable, read_large: ReadLarge = read_here
 ) -> list[HttpRoute]:
-    oip = OipRoutes(models, read_large)
-    routes = [*NativeRoutes(models).routes(), *oip.routes(), *Repository(people, oip.reply).routes(), durable.route()]
+    oip = OipRoutes(service, read_large)
+    routes = [*NativeRoutes(service).routes(), *oip.routes(), *Repository(clients, oip.reply).routes(), durable.route()]
     return with_document(routes)

@@ -1,8 +1,8 @@
-# Whether a model's process answers a request of people at the moment, as
-# a page of memory that the process writes and its agent reads.
+# Whether a model's process is serving an online request, in a shared memory page that the process
+# writes and its agent reads.
 #
-# Why: these requests come to the process past the agent (doors.py). If it hangs or dies, only this
-#      tells whether a request was to blame, or the agent's task.
+# Why: online requests bypass the agent (inference.py). If the process hangs or dies, only this
+#      shows whether a request or the agent's task was the cause.
 from __future__ import annotations
 
 import mmap
@@ -10,19 +10,19 @@ import struct
 from typing import Final
 
 _FIELDS: Final = struct.Struct("<ddd")
-"""Since when a request is at work (0: none is), how long requests have taken in all, and when the
-last one came (0: none did)."""
+"""When the current request began (0: there is none), the total time of requests, and when the last
+one arrived (0: never)."""
 SIZE: Final = mmap.PAGESIZE
 
 
 class Activity:
-    """Times are those of a steady clock that all processes of the machine share."""
+    """Times are from a monotonic clock that all processes of the machine share."""
 
     def __init__(self, descriptor: int) -> None:
         self._page = mmap.mmap(descriptor, SIZE)
 
     def begin(self, now_s: float) -> None:
-        """A request is at work from now on, or its next call of the model."""
+        """A request starts, or its next call of the model does."""
         _FIELDS.pack_into(self._page, 0, now_s, self.requests_s, now_s)
 
     def end(self, took_s: float) -> None:
@@ -32,12 +32,12 @@ class Activity:
 
     @property
     def requests_s(self) -> float:
-        """How long requests have taken in all."""
+        """The total time spent on requests."""
         taken: float = _FIELDS.unpack_from(self._page)[1]
         return taken
 
     def request_since(self) -> float | None:
-        """When the request that is at work began, or its present call; None if there is none."""
+        """When the current request or its current call began; None if there is none."""
         since_s: float = _FIELDS.unpack_from(self._page)[0]
         return since_s or None
 

@@ -3,11 +3,11 @@
 #
 # Rule 1: a frame is a length (4 bytes, little-endian) and that many bytes of MessagePack, at most
 #         FRAME_BYTES_MAX.
-# Rule 2: one request at a time; each has exactly one answer. The child speaks first, once: Ready.
-#         Only Stop may follow a request before its answer, and has none of its own.
+# Rule 2: one request at a time, each with exactly one response. The child sends Ready first, once.
+#         Only Stop may follow a request before its response, and has none of its own.
 # Rule 3: bulk data never passes here: inputs and outputs are files, named by path. Only a small
-#         output may be part of the answer.
-# Rule 4: the agent does not trust the child. It kills a child whose answer cannot be decoded.
+#         output may be part of the response.
+# Rule 4: the agent does not trust the child. It kills a child whose response cannot be decoded.
 from __future__ import annotations
 
 import struct
@@ -20,7 +20,7 @@ from idunno.base.latency import Timing
 from idunno.models.signature import Signature
 
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The largest frames carry a contract with all its labels."""
+"""The largest frames carry a signature with all its labels."""
 LENGTH: Final = struct.Struct("<I")
 SOURCES_MAX: Final = 2
 """Inputs that a child keeps open (this job's, and one more), so that no task reads a zip's index
@@ -32,11 +32,11 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     runtime: str
     threads: int
     signature: Signature | None = msgspec.field(default=None, name="contract")  # None: the child makes it
-    prove: bool = True  # try made-up queries for a new contract
+    prove: bool = True  # check batch invariance of a new signature on synthetic rows
 
 
 class Settle(msgspec.Struct, frozen=True, tag="settle"):
-    """Go on with this contract: another worker or process has settled it."""
+    """Adopt this signature, which another worker or process has settled."""
 
     signature: Signature = msgspec.field(name="contract")
 
@@ -50,19 +50,19 @@ class Count(msgspec.Struct, frozen=True, tag="count"):
 class Run(msgspec.Struct, frozen=True, tag="run"):
     path: str
     kind: str
-    first: int  # queries [first, last) of the input
+    first: int  # rows [first, last) of the input
     last: int
     out_path: str  # where the child writes the output's JSON lines
-    rules: str = ""  # as the count answered them
-    bad: dict[int, str] = {}  # queries that are not run, with the errors that answer them
-    inline: int = 0  # an output of at most so many bytes comes in the answer, and no file is made
-    more: list[tuple[int, int]] = []  # short tasks of the same input, to be answered along with this one
-    only_timed: bool = False  # the answers are thrown away, so the day's sample must not have these rows
+    rules: str = ""  # as Counted returned them
+    bad: dict[int, str] = {}  # rows that are not run, each with its error
+    inline: int = 0  # an output of at most this many bytes comes in the response, and no file is made
+    more: list[tuple[int, int]] = []  # short tasks of the same input, to be run along with this one
+    only_timed: bool = False  # the outputs are discarded, so the day's sample must not have these rows
 
 
 class Stop(msgspec.Struct, frozen=True, tag="stop"):
-    """The agent no longer wants the answer to its last Run: end it between two chunks. It is
-    answered at once, by Refused. If its answer is on the way already, this means nothing."""
+    """The agent no longer wants the result of its last Run: end it between two chunks, and respond
+    with Refused. If the response is already sent, this has no effect."""
 
 
 Request: TypeAlias = Load | Settle | Count | Run | Stop
@@ -80,21 +80,19 @@ class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
 class Counted(msgspec.Struct, frozen=True, tag="counted"):
     queries: int
     rules: str = ""  # the full ones, by which all tasks of the job are read
-    note: str = ""  # what the user must hear about how the input was read
+    note: str = ""  # tells the user how the input was read
 
 
 class Ran(msgspec.Struct, frozen=True, tag="ran"):
-    done: int  # queries answered with an output
-    errors: int  # queries answered with an error of their own
+    done: int  # rows with an output
+    errors: int  # rows with an error of their own
     size: int  # bytes written
     timing: Timing
-    signature: Signature | None = msgspec.field(
-        default=None, name="contract"
-    )  # if the task settled whether queries run together
-    short: list[int] = []  # queries answered with an error because there was no memory for them
+    # Set if the task settled whether rows may be batched.
+    signature: Signature | None = msgspec.field(default=None, name="contract")
+    short: list[int] = []  # rows that failed for lack of memory
     content: bytes = b""  # the output, if it is inline
-    # The answers to the first tasks of `more`. Those from the first one on that fails, or has too
-    # much output, are missing.
+    # The results of the tasks in `more`, up to the first that fails or has too much output.
     more: list[Ran] = []
 
 
@@ -122,7 +120,7 @@ def frame_length(head: bytes) -> int:
     """How many bytes follow the 4 of `head`. Raises DecodeError for none and for too many."""
     length: int = LENGTH.unpack(head)[0]
     if not 1 <= length <= FRAME_BYTES_MAX:
-        raise DecodeError(f"a frame has 1 to {FRAME_BYTES_MAX} bytes, this one says {length}")
+        raise DecodeError(f"a frame has 1 to {FRAME_BYTES_MAX} bytes, this one declares {length}")
     return length
 
 
@@ -130,11 +128,11 @@ def decode_request(payload: bytes) -> Request:
     try:
         return _REQUESTS.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(payload)} bytes are no request to a child: {error}") from error
+        raise DecodeError(f"{len(payload)} bytes are not a request to a child: {error}") from error
 
 
 def decode_response(payload: bytes) -> Response:
     try:
         return _RESPONSES.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(payload)} bytes are no answer of a child: {error}") from error
+        raise DecodeError(f"{len(payload)} bytes are not a response from a child: {error}") from error

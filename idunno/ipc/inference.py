@@ -1,9 +1,9 @@
-# The messages between the gateway and a model's process. They go
-# over a door, a socket pair that the agent makes for each process (doors.py, packets.py).
+# The messages between the gateway and a model's process. They go over a channel: a socket pair that
+# the agent creates for each process (packets.py).
 #
-# Rule 1: at most one question is with a process. It has exactly one answer, with its id. An answer
-#         with another id belongs to a gateway that has ended, and is passed by.
-# Rule 2: a question holds the requests of several clients. Each of them is refused alone.
+# Rule 1: a process has at most one batch at a time, and sends exactly one response with its id. A
+#         response with another id was meant for a gateway that has ended, and is ignored.
+# Rule 2: a batch holds the requests of several clients. Each can be refused on its own.
 # Rule 3: neither side trusts the other: what comes is decoded by its type, and lengths are checked.
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class RowsRequest(msgspec.Struct, frozen=True, gc=False, tag="rows"):
 
     id: int
     rules: str
-    """`rules_of` the contract by which the rows were packed."""
+    """`rules_of` the signature by which the rows were packed."""
     rows: list[int]
     """Of each request."""
     sizes: list[int]
@@ -34,9 +34,9 @@ class RowsRequest(msgspec.Struct, frozen=True, gc=False, tag="rows"):
     tensors: bool
     """Whether the outputs come as tensors, not as JSON values."""
     left_s: float
-    """After this time nobody waits for the answer any more."""
+    """The time until the deadline."""
     apart: bool = False
-    """Whether the asker can read an answer that is `apart`. Earlier releases cannot."""
+    """Whether the sender can read a response that is `apart`. Earlier releases cannot."""
 
 
 class BodyRequest(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
@@ -101,8 +101,7 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     notes: dict[int, str] = {}
     """By request: what its client must know of how its file was read."""
     died: str = ""
-    """No answer, but the agent's last word: how the process died of a request, with its last
-    lines."""
+    """Set by the agent in place of a response: how the process crashed, with its last lines."""
     apart: bool = False
     """Each request that is not refused has `outputs` of its own, since their types or shapes
     differ."""
@@ -124,11 +123,11 @@ def decode_request(head: bytes) -> BatchRequest:
     try:
         return _REQUESTS.decode(head)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are no question to a model: {error}") from error
+        raise DecodeError(f"{len(head)} bytes are not a request to a model: {error}") from error
 
 
 def decode_response(head: bytes) -> BatchResponse:
     try:
         return _RESPONSES.decode(head)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are no answer of a model: {error}") from error
+        raise DecodeError(f"{len(head)} bytes are not a response from a model: {error}") from error

@@ -1,10 +1,9 @@
-# Messages with bytes behind them between two processes of this machine,
-# over a Unix socket that keeps the bounds of messages (SOCK_SEQPACKET).
+# Messages with a payload between two local processes, over a Unix socket that preserves message
+# boundaries (SOCK_SEQPACKET).
 #
-# Rule 1: a packet is a head (a text of MessagePack) and data, which the head describes. What is
-#         larger than INLINE_BYTES goes as a file in memory, beside the descriptors that are handed
-#         over.
-# Rule 2: neither side ever waits for the other here. Whoever sends hears that there is no room.
+# Rule 1: a packet is a header (MessagePack) and the data that it describes. Data larger than
+#         INLINE_BYTES goes as an in-memory file, along with any descriptors that are passed.
+# Rule 2: neither side ever blocks here. `send` reports when there is no room.
 # Rule 3: the other side may end at any time, even with unread packets. What came before that is
 #         still read.
 # Rule 4: a file is copied, never mapped: its sender may still cut it, and whoever had mapped it
@@ -84,15 +83,15 @@ class Packets:
     def send(
         self, head: bytes, data: Sequence[Bytes] = (), descriptors: Sequence[int] = (), *, all_are_read: bool = False
     ) -> bool:
-        """Returns False if there is no room for it now. `all_are_read`: the other side has answered
-        the last packet, so the same file will do. Raises Ended, and OSError if there is no memory
-        or descriptor left."""
+        """Returns False if there is no room for it now. `all_are_read`: the other side has
+        responded to the last packet, so the same file will do. Raises Ended, and OSError if there
+        is no memory or descriptor left."""
         size = sum(map(len, data))
         if len(head) + size <= INLINE_BYTES:
             return self._send([_LENGTHS.pack(len(head), 0), head, *data], descriptors)
         if len(head) <= INLINE_BYTES:
             parts = [_LENGTHS.pack(len(head), size), head]
-        else:  # a contract with many columns
+        else:  # a signature with many columns
             data, size = [head, *data], len(head) + size
             parts = [_LENGTHS.pack(0, size), _LENGTHS.pack(len(head), 0)]
         if not all_are_read:
@@ -127,13 +126,13 @@ class Packets:
         return True
 
     def receive(self, head_max: int = _ANY, data_max: int = _ANY) -> Packet | None:
-        """The next packet; None if there is none now. Raises Ended, DecodeError for what is no
-        packet, and TooLarge for one with more bytes, which are not read."""
+        """The next packet, or None if none is waiting. Raises Ended, DecodeError for a malformed
+        packet, and TooLarge for one above the limits, which is not read."""
         try:
             size, ancillary, flags, _ = self._socket.recvmsg_into([self._room], _ANCILLARY, _CLOEXEC)
         except BlockingIOError:
             return None
-        except ConnectionResetError:  # said once, before what is still there to read
+        except ConnectionResetError:  # raised once, before what is still there to read
             return self.receive(head_max, data_max)
         descriptors = _descriptors(ancillary) if ancillary else ()
         if not size:
@@ -151,7 +150,7 @@ class Packets:
         start = _LENGTHS.size
         if not in_file:
             if start + head_size > size:
-                raise DecodeError(f"a packet of {size} bytes cannot have a head of {head_size}")
+                raise DecodeError(f"a packet of {size} bytes cannot have a header of {head_size}")
             head = bytes(self._room[start : start + head_size])
             return Packet(head, self._room[start + head_size : size], descriptors)
         if not descriptors:

@@ -1,10 +1,10 @@
-# A sample of the rows that a model's process answered today, in
-# memory that the process writes (sampler.py) and its node reads.
+# A sample of the rows that a model's process predicted today, in shared memory that the process
+# writes (features/drift/runner.py) and its node reads.
 #
 # Why: the node can read it at any time, also when the process is busy or has died, and the process
 #      never waits for the node.
 # Rule 1: the node does not trust the process. A row that is half written, or is not a row, is
-#         passed over.
+#         skipped.
 from __future__ import annotations
 
 import mmap
@@ -17,9 +17,9 @@ import msgspec
 from idunno.ipc import activity
 
 ROWS: Final = 512
-"""With so many rows, a shift of a column by half its deviation begins to show."""
+"""With this many rows, a shift of a column by half a standard deviation begins to show."""
 SLOT_BYTES: Final = 2560
-"""Room for 200 numbers and an answer."""
+"""Room for 200 numbers and an output."""
 _HEAD: Final = struct.Struct("<QQ")
 """The day, and how many rows it had."""
 _SLOT_HEAD: Final = struct.Struct("<II")

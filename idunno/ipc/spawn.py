@@ -1,4 +1,4 @@
-# Starts the gateway's process, and the one that reads for it.
+# Starts the gateway's process and its reader process.
 from __future__ import annotations
 
 import asyncio
@@ -48,8 +48,8 @@ class _Process:
     async def ended(self) -> str:
         await asyncio.wait([self._reading])
         status = await self._process.wait()
-        said = self._lines.last()
-        return ending(status) + (f"; it printed: {said}" if said else "")
+        printed = self._lines.last()
+        return ending(status) + (f"; it printed: {printed}" if printed else "")
 
     async def kill(self) -> None:
         if self._process.returncode is None:
@@ -94,7 +94,7 @@ def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def ending(returncode: int | None) -> str:
-    """How a process ended, as a text for users."""
+    """How a process ended, in words for users."""
     if returncode is None:
         return "its process did not end"
     if returncode < 0:

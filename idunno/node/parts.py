@@ -266,7 +266,7 @@ class Parts:
                 spawn=platform.spawn_gateway,
                 pair=platform.packet_pair,
                 wake=self.agent.wake,
-                heard=self.agent.report_demand,
+                on_demand=self.agent.report_demand,
                 rng=rng,
                 certificate=platform.certificate_paths,
                 store=FileClient(lambda: self.local, offload=platform.offload, rng=rng),
@@ -367,7 +367,7 @@ class Parts:
             self.machine,
             read=self.coordinator.read,
             tasks=self.agent.task_times,
-            requests=None if self.serving is None else self.serving.looks.requests,
+            requests=None if self.serving is None else self.serving.stats.requests,
             now_ms=platform.now_ms,
         )
         if (examine := platform.examine) is not None:

@@ -1,11 +1,10 @@
-# The process that holds one model, started by the agent (model_process.py)
-# in a sandbox (launcher.py).
+# The process that holds one model. The agent starts it in a sandbox (sandbox/child/launcher.py).
 #
 # Rule 1: the process dies with the agent. A signal kills it when the agent's process ends, and it
 #         also ends when its stdin does.
 # Rule 2: stdin and stdout belong to the protocol. Whatever a model prints goes to stderr.
 # Rule 3: the process runs at a lower priority than the node, leaves no core file, and has no
-#         secrets in its environment (sandboxes.py).
+#         secrets in its environment.
 # Rule 4: a request that fails gets one error, and the child lives on. If a failure kills the child,
 #         the agent reports how it ended.
 # Rule 5: the process reports to nobody but the agent: the telemetry of runtimes is off.
@@ -70,34 +69,34 @@ from idunno.sandbox.child.launcher import PACKAGES
 NICE: Final = 5
 """The node goes first: its heartbeats and the syncs of its log must not wait for a model."""
 GARBAGE: Final = 200_000
-"""New objects before the collector looks at them: it takes a fourth of the time otherwise."""
+"""Allocations between garbage collections. By default they take a quarter of the time."""
 FREE_S: Final = 10.0
 """How long a process without work keeps the memory of its last calls for the next ones."""
 SWITCH_S: Final = 0.001
 """How long a request may wait for a thread that reads an input (Work.aside)."""
 NEXT_S: Final = 0.001
-"""So long after an answer the process waits for the next request before it goes on with a task.
-With one client, requests would else wait for a chunk of the task each."""
+"""After a response, wait this long for the next request before resuming a task. Otherwise each
+request of a lone client would wait for a chunk of the task."""
 
 
 _OUTPUT: Final = attrgetter("output")
 
 
-class _Line(msgspec.Struct, frozen=True, gc=False):
+class _OutputLine(msgspec.Struct, frozen=True, gc=False):
     query: RowId
     output: object
 
 
-class _Failed(msgspec.Struct, frozen=True, gc=False):
+class _ErrorLine(msgspec.Struct, frozen=True, gc=False):
     query: RowId
     error: str
 
 
 class ModelRunner:
-    """The process's state: a model and the inputs read last. `handle` answers one request.
+    """The process's state: a model and the inputs read last. `handle` serves one request.
 
-    `pause` is called before each chunk of a task, and says whether the task must end. `aside` runs
-    what may take long and does not need the model.
+    `pause` is called before each chunk of a task, and returns whether the task must end. `aside`
+    runs what may take long and does not need the model.
     """
 
     def __init__(
@@ -108,7 +107,7 @@ class ModelRunner:
     ) -> None:
         self._pause, self._turns, self._aside = pause, turns or Turns(), aside
         self._model: Model | None = None
-        self._agents_verdict: bool | None = None  # Contract.batched, as the agent knows it
+        self._agents_verdict: bool | None = None  # Signature.batched, as the agent knows it
         self._is_sampled = True  # whether the job that is being planned has been checked
         self.watcher: Watcher | None = None
         self._chunk_size = ChunkSize()
@@ -138,7 +137,7 @@ class ModelRunner:
                     more = self._run_more(request) if request.more and ran.content else []
                     return msgspec.structs.replace(ran, more=more) if more else ran
                 case Stop():
-                    raise AssertionError("a stop has no answer")
+                    raise AssertionError("a stop has no response")
         except IdunnoError as error:
             return Refused(error.code, one_line(str(error)))
         except OSError as error:
@@ -190,20 +189,16 @@ class ModelRunner:
         return Counted(queries, rules, one_line("; ".join(filter(None, notes)), characters_max=NOTE_CHARACTERS_MAX))
 
     def _check_rules(self, rules: str) -> None:
-        """Raises InvalidArgument if this model reads inputs otherwise than the job was planned
-        by."""
+        """Raises InvalidArgument if the input signature differs from the one the job began with."""
         if rules and rules != rules_of(self.model().signature):
-            raise InvalidArgument(
-                "the model was replaced by one that reads inputs otherwise than this job's first part was read: submit "
-                "the job again"
-            )
+            raise InvalidArgument("the model's input signature changed while the job was running: submit the job again")
 
     def _run(self, task: Run) -> Ran:
         model = self.model()
         self._check_rules(task.rules)
         source = self._source(task.path, task.kind, task.rules)
         if not 0 <= task.first < task.last:
-            raise InvalidArgument(f"a task has at least one query, not [{task.first}, {task.last})")
+            raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
         if task.only_timed and task.last > 1 and model.signature.batched is None and not self._is_sampled:
             self._check_across(model, source)
         tally = Tally()
@@ -212,33 +207,33 @@ class ModelRunner:
             first = task.first
             while first < task.last:
                 if self._pause():
-                    raise Cancelled("the task is not wanted any more")
+                    raise Cancelled("the task was cancelled")
                 started = time.perf_counter_ns()
-                rows = model.rows_max if task.only_timed else self._rows(model)  # a try is to be one call
+                rows = model.rows_max if task.only_timed else self._rows(model)  # time exactly one call
                 last = min([first + rows, task.last, *(at for at in task.bad if at > first)])
-                known = task.bad.get(first)
-                chunk = source.read(first, last if known is None else first + 1, budget)
+                known_error = task.bad.get(first)
+                chunk = source.read(first, last if known_error is None else first + 1, budget)
                 if not chunk.ids:
-                    raise InvalidArgument(f"the input ends before query {first} of the task")
-                answers: list[RowOutput | Bad] = [Rejected(known, known)] if known is not None else []
-                answers = answers or self._predicted(model, chunk, task)
-                tally.add(first, answers)
-                each_us = (time.perf_counter_ns() - started) // 1000 // len(answers)
-                timing.measure(each_us, len(answers))
-                first += len(answers)
-                for block in self._encode(chunk, answers):
+                    raise InvalidArgument(f"the input ends before row {first} of the task")
+                outputs: list[RowOutput | Bad] = [Rejected(known_error, known_error)] if known_error is not None else []
+                outputs = outputs or self._predicted(model, chunk, task)
+                tally.add(first, outputs)
+                each_us = (time.perf_counter_ns() - started) // 1000 // len(outputs)
+                timing.measure(each_us, len(outputs))
+                first += len(outputs)
+                for block in self._encode(chunk, outputs):
                     out.write(block)
                 took_s = (time.perf_counter_ns() - started) / 1e9
                 self._turns.worked(took_s, time.monotonic())
-                if known is None:
-                    self._chunk_size.took(len(answers), took_s)
+                if known_error is None:
+                    self._chunk_size.took(len(outputs), took_s)
         tally.check()
         new = model.signature if model.signature.batched is not self._agents_verdict else None
         self._agents_verdict = model.signature.batched
         return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.short, out.content)
 
     def _check_across(self, model: Model, source: Reader) -> None:
-        """Let rows from across a new job's input decide whether queries run together."""
+        """Let rows from across a new job's input decide whether rows may be batched."""
         self._is_sampled, budget = True, Budget()
         places = spread(source.count())[: model.rows_max]
         found = self._aside(lambda: [feeds(source.read(at, at + 1, budget), model.signature)[0] for at in places])
@@ -255,35 +250,35 @@ class ModelRunner:
             model.watcher = self.watcher
 
     def _run_more(self, task: Run) -> list[Ran]:
-        answers: list[Ran] = []
+        outputs: list[Ran] = []
         for first, last in task.more:
             # Without a path, an output that is not inline is an OSError.
             part = msgspec.structs.replace(task, first=first, last=last, out_path="", more=[])
             try:
-                answers.append(self._run(part))
-            except (IdunnoError, OSError, MemoryError):  # it is run again alone, and tells its error then
+                outputs.append(self._run(part))
+            except (IdunnoError, OSError, MemoryError):  # it is run again alone, and reports its error then
                 break
-        return answers
+        return outputs
 
     def _rows(self, model: Model) -> int:
-        """How many queries to read and run next."""
+        """How many rows to read and run next."""
         if model.signature.batched is None:  # the more there are, the surer they decide it
             return model.rows_max
         batch, seconds = model.signature.batch or 1, self._turns.chunk_s(time.monotonic())
         return min(model.rows_max, -(-self._chunk_size.rows(seconds) // batch) * batch)
 
-    def _encode(self, chunk: Chunk, answers: list[RowOutput | Bad]) -> Iterator[bytes]:
-        """The answers as JSON lines, some at a time. NaN and infinities, which JSON lacks, become
+    def _encode(self, chunk: Chunk, outputs: list[RowOutput | Bad]) -> Iterator[bytes]:
+        """The outputs as JSON lines, some at a time. NaN and infinities, which JSON lacks, become
         null."""
-        for at in range(0, len(answers), 1024):
-            ids, part = chunk.ids[at : at + 1024], answers[at : at + 1024]
-            lines: list[_Line | _Failed]
+        for at in range(0, len(outputs), 1024):
+            ids, part = chunk.ids[at : at + 1024], outputs[at : at + 1024]
+            lines: list[_OutputLine | _ErrorLine]
             if are_good(part):
-                lines = list(map(_Line, ids, map(_OUTPUT, part)))
+                lines = list(map(_OutputLine, ids, map(_OUTPUT, part)))
             else:
                 lines = [
-                    _Failed(name, answer.error) if isinstance(answer, Bad) else _Line(name, answer.output)
-                    for name, answer in zip(ids, part, strict=True)
+                    _ErrorLine(name, output.error) if isinstance(output, Bad) else _OutputLine(name, output.output)
+                    for name, output in zip(ids, part, strict=True)
                 ]
             try:
                 yield self._lines.encode_lines(lines)
@@ -306,7 +301,7 @@ class Work:
         self._arrivals.register(channel, select.POLLIN)
 
     def requests(self) -> Iterator[Request]:
-        """The agent's requests. Those of the gateway are answered in between.
+        """The agent's requests. Those of the gateway are served in between.
 
         Memory is freed after FREE_S without work. A busy model would have to fault it all in again.
         """
@@ -320,27 +315,26 @@ class Work:
                 continue
             is_agents = self._pipe.fileno() in dict(arrived)
             if self._channel is not None and len(arrived) > is_agents:
-                self._answer(self._channel)
+                self._serve(self._channel)
             if is_agents:
                 request = self._pipe.read()
                 if request is None:
                     return
-                if not isinstance(request, Stop):  # that one crossed the answer
+                if not isinstance(request, Stop):  # that one arrived after the response
                     yield request
 
     def pause(self) -> bool:
-        """Let people's requests go before the next chunk of a task. Returns whether the task must
-        end."""
+        """Serve online requests before the next chunk of a task. Returns whether it must stop."""
         wait_s = 0.0
         while self._channel is not None and not self.turns.is_due(time.monotonic()):
             if not select.select([self._channel], [], [], wait_s)[0]:
                 break
-            self._answer(self._channel)
+            self._serve(self._channel)
             wait_s = NEXT_S
         return self._pipe.stopped()
 
     def aside(self, work: Callable[[], Any]) -> Any:
-        """Run `work` in a thread, and answer people's requests meanwhile. It may read a file of
+        """Run `work` in a thread, and serve online requests meanwhile. It may read a file of
         many gigabytes."""
         if self._channel is None:
             return work()
@@ -353,16 +347,16 @@ class Work:
                     arrived, _, _ = select.select([ended, self._channel.fileno()], [], [])
                     if ended in arrived:
                         break
-                    self._answer(self._channel)
+                    self._serve(self._channel)
                 return result.result()
         finally:
             os.close(ended)
             os.close(end)
 
-    def _answer(self, channel: RequestHandler) -> None:
+    def _serve(self, channel: RequestHandler) -> None:
         try:
-            if channel.answer():
-                self.turns.answered(time.monotonic())
+            if channel.serve_next():
+                self.turns.served(time.monotonic())
         except Ended:  # the node has ended, and ends this process, too
             self._arrivals.unregister(channel)
             self._channel = None
@@ -371,8 +365,8 @@ class Work:
 def main() -> None:
     # The protocol uses a copy of stdout that no other code knows. What a model writes to descriptor
     # 1 goes to stderr.
-    answers = os.fdopen(os.dup(1), "wb")
-    os.set_inheritable(answers.fileno(), False)
+    responses = os.fdopen(os.dup(1), "wb")
+    os.set_inheritable(responses.fileno(), False)
     os.dup2(2, 1)
     pipe = AgentPipe(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
@@ -380,25 +374,25 @@ def main() -> None:
         import onnxruntime  # a warm process has its runtime imported before there is a model
 
         named(kind("onnx").load)  # these imports are half of the time of a small load
-        # Some builds do not know the variable that sandboxes.py sets.
+        # Some builds do not know the variable that the sandbox sets.
         onnxruntime.disable_telemetry_events()
     # Pillow's are about EXIF and other things beside the pixels.
     warnings.filterwarnings("ignore", module="PIL")
-    # Answers are millions of small values without cycles, which the collector would look through.
+    # Outputs are millions of small values without cycles, which the collector would scan.
     gc.freeze()
     gc.set_threshold(GARBAGE, 50, 100)
     # Only now: models that compute must not keep the next one from starting.
     os.nice(NICE)
-    work = Work(pipe, lambda: child.free_memory())
-    child = ModelRunner(work.pause, work.turns, work.aside)
+    work = Work(pipe, lambda: runner.free_memory())
+    runner = ModelRunner(work.pause, work.turns, work.aside)
     if len(sys.argv) > 1:
         channel, page = map(int, sys.argv[1:])
         sys.setswitchinterval(SWITCH_S)
-        work.open(RequestHandler(Packets(inherited_socket(channel)), child.model, Activity(page)))
-        child.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
+        work.open(RequestHandler(Packets(inherited_socket(channel)), runner.model, Activity(page)))
+        runner.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
         os.close(page)
-    answers.write(control.encode(Ready()))
-    answers.flush()
+    responses.write(control.encode(Ready()))
+    responses.flush()
     for request in work.requests():
-        answers.write(control.encode(child.handle(request)))
-        answers.flush()
+        responses.write(control.encode(runner.handle(request)))
+        responses.flush()

@@ -1,10 +1,10 @@
-# Answers people's requests in the process that holds a model.
+# Serves online requests in the process that holds a model.
 #
-# Rule 1: a question holds the requests of several clients, which may run together (merging.py). A
+# Rule 1: a batch holds the requests of several clients, which may run together (merging.py). A
 #         response depends on its request alone: what is wrong with one refuses only that one.
 # Rule 2: files are read by the readers of jobs, and outputs are written as jobs write them. So the
-#         answer to a file is the same here as in `idunno infer`.
-# Rule 3: a file is never kept open beyond its answer: the next one gets the same path.
+#         output for a file is the same here as in `idunno infer`.
+# Rule 3: a file is never kept open beyond its response: the next one gets the same path.
 # Rule 4: what requests show about batching holds for later requests in this process. Jobs go by
 #         their own rows, and only their verdict is stored.
 from __future__ import annotations
@@ -62,18 +62,18 @@ from idunno.runner.streams import Streams
 from idunno.runner.turns import CHUNK_S
 
 BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of one request, unpacked."""
-ANSWER_BYTES_MAX: Final = 4 * BYTES_MAX
+"""Of one request, decompressed."""
+RESPONSE_BYTES_MAX: Final = 4 * BYTES_MAX
 UNWRITABLE: Final = TypeError, ValueError, UnicodeEncodeError, RecursionError
-"""What JSON raises for an output that it lacks."""
-MORE: Final = "send fewer, or use `idunno infer`, which is made for many"
+"""What encoding raises for an output that JSON cannot represent."""
+MORE: Final = "send fewer rows, or run a batch job with `idunno infer`"
 PASSES: Final = 8
 """After so many requests have passed the check, later ones are not checked. A slow one counts once
 for each second."""
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """The rows of a question, numbered through all its requests."""
+    """The rows of a batch, numbered through all its requests."""
 
     rows: list[int]  # of each request
     groups: Groups
@@ -110,42 +110,41 @@ class Batch(msgspec.Struct, frozen=True):
 
 
 class RequestHandler:
-    """The process's end of its door."""
+    """The process's end of its channel."""
 
     def __init__(self, packets: Packets, model: Callable[[], Model], activity: Activity) -> None:
         self._packets, self._model, self._activity = packets, model, activity
-        self._known: Signature | None = None  # the contract to which the next two belong
+        self._signature: Signature | None = None  # the signature to which the next two belong
         self._rules, self._specs = "", list[tuple[str, np.dtype[Any], list[int]]]()
-        self._checked: tuple[Signature, Signature] | None = None  # a contract, and what requests made of it
+        self._checked: tuple[Signature, Signature] | None = None  # a signature, and what requests made of it
         self._passes = 0.0
-        self._ends_s = math.inf  # of the present question
+        self._ends_s = math.inf  # of the current batch
         self._speed, self._streams = ChunkSize(), Streams()
         self._json = msgspec.json.Encoder()
 
     def fileno(self) -> int:
         return self._packets.fileno()
 
-    def answer(self) -> bool:
-        """Answer the next question. Returns False if there is none. Raises Ended."""
+    def serve_next(self) -> bool:
+        """Serve the next batch. Returns False if there is none. Raises Ended."""
         packet = self._packets.receive()
         if packet is None:
             return False
         if packet.descriptors:
             close_all(packet.descriptors)
-        question = decode_request(packet.head)
+        message = decode_request(packet.head)
         began_s = time.monotonic()
         self._activity.begin(began_s)
-        if type(question) is StreamRequest:
-            answered, data = self._step(question, packet.data, began_s)
+        if type(message) is StreamRequest:
+            response, data = self._step(message, packet.data, began_s)
         else:
-            answered, data = self._answered(question, packet.data, began_s)
+            response, data = self._run_batch(message, packet.data, began_s)
         if self._streams:
             self._streams.expire(began_s)
-            answered = msgspec.structs.replace(answered, open_streams=len(self._streams))
+            response = msgspec.structs.replace(response, open_streams=len(self._streams))
         self._activity.end(time.monotonic() - began_s)
-        # A gateway that reads nothing has ended or hangs. Its clients have lost their answers
-        # anyway.
-        self._packets.send(encode(answered), data)
+        # A gateway that does not read has ended or hangs, so its clients get no response anyway.
+        self._packets.send(encode(response), data)
         return True
 
     def expire_streams(self) -> bool:
@@ -158,19 +157,19 @@ class RequestHandler:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _answered(
-        self, question: BatchRequest, data: memoryview, began_s: float
+    def _run_batch(
+        self, message: BatchRequest, data: memoryview, began_s: float
     ) -> tuple[BatchResponse, Sequence[Bytes]]:
-        model, self._ends_s = self._model(), began_s + question.left_s
+        model, self._ends_s = self._model(), began_s + message.left_s
         stored, model.before_call = model.signature, self._before_call
         before = model.signature = self._checked[1] if self._checked and self._checked[0] is stored else stored
         try:
             batch = (
-                self._unpacked(question, data, model)
-                if isinstance(question, RowsRequest)
-                else _read(question, data, model)
+                self._unpacked(message, data, model)
+                if isinstance(message, RowsRequest)
+                else _read(message, data, model)
             )
-            outputs, parts = self._outputs(question, model, batch)
+            outputs, parts = self._outputs(message, model, batch)
             if not model.signature.merged and not model.signature.whole:
                 _note_rows_apart(model, batch)
         finally:
@@ -182,7 +181,7 @@ class RequestHandler:
             refused = [Refusal(at, one.code, one_line(str(one), characters_max=1000)) for at, one in errors.items()]
             rows = [0 if at in errors else count for at, count in enumerate(rows)]
         took_s, apart = time.monotonic() - began_s, len(outputs) > len(stored.outputs)
-        return BatchResponse(question.id, rows, took_s, refused, outputs, batch.notes, apart=apart), parts
+        return BatchResponse(message.id, rows, took_s, refused, outputs, batch.notes, apart=apart), parts
 
     def _step(self, request: StreamRequest, data: memoryview, began_s: float) -> tuple[BatchResponse, Sequence[Bytes]]:
         model, notes, chunk = self._model(), dict[int, str](), None
@@ -195,7 +194,7 @@ class RequestHandler:
                     self._streams.open(request.stream, model.stream(batch.groups[0][0]), began_s)
                     notes = batch.notes
                 elif request.step == "try":
-                    return self._answered(request, data, began_s)
+                    return self._run_batch(request, data, began_s)
                 elif model.signature.streams:
                     raise InvalidArgument(f"a stream takes one input, but the request has {batch.rows[0]}")
                 else:
@@ -222,51 +221,51 @@ class RequestHandler:
         """Raises DeadlineExceeded."""
         now_s = time.monotonic()
         if now_s >= self._ends_s:
-            raise DeadlineExceeded("the time was over before the model had answered")
+            raise DeadlineExceeded("the request timed out before the model finished")
         self._activity.begin(now_s)  # the model's timeout is for each call
 
-    def _outputs(self, question: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
+    def _outputs(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
         try:
-            if question.tensors:
-                return self._tensors(model, batch, question.apart)
+            if message.tensors:
+                return self._tensors(model, batch, message.apart)
             return [], [self._values(model, batch)]
         except (DeadlineExceeded, ModelFailed) as error:
-            # The deadline is that of the last request. A failure that comes here is no row's own.
+            # The deadline is that of the last request. A failure that comes here belongs to no
+            # single row.
             for at in range(len(batch.rows)):
                 batch.errors.setdefault(at, from_code(error.code, str(error)))
             return [], []
 
-    def _unpacked(self, question: RowsRequest, data: memoryview, model: Model) -> Batch:
+    def _unpacked(self, message: RowsRequest, data: memoryview, model: Model) -> Batch:
         signature = model.signature
-        if self._known is not signature:
-            self._known, self._rules = signature, rules_of(signature)
+        if self._signature is not signature:
+            self._signature, self._rules = signature, rules_of(signature)
             # The numbers come little-endian. An open axis takes what there is.
             self._specs = [
                 (spec.name, np.dtype(spec.type).newbyteorder("<"), [-1 if n is None else n for n in spec.row_shape])
                 for spec in signature.inputs
                 if spec.type != TEXT
             ]
-        if question.rules != self._rules:
+        if message.rules != self._rules:
             why = Conflict("the model was just replaced by one with other inputs: send the request again")
-            return Batch(question.rows, [], dict.fromkeys(range(len(question.rows)), why))
+            return Batch(message.rows, [], dict.fromkeys(range(len(message.rows)), why))
         try:
-            found = self._arrays(question, data)
+            found = self._arrays(message, data)
         except ValueError as error:
-            wrong = DecodeError(f"these bytes are no rows for the model: {error}")
-            return Batch(question.rows, [], dict.fromkeys(range(len(question.rows)), wrong))
-        places = range(sum(question.rows))
-        batch = Batch(question.rows, [(Group(places, found, {}), places)], {})
+            wrong = DecodeError(f"these bytes are not rows for the model: {error}")
+            return Batch(message.rows, [], dict.fromkeys(range(len(message.rows)), wrong))
+        places = range(sum(message.rows))
+        batch = Batch(message.rows, [(Group(places, found, {}), places)], {})
         if not signature.merged and len(batch.rows) > 1:
             batch.groups[:] = [merging.part(*batch.groups[0], first, last) for first, last in batch.spans()]
         return batch
 
-    def _arrays(self, question: RowsRequest, data: memoryview) -> dict[str, Array]:
+    def _arrays(self, message: RowsRequest, data: memoryview) -> dict[str, Array]:
         """The values of each input. Raises ValueError."""
-        count, at = sum(question.rows), 0
+        count, at = sum(message.rows), 0
         found: dict[str, Array] = {}
-        for (name, kind, shape), size in zip(self._specs, question.sizes, strict=True):
-            # A copy, because the data does not lie where the processor wants it, and is not ours
-            # for long.
+        for (name, kind, shape), size in zip(self._specs, message.sizes, strict=True):
+            # Copy, because the data is not aligned, and its buffer is reused.
             array = np.frombuffer(data[at : at + size], kind).copy()
             found[name] = array.reshape(count, *shape)
             at += size
@@ -277,13 +276,13 @@ class RequestHandler:
         values: list[object] = [None] * sum(batch.rows)
         sizes = [0] * len(batch.rows)
         for group, places in self._parts(model, batch):
-            for place, answer in zip(places, _answers(model, batch, group, places), strict=True):
-                if isinstance(answer, Bad):
-                    batch.refuse(place, ModelFailed, answer.error)
+            for place, result in zip(places, _row_outputs(model, batch, group, places), strict=True):
+                if isinstance(result, Bad):
+                    batch.refuse(place, ModelFailed, result.error)
                 else:
-                    values[place] = answer.output
+                    values[place] = result.output
             if len(places) < len(values):  # else all is there already
-                self._weigh(batch, values, places, sizes)
+                self._check_size(batch, values, places, sizes)
         try:
             return self._json.encode_lines([values[place] for place in batch.good()] if batch.errors else values)
         except UNWRITABLE:
@@ -294,26 +293,26 @@ class RequestHandler:
                     batch.refuse(place, ModelFailed, f"an output cannot be written as JSON: {error}")
             return self._json.encode_lines([values[place] for place in batch.good()])
 
-    def _weigh(self, batch: Batch, values: list[object], places: Sequence[int], sizes: list[int]) -> None:
-        """Refuse requests whose answers become too large, and forget these."""
+    def _check_size(self, batch: Batch, values: list[object], places: Sequence[int], sizes: list[int]) -> None:
+        """Refuse requests whose responses become too large, and drop their outputs."""
         try:
             a_row = len(self._json.encode(values[places[0]]))
-        except UNWRITABLE:  # whoever writes all of them tells
+        except UNWRITABLE:  # reported when all rows are encoded
             return
         for place in places:
             sizes[batch.request(place)] += a_row
         for request, size in enumerate(sizes):
-            if size > ANSWER_BYTES_MAX and request not in batch.errors:
+            if size > RESPONSE_BYTES_MAX and request not in batch.errors:
                 first = sum(batch.rows[:request])
                 values[first : first + batch.rows[request]] = [None] * batch.rows[request]
-                batch.errors[request] = TooLarge(f"the answer is larger than {ANSWER_BYTES_MAX >> 20} MiB: {MORE}")
+                batch.errors[request] = TooLarge(f"the response is larger than {RESPONSE_BYTES_MAX >> 20} MiB: {MORE}")
 
     def _tensors(self, model: Model, batch: Batch, may_be_apart: bool) -> tuple[list[Output], list[bytes]]:
         """The outputs of the requests that are not refused."""
         try:
             columns = self._columns(model, batch)
         except ModelFailed:
-            self._values(model, batch)  # tells which requests are to blame
+            self._values(model, batch)  # finds the requests that caused it
             good = batch.good()
             if not good:
                 return [], []
@@ -366,18 +365,18 @@ class RequestHandler:
                 first = last
 
 
-def _answers(model: Model, batch: Batch, group: Group, places: Sequence[int]) -> Sequence[RowOutput | Bad]:
+def _row_outputs(model: Model, batch: Batch, group: Group, places: Sequence[int]) -> Sequence[RowOutput | Bad]:
     try:
         return model.predict_group(group)
     except ModelFailed as error:  # it seems to reject all rows, but these may be mostly one request's
         each = list(merging.apart(group, places, list(map(batch.request, places))))
         if len(each) == 1:
             return [Bad(str(error))] * len(places)
-    return [answer for one in each for answer in _answers(model, batch, *one)]
+    return [result for one in each for result in _row_outputs(model, batch, *one)]
 
 
 def _note_rows_apart(model: Model, batch: Batch) -> None:
-    """Tell callers whose rows did not meet: the model's own library would have let them."""
+    """Tell callers whose rows ran separately, unlike in the model's own library."""
     note = batching_note(model.signature)
     for group, places in batch.groups if note else ():
         if (
@@ -388,21 +387,21 @@ def _note_rows_apart(model: Model, batch: Batch) -> None:
             batch.notes[at] = "; ".join(filter(None, (batch.notes.get(at), note)))
 
 
-def _read(question: BodyRequest, data: memoryview, model: Model) -> Batch:
+def _read(message: BodyRequest, data: memoryview, model: Model) -> Batch:
     rows: list[int] = []
     found: list[Groups] = []
     errors: dict[int, IdunnoError] = {}
     notes: dict[int, str] = {}
     at = 0
-    for request, size in enumerate(question.sizes):
+    for request, size in enumerate(message.sizes):
         first = sum(rows)
         try:
-            count, groups, note = _opened(data[at : at + size], question.kind, model)
+            count, groups, note = _opened(data[at : at + size], message.kind, model)
             if note:
                 notes[request] = one_line(note, characters_max=NOTE_CHARACTERS_MAX)
             found.append([(group, [first + place for place in group.places]) for group in groups])
             rows.append(count)
-        except Exception as error:  # noqa: BLE001 - a mistake in a reader must not end the others' requests
+        except Exception as error:  # noqa: BLE001 - a bug in a reader must not end the others' requests
             rows.append(0)
             errors[request] = _reason(error)
         at += size
@@ -411,7 +410,7 @@ def _read(question: BodyRequest, data: memoryview, model: Model) -> Batch:
 
 def _reason(error: Exception) -> IdunnoError:
     """A new error, because the trace of the old one would keep the request's bytes in memory."""
-    if isinstance(error, Unavailable):  # a reader is not installed: a client would ask again in vain
+    if isinstance(error, Unavailable):  # a reader is not installed: a client would retry in vain
         return InvalidArgument(str(error))
     if isinstance(error, IdunnoError):
         return from_code(error.code, str(error))
@@ -434,7 +433,7 @@ def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Gro
         try:
             count = source.count()
             if count > ROWS_MAX:
-                raise TooLarge(f"the request has {count} rows, and may have {ROWS_MAX}: {MORE}")
+                raise TooLarge(f"the request has {count} rows; the limit is {ROWS_MAX}: {MORE}")
             groups: list[Group] = []
             budget, rows, untrained = Budget(BYTES_MAX), 0, ""
             while rows < count:
@@ -453,7 +452,7 @@ def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Gro
 
 
 def _only(batch: Batch, good: Sequence[int]) -> Batch:
-    """The batch with only these rows, numbered anew."""
+    """The batch with only these rows, renumbered."""
     new = {place: at for at, place in enumerate(good)}
     groups: Groups = []
     for group, places in batch.groups:
@@ -468,4 +467,4 @@ def _of_row(error: str, row: int, rows: int) -> str:
     """The error of a row is worded to follow the row's name, which a lone row lacks."""
     if rows > 1:
         return f"row {row}: {error}"
-    return f"the query {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error
+    return f"the row {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error

@@ -1,6 +1,6 @@
-# Whose turn it is in a model's process.
+# Divides a model's process between online requests and job tasks.
 #
-# Rule 1: people's requests go first. But a chunk of a task is due as soon as requests have had
+# Rule 1: online requests go first. But a chunk of a task is due as soon as requests have had
 #         SHARE times as long as the last chunk took.
 # Rule 2: while there are requests, chunks are short. No request waits for longer than one of them.
 from __future__ import annotations
@@ -11,25 +11,24 @@ from typing import Final
 SHARE: Final = 9.0
 """Tasks get a tenth of the time, however many requests there are."""
 CHUNK_S: Final = 0.25
-"""About how long a chunk takes: a task that nobody wants any more ends after the one that it is
-in."""
+"""About how long a chunk takes. A cancelled task ends after its current chunk."""
 SHORT_CHUNK_S: Final = 0.02
 RECENT_S: Final = 10.0
-"""So long after a request others are expected."""
+"""More requests are expected for this long after one."""
 
 
 class Turns:
-    """Times are those of one steady clock."""
+    """Times are from one monotonic clock."""
 
     def __init__(self) -> None:
-        self._answered_s = -math.inf
+        self._served_s = -math.inf
         self._due_s = -math.inf
 
-    def answered(self, now_s: float) -> None:
-        self._answered_s = now_s
+    def served(self, now_s: float) -> None:
+        self._served_s = now_s
 
     def worked(self, took_s: float, now_s: float) -> None:
-        """A chunk has taken so long."""
+        """A chunk has taken this long."""
         self._due_s = now_s + SHARE * took_s
 
     def is_due(self, now_s: float) -> bool:
@@ -37,4 +36,4 @@ class Turns:
         return now_s >= self._due_s
 
     def chunk_s(self, now_s: float) -> float:
-        return SHORT_CHUNK_S if now_s - self._answered_s < RECENT_S else CHUNK_S
+        return SHORT_CHUNK_S if now_s - self._served_s < RECENT_S else CHUNK_S

@@ -59,7 +59,7 @@ class IrisClassifier(BentoService):
 @pytest.fixture(scope="module")
 def manager():
     python = os.environ.get("IDUNNO_PYTHON", ROOT / ".venv/bin/python")
-    command = [python, "-m", "tests.cluster.dialects", "clipper", "clipper"]
+    command = [python, "-m", "tests.cluster.protocols", "clipper", "clipper"]
     with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as node:
         yield IdunnoContainerManager(*node.stdout.readline().split())
 

@@ -174,7 +174,7 @@ def _broken_stream_ends() -> Iterator[None]:
     step_failed = Stream.step_failed
 
     def complete(self: Stream, error: IdunnoError) -> None:
-        if self.chunks and not self.request.over:
+        if self.chunks and not self.request.finished:
             self._end()
             self.request.done(Chunk(self._version))
         step_failed(self, error)

@@ -188,14 +188,14 @@ def _opened(folder: Path, keys: Keys) -> SSLContext:
     return http_context(str(folder / "box.pem"), str(folder / "box.key"), "h2")
 
 
-async def serve(port: int, dialect: str = "", folder: str = "") -> None:
+async def serve(port: int, protocol: str = "", folder: str = "") -> None:
     """With a `folder` as for other machines: the authority and a key are written there."""
     from idunno.gateway.control.messages import Address
     from idunno.gateway.server import HttpServer
 
     predictions, keys = FakePredictions(), Keys()
     server = HttpServer(
-        predictions, connect=FakeNode(predictions).connect, address=Address(dialect, bool(folder)), keys=keys
+        predictions, connect=FakeNode(predictions).connect, address=Address(protocol, bool(folder)), keys=keys
     )
     listener = socket.create_server(("127.0.0.1", port))
     await server.listen(listener, _opened(Path(folder), keys) if folder else None)

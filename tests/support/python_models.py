@@ -61,7 +61,7 @@ class Process:
         self.model, self.handler = model, RequestHandler(None, lambda: model, SimpleNamespace(begin=lambda now_s: None))
 
     def ask(self, question, data):
-        answered, parts = self.handler._answered(question, memoryview(data), time.monotonic())
+        answered, parts = self.handler._run_batch(question, memoryview(data), time.monotonic())
         return _outputs(answered, b"".join(parts), len(answered.rows), 1)
 
     def outputs(self, *requests, tensors=False):

@@ -1,5 +1,5 @@
 # Durable requests (docs/guides/durable-requests.md): the call that
-# makes one, and its answer as it is stored.
+# submits one, and its stored response.
 from __future__ import annotations
 
 from typing import Final

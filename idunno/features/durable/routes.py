@@ -1,7 +1,7 @@
-# Requests that are stored before they are answered, and GET /jobs/ID
+# Requests that are stored before they are served, and GET /jobs/ID
 # (docs/guides/durable-requests.md).
 #
-# Rule 1: the gateway only stores and waits. If it dies, or the client leaves, the job goes on.
+# Rule 1: the gateway only stores and waits. If it dies, or the client leaves, the job continues.
 from __future__ import annotations
 
 import asyncio
@@ -18,7 +18,7 @@ from idunno.gateway.applications.core.runs import LATE, ApplicationResponse
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.request import Body
-from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, wants_no_wait
+from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, prefers_async
 from idunno.scheduler.api.calls import JOB_ID_CHARS, JobInfo
 
 WAITING_MAX: Final = 256
@@ -31,7 +31,7 @@ def job_id(user: str, request: Request) -> str:
     if key is None:
         return uuid.uuid4().hex
     if not key.strip():  # as from a variable that is not set: all requests would be one
-        raise InvalidArgument("the Idempotency-Key is empty: give each request a text of its own")
+        raise InvalidArgument("the Idempotency-Key is empty: give each request a unique key")
     path = request.target.partition(b"?")[0].rstrip(b"/")
     return hashlib.blake2b(b"\0".join((user.encode(), path, key.strip())), digest_size=JOB_ID_CHARS // 2).hexdigest()
 
@@ -42,46 +42,46 @@ def location(job: str) -> bytes:
 
 class Durable:
     def __init__(self, access: Access, connect: Connect) -> None:
-        self._people = UserClients(access, connect, WAITING_MAX)
-        self._begin = self._people.action(self._predict)
+        self._clients = UserClients(access, connect, WAITING_MAX)
+        self._begin = self._clients.action(self._predict)
 
     def route(self) -> HttpRoute:
-        return HttpRoute("GET", "/jobs/{job}", self._people.action(self._show))
+        return HttpRoute("GET", "/jobs/{job}", self._clients.action(self._show))
 
-    def submit(self, prediction: HttpPrediction) -> None:
-        self._begin(prediction.request, prediction=prediction)
+    def submit(self, inference: HttpPrediction) -> None:
+        self._begin(inference.request, inference=inference)
 
-    async def _predict(self, request: Request, prediction: HttpPrediction) -> None:
+    async def _predict(self, request: Request, inference: HttpPrediction) -> None:
         from idunno.features.durable.client import stored_response, submit_request
 
-        body, person = prediction.content, await self._people.access.person(request)
+        body, user = inference.content, await self._clients.access.authenticate(request)
         assert isinstance(body, Body)
-        async with self._people.cluster_of(person.name) as cluster:
-            info = await submit_request(
-                cluster, job_id(person.name, request), prediction.model, body.content, body.kind
-            )
-            if wants_no_wait(request):
+        async with self._clients.cluster_of(user.name) as cluster:
+            info = await submit_request(cluster, job_id(user.name, request), inference.model, body.content, body.kind)
+            if prefers_async(request):
                 headers = location(info.job) + b"preference-applied: respond-async\r\n"
-                return request.answer(msgspec.json.encode(_state(info)), 202, headers=headers)
+                return request.respond(msgspec.json.encode(_state(info)), 202, headers=headers)
             try:
-                async with asyncio.timeout(prediction.endpoint.deadline_s):
+                async with asyncio.timeout(inference.endpoint.deadline_s):
                     found = await stored_response(cluster, info)
             except (TimeoutError, IdunnoError) as error:
                 why = f" ({error})" if str(error) else ""
-                raise DeadlineExceeded(f"there is no answer yet{why}; it goes on: see /jobs/{info.job}") from error
+                raise DeadlineExceeded(
+                    f"there is no result yet{why}; the request continues: see /jobs/{info.job}"
+                ) from error
         if found.output is None:
-            return prediction.failed(from_code(found.code, found.error))
+            return inference.failed(from_code(found.code, found.error))
         values, variants = tuple(map(bytes, found.output)), tuple(found.variants)
         is_late = LATE in found.default
-        answer = ApplicationResponse(
+        response = ApplicationResponse(
             found.version, values, (), found.note, variants, found.default, is_late, info.job, found.number
         )
-        return prediction.done(answer)
+        return inference.done(response)
 
     async def _show(self, request: Request, job: str) -> None:
         from idunno.features.durable.client import stored_response
 
-        async with self._people.cluster(request) as cluster:
+        async with self._clients.cluster(request) as cluster:
             info = await cluster.job(job)
             shown = _state(info)
             if info.finished is None or not info.is_request:
@@ -92,7 +92,7 @@ class Durable:
                 shown |= {"version": found.version, "outputs": found.output, "variants": found.variants}
                 shown |= {"note": found.note} if found.note else {}
                 shown |= {"default": True, "why": found.default} if found.default else {}
-        request.answer(msgspec.json.encode(shown))
+        request.respond(msgspec.json.encode(shown))
 
 
 def _state(info: JobInfo) -> dict[str, Any]:

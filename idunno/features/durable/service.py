@@ -1,10 +1,10 @@
-# The scheduler's node has durable requests answered, and
-# stores their answers (docs/guides/durable-requests.md).
+# Runs durable requests on the scheduler's node, and stores their responses
+# (docs/guides/durable-requests.md).
 #
-# Rule 1: it asks as any client does, so applications, trials and batches are those of all requests.
-# Rule 2: all that counts is in the ledger. A new leader asks again what has no answer there, and
-#         the ledger takes only the first answer.
-# Rule 3: a model that is away holds up only its own requests.
+# Rule 1: it calls models as any client does, with the same applications, rollouts and batching.
+# Rule 2: the ledger holds all state. A new leader repeats the requests that have no response there,
+#         and the ledger accepts only the first response.
+# Rule 3: an unavailable model delays only its own requests.
 from __future__ import annotations
 
 import asyncio
@@ -32,15 +32,15 @@ from idunno.wire.calls import BODY_BYTES_MAX, Actor, Caller, Role
 
 log = logging.getLogger("idunno.gateway")
 
-OF_ONE_MAX: Final = 16
-"""Requests of one model or application that are asked at once."""
-ASKED_MAX: Final = 256
-ASKED_BYTES_MAX: Final = 128 * 1024 * 1024
+PER_MODEL_MAX: Final = 16
+"""Concurrent requests per model or application."""
+IN_FLIGHT_MAX: Final = 256
+IN_FLIGHT_BYTES_MAX: Final = 128 * 1024 * 1024
 """Of their inputs together."""
-ANSWER_BYTES_MAX: Final = 32 * 1024 * 1024
+RESPONSE_BYTES_MAX: Final = 32 * 1024 * 1024
 WAITS_MS: Final = 3_600_000
-"""For a model that is away. Machines restart within that time."""
-AGAIN_S: Final = 0.5
+"""How long to wait for an unavailable model. Machines restart within that time."""
+RETRY_S: Final = 0.5
 FINAL: Final = frozenset({"invalid-argument", "malformed", "too-large", "model-failed", "internal"})
 """The codes of errors that would be the same the next time."""
 
@@ -51,7 +51,7 @@ class DurableRequests:
     def __init__(self, me: NodeId, cluster: Coordination, applier: Applier, here: Caller, files: FileClient) -> None:
         self._me, self._cluster, self._here, self._files = me, cluster, here, files
         self._tasks, self._leads, self._is_stopped = Tasks(), False, False
-        self._asked: dict[str, int] = {}  # jobs, and the bytes of their inputs
+        self._in_flight: dict[str, int] = {}  # jobs, and the bytes of their inputs
         applier.subscribe(self._follow, JobChanged)
 
     def role_changed(self, is_leader: bool) -> None:
@@ -68,46 +68,46 @@ class DurableRequests:
         self._begin_some()
 
     def _begin_some(self) -> None:
-        for job in self._cluster.machine.ledger.open_requests(OF_ONE_MAX) if self._leads else ():
-            if len(self._asked) >= ASKED_MAX:
+        for job in self._cluster.machine.ledger.open_requests(PER_MODEL_MAX) if self._leads else ():
+            if len(self._in_flight) >= IN_FLIGHT_MAX:
                 return
-            if job.job not in self._asked and sum(self._asked.values()) + job.input_size <= ASKED_BYTES_MAX:
-                self._asked[job.job] = job.input_size
-                self._tasks.begin(self._see_through(job), job.job).add_done_callback(self._ended)
+            if job.job not in self._in_flight and sum(self._in_flight.values()) + job.input_size <= IN_FLIGHT_BYTES_MAX:
+                self._in_flight[job.job] = job.input_size
+                self._tasks.begin(self._complete(job), job.job).add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        # After a mistake the job keeps its place, or it would be begun again without a pause.
+        # After a bug the job keeps its slot, or it would be restarted in a tight loop.
         if task.cancelled() or task.exception() is None:
-            del self._asked[task.get_name()]
+            del self._in_flight[task.get_name()]
             self._begin_some()
 
-    async def _see_through(self, job: JobRecord) -> None:
-        answer: StoredResponse | None = None
-        while self._cluster.machine.ledger.find(job.job) is job:  # an answer or a cancel replaces the record
+    async def _complete(self, job: JobRecord) -> None:
+        response: StoredResponse | None = None
+        while self._cluster.machine.ledger.find(job.job) is job:  # a response or a cancellation replaces the record
             try:
-                if answer is None:
-                    answer = await self._answer(job)
+                if response is None:
+                    response = await self._response(job)
                 else:
-                    await self._store(job, answer)
+                    await self._store(job, response)
             except IdunnoError as error:
                 log.debug("durable request waits", extra={"job": job.job, "code": error.code})
-                await asyncio.sleep(AGAIN_S)
+                await asyncio.sleep(RETRY_S)
 
-    async def _answer(self, job: JobRecord) -> StoredResponse:
-        """Raises what may pass."""
+    async def _response(self, job: JobRecord) -> StoredResponse:
+        """Raises errors that may be transient."""
         try:
-            return await self._ask(job)
+            return await self._predict(job)
         except IdunnoError as error:
             machine = self._cluster.machine
             if machine.applications.find(job.model) is None and machine.registry.find(job.model) is None:
-                return _refusal(NotFound(f"{job.model} was removed before it had answered"))
+                return _refusal(NotFound(f"{job.model} was removed before it responded"))
             if error.code in FINAL:
                 return _refusal(error)
             if job.submitted_ms < machine.since(WAITS_MS, max(machine.now_ms, self._cluster.now_ms())):
-                return _refusal(DeadlineExceeded(f"{job.model} has not answered for an hour: {error}"))
+                return _refusal(DeadlineExceeded(f"{job.model} has not responded for an hour: {error}"))
             raise
 
-    async def _ask(self, job: JobRecord, needs_s: float = 0.0) -> StoredResponse:
+    async def _predict(self, job: JobRecord, needs_s: float = 0.0) -> StoredResponse:
         lines, request = bytearray(), PredictFile(job.model, 0, job.input_kind, may_wait=not needs_s)
         async with self._here.open(PREDICT, request, timeout_s=needs_s or DEADLINE_S) as stream:
 
@@ -120,23 +120,23 @@ class DurableRequests:
             await stream.end()
             while (item := await stream.receive()) is not None:
                 lines += item.body
-                if len(lines) > ANSWER_BYTES_MAX:
-                    raise TooLarge(f"the answer has more than {ANSWER_BYTES_MAX} bytes: use `idunno infer`")
+                if len(lines) > RESPONSE_BYTES_MAX:
+                    raise TooLarge(f"the response has more than {RESPONSE_BYTES_MAX} bytes: use `idunno infer`")
             done = await stream.response()
         if done.needs_s:
-            return await self._ask(job, done.needs_s)
+            return await self._predict(job, done.needs_s)
         variants = done.variants or ([] if done.default else [f"{done.model}@{done.version}"])
         rows = [msgspec.Raw(line) for line in bytes(lines).splitlines()]
         return StoredResponse(0, rows, done.version, variants, done.note, done.default, job.number)
 
-    async def _store(self, job: JobRecord, answer: StoredResponse) -> None:
-        content = msgspec.json.encode(answer) + b"\n"
+    async def _store(self, job: JobRecord, response: StoredResponse) -> None:
+        content = msgspec.json.encode(response) + b"\n"
         put, size, blocks = "", len(content), tuple[Block, ...]()
         if size > SMALL_BYTES_MAX:
             name = output_name(job.job, 0)
             uploaded = await self._files.upload(source_of(content), name, size=size, timeout_s=DEADLINE_S)
             put, blocks, content = uploaded.put, tuple(uploaded.blocks), b""
-        errors = int(answer.output is None)
+        errors = int(response.output is None)
         command = CompleteTask(job.job, 0, self._me, put, size, blocks, content, 1 - errors, errors, Timing())
         await self._cluster.propose(command, actor=Actor(self._me, Role.NODE), timeout_s=DEADLINE_S)
 

@@ -1,8 +1,7 @@
-# The way from a route to the cluster: the Python client, acting as
-# the person who asks.
+# Gives a route access to the cluster: the Python client, acting as the calling user.
 #
-# Rule 1: the gateway has no rights of its own. It names the person, and the node serves the
-#         connection as it would serve that person's (node/gateway/user_calls.py).
+# Rule 1: the gateway has no rights of its own. It names the user, and the node serves the
+#         connection with that user's rights (node/gateway/user_calls.py).
 # Rule 2: a connection lasts for one request, so a revoked key opens no more.
 # Rule 3: the client is loaded when the first request needs it. Most gateways only predict.
 from __future__ import annotations
@@ -30,16 +29,16 @@ if TYPE_CHECKING:
 log = logging.getLogger("idunno.gateway")
 
 CONNECTIONS_MAX: Final = 64
-"""At once, of one address."""
+"""Concurrent connections to the node, per HTTP address."""
 
 
 class Connect(Protocol):
-    async def __call__(self, person: str, timeout_s: float, /) -> Connection:
-        """A connection to the node as that person; "": as a reader without a name."""
+    async def __call__(self, user: str, timeout_s: float, /) -> Connection:
+        """Connect to the node as that user; "": as an anonymous reader."""
         ...
 
 
-async def no_node(person: str, timeout_s: float) -> Connection:
+async def no_node(user: str, timeout_s: float) -> Connection:
     """Implements Connect for a server without a node."""
     raise Unavailable("this server has no node, so it can only predict")
 
@@ -50,45 +49,45 @@ class UserClients:
         self._connect, self._tasks, self._connections = connect, Tasks(), 0
 
     def action(self, work: Callable[..., Coroutine[Any, Any, None]]) -> Action:
-        """The action of a route that waits. What `work` raises is the answer."""
+        """Wrap a coroutine as a route's action. What `work` raises becomes the response."""
 
-        async def answer(request: Request, names: dict[str, str]) -> None:
+        async def run(request: Request, names: dict[str, str]) -> None:
             try:
                 await work(request, **names)
             except IdunnoError as error:
                 request.refuse(error)
             except Exception:
                 log.exception("request over HTTP failed", extra={"path": request.logged_path})
-                request.refuse(InternalError("this is a mistake in idunno: the node's log has it"))
+                request.refuse(InternalError("internal error in idunno: see the node's log"))
 
         def begin(request: Request, **names: str) -> None:
-            self._tasks.begin(answer(request, names), "request")
+            self._tasks.begin(run(request, names), "request")
 
         return begin
 
     @asynccontextmanager
     async def cluster(self, request: Request) -> AsyncIterator[Cluster]:
-        """As the person who asks. Raises Unauthenticated, Exhausted, Unavailable."""
-        async with self.cluster_of((await self.access.person(request)).name) as cluster:
+        """As the calling user. Raises Unauthenticated, Exhausted, Unavailable."""
+        async with self.cluster_of((await self.access.authenticate(request)).name) as cluster:
             yield cluster
 
-    def onlooker(self) -> AbstractAsyncContextManager[Cluster]:
-        """As a reader, for what everybody may see: models, applications, health and figures. A
-        route must not show files, jobs or logs through it."""
+    def as_reader(self) -> AbstractAsyncContextManager[Cluster]:
+        """As an anonymous reader, for what is public: models, applications, health and metrics. A
+        route must not expose files, jobs or logs through it."""
         return self.cluster_of("")
 
     @asynccontextmanager
-    async def cluster_of(self, person: str) -> AsyncIterator[Cluster]:
-        """As a person whom the caller has identified."""
+    async def cluster_of(self, user: str) -> AsyncIterator[Cluster]:
+        """As a user that is already authenticated."""
         from idunno.client.api import open_cluster
         from idunno.client.connection.locate import Place, SocketEndpoint
 
         if self._connections >= self._connections_max:
             raise Exhausted(f"{self._connections} requests wait for the cluster at this address: try again later")
-        place = Place("this node", (SocketEndpoint(Path(), "this node"),), "ask another node")
+        place = Place("this node", (SocketEndpoint(Path(), "this node"),), "try another node")
         self._connections += 1
         try:
-            async with await open_cluster(place, lambda _, timeout_s: self._connect(person, timeout_s)) as cluster:
+            async with await open_cluster(place, lambda _, timeout_s: self._connect(user, timeout_s)) as cluster:
                 yield cluster
         finally:
             self._connections -= 1
@@ -102,7 +101,7 @@ class UserClients:
 
 @asynccontextmanager
 async def folder_of(files: Mapping[str, bytes]) -> AsyncIterator[Path]:
-    """A temporary folder with these files. Raises InvalidArgument for a name that leads out of it.
+    """A temporary folder with these files. Raises InvalidArgument for a name that escapes it.
     Errors of the block do not name the folder, which means nothing to the client."""
     import tempfile
 
@@ -113,7 +112,7 @@ async def folder_of(files: Mapping[str, bytes]) -> AsyncIterator[Path]:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.write_bytes(content)
             except OSError as error:
-                raise InvalidArgument(f"the node cannot hold the file {name[:80]}: {reason(error)}") from error
+                raise InvalidArgument(f"the node cannot store the file {name[:80]}: {reason(error)}") from error
 
     with tempfile.TemporaryDirectory(prefix="idunno-upload-") as name:
         await asyncio.to_thread(write, Path(name))

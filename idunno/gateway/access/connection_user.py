@@ -1,4 +1,4 @@
-# Asks the kernel whose a connection from this machine is.
+# Asks the kernel which user owns a local connection.
 from __future__ import annotations
 
 import os
@@ -13,7 +13,7 @@ TABLES = ("/proc/net/tcp", "/proc/net/tcp6")
 def own_user(client: tuple[str, int], server: tuple[str, int]) -> Actor | None:
     """The user of this process, if the client's end of the connection is theirs. It reads tables
     that may be long, so call it in a thread."""
-    if not client[0]:  # it has left
+    if not client[0]:  # disconnected
         return None
     for path in TABLES:
         try:

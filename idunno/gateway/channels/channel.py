@@ -1,12 +1,12 @@
-# The ways to a process that holds a model. They make one question of the
-# predictions of a batch, and hand the answer to each.
+# The channels to a process that holds a model. A channel sends a batch of requests as one message,
+# and delivers each request's part of the response.
 #
-# Rule 1: at most one question is on a way. The next one leaves before the answers of the last are
-#         handed on.
-# Rule 2: a process is not trusted: an answer that does not fit its question fails the predictions,
-#         not the gateway.
-# Rule 3: the predictions of a stuck question have their second try elsewhere. The first answer
-#         counts, and the end of the stuck process fails nobody.
+# Rule 1: a channel has at most one batch in flight. The next one is sent before the outputs of the
+#         last are delivered.
+# Rule 2: a process is not trusted: a response that does not match its batch fails the requests, not
+#         the gateway.
+# Rule 3: the requests of a stuck batch are retried elsewhere. The first response counts, and the
+#         end of the stuck process fails none of them.
 from __future__ import annotations
 
 import logging
@@ -33,7 +33,7 @@ from idunno.base.errors import (
 )
 from idunno.base.safe_logs import kind_of
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
-from idunno.gateway.inference.core.queue import Line
+from idunno.gateway.inference.core.queue import Subqueue
 from idunno.gateway.inference.core.request import (
     Body,
     Chunk,
@@ -41,11 +41,11 @@ from idunno.gateway.inference.core.request import (
     Outputs,
     Pin,
     Relayed,
+    RoundTrip,
     StreamStep,
     Tensor,
-    Trip,
 )
-from idunno.gateway.inference.core.routing import Pace, Slowest
+from idunno.gateway.inference.core.routing import LatencyTracker, Slowest
 from idunno.ipc.inference import (
     BatchRequest,
     BatchResponse,
@@ -77,142 +77,141 @@ _INPUTS, _ROWS = attrgetter("content.inputs"), attrgetter("content.rows")
 
 
 class RelayedRequest(InferenceRequest):
-    """What another node asked. Its answer goes back as it is."""
+    """A batch from another node. Its response is returned unchanged."""
 
     __slots__ = ()
 
-    def answered(self, answer: bytes, data: bytes) -> None:
+    def forward(self, response: bytes, data: bytes) -> None:
         raise NotImplementedError
 
     def died(self, how: str) -> None:
-        """The process died. Whoever asked knows the requests, and asks each again alone."""
+        """The process died. The sender knows the requests, and retries each alone."""
         raise NotImplementedError
 
 
 class ChannelOwner(Protocol):
-    """What a way tells of."""
+    """Receives a channel's events."""
 
     clock: Callable[[], float]
     """Finer than the loop's, which counts only milliseconds."""
     rng: random.Random
 
-    def is_idle(self, way: Channel) -> None: ...
+    def is_idle(self, channel: Channel) -> None: ...
     def has_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None: ...
 
-    def has_answered(self, way: Channel, trip: Trip) -> None:
-        """So long the model can take."""
+    def has_responded(self, channel: Channel, trip: RoundTrip) -> None:
+        """Records how long the model can take."""
         ...
 
-    def has_died(self, way: Channel, asked: list[InferenceRequest]) -> None:
+    def has_died(self, channel: Channel, requests: list[InferenceRequest]) -> None:
         """A process died while it had these."""
         ...
 
-    def is_to_ask(self, way: Channel, asked: list[InferenceRequest]) -> None:
-        """These are to be asked once more. They are not to blame."""
+    def needs_retry(self, channel: Channel, requests: list[InferenceRequest]) -> None:
+        """Submit these again. They did not cause the failure."""
         ...
 
 
 class Channel:
     """To a process with the model `key[0]` of version `key[1]`."""
 
-    def __init__(self, key: tuple[str, int], owner: ChannelOwner, pace: Pace | None = None) -> None:
-        self.key, self.pace = key, pace or Pace()
-        self.asked: list[InferenceRequest] = []
-        self.rows = 0  # of the last question; a file counts as one
+    def __init__(self, key: tuple[str, int], owner: ChannelOwner, latency: LatencyTracker | None = None) -> None:
+        self.key, self.latency = key, latency or LatencyTracker()
+        self.in_flight: list[InferenceRequest] = []
+        self.rows = 0  # of the last batch; a file counts as one
         self.death = ""  # how its process has died last, if that is known
         self.is_stuck = False
-        self._is_relieved = False  # its predictions have their second try
+        self._is_retried = False  # its requests are being retried elsewhere
         self._owner = owner
-        self._id = owner.rng.getrandbits(48)  # no answer to an earlier gateway has one of ours
-        self._line: Line | None = None
-        self._trip = Trip(0.0)
+        self._id = owner.rng.getrandbits(48)  # differs from the ids of an earlier gateway
+        self._subqueue: Subqueue | None = None
+        self._trip = RoundTrip(0.0)
 
-    def ask(self, batch: list[InferenceRequest], line: Line | None, now: float) -> None:
-        """Ask about the batch. The way must be idle."""
-        self.asked, self._line = batch, line
+    def send(self, batch: list[InferenceRequest], subqueue: Subqueue | None, now: float) -> None:
+        """Send the batch. The channel must be idle."""
+        self.in_flight, self._subqueue = batch, subqueue
         self._id += 1
-        trip = self._trip = Trip(self._owner.clock())
-        for prediction in batch:
-            prediction.trip = trip
-        question, data = _question(self._id, batch, now)
-        self.rows = sum(question.rows) if isinstance(question, RowsRequest) else len(question.sizes)
-        self.pace.left(trip.left)
-        self._send(question, data)
+        trip = self._trip = RoundTrip(self._owner.clock())
+        for request in batch:
+            request.trip = trip
+        message, data = _batch_request(self._id, batch, now)
+        self.rows = sum(message.rows) if isinstance(message, RowsRequest) else len(message.sizes)
+        self.latency.on_send(trip.sent)
+        self._send(message, data)
 
     def is_overdue(self, slowest: Slowest, now: float) -> bool:
-        return bool(self.asked) and not self.is_stuck and now - self._trip.left > self.pace.patience_s(slowest)
+        return bool(self.in_flight) and not self.is_stuck and now - self._trip.sent > self.latency.patience_s(slowest)
 
-    def stick(self) -> list[InferenceRequest]:
-        """The question is stuck. Returns the predictions whose second try is due. Another node sees
-        to its own."""
+    def mark_stuck(self) -> list[InferenceRequest]:
+        """Mark the batch as stuck. Returns the requests to retry; another node retries its own."""
         self.is_stuck = True
-        self.pace.stuck += 1
-        first = self.asked[0]  # what has its second try is asked alone
-        self._is_relieved = not first.deaths and first.pin is None and not isinstance(first, RelayedRequest)
-        return [one for one in self.asked if not one.over] if self._is_relieved else []
+        self.latency.stuck += 1
+        first = self.in_flight[0]  # a retry is sent alone
+        self._is_retried = not first.deaths and first.pin is None and not isinstance(first, RelayedRequest)
+        return [one for one in self.in_flight if not one.finished] if self._is_retried else []
 
-    def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
+    def _send(self, message: BatchRequest, data: Sequence[Bytes]) -> None:
         raise NotImplementedError
 
-    def _is_overtaken(self, asked: list[InferenceRequest]) -> bool:
-        """Whether a second try was quicker. Then the process was slow, and not the model."""
-        return any(one.trip is not None and one.trip is not self._trip and one.trip.back for one in asked)
+    def _is_overtaken(self, requests: list[InferenceRequest]) -> bool:
+        """Whether a retry was quicker. Then the process was slow, and not the model."""
+        return any(one.trip is not None and one.trip is not self._trip and one.trip.returned for one in requests)
 
     def _unstick(self) -> None:
-        self.pace.stuck -= self.is_stuck
-        self.is_stuck = self._is_relieved = False
+        self.latency.stuck -= self.is_stuck
+        self.is_stuck = self._is_retried = False
 
-    def _unanswered(self) -> list[InferenceRequest]:
-        """Take back what is on the way."""
-        asked, self.asked = self.asked, []
-        if asked:
-            self.pace.came(self._trip, 0)
-        if self._is_relieved:
-            asked = []
+    def _take_back(self) -> list[InferenceRequest]:
+        """Take back the requests in flight."""
+        requests, self.in_flight = self.in_flight, []
+        if requests:
+            self.latency.on_return(self._trip, 0)
+        if self._is_retried:
+            requests = []
         self._unstick()
-        return asked
+        return requests
 
     def _fail(self, error: IdunnoError) -> None:
-        asked = self._unanswered()
+        requests = self._take_back()
         self._owner.is_idle(self)
-        for prediction in asked:
-            end(prediction, error)
+        for request in requests:
+            finish(request, error)
 
-    def _answered(self, answered: BatchResponse, head: bytes, data: bytes | memoryview) -> None:
-        """The answer to the question on the way. `head`: as it came."""
-        asked, self.asked, content = self.asked, [], bytes(data)
-        self._trip.back, self._trip.compute_s = self._owner.clock(), max(answered.took_s, 0.0)
-        self.pace.came(self._trip, self.rows)
-        self.pace.least_s = self.pace.row_s * self.rows / max(self.rows, sum(answered.rows))
-        if not (self._is_relieved and self._is_overtaken(asked)):
-            self._owner.has_answered(self, self._trip)
-        if self._line is not None:  # it counts a file as one row, however many it has
-            self._line.speed.took(max(1, min(self.rows, sum(answered.rows))), max(answered.took_s, 0.0))
-        if self.is_stuck:  # the answers go first, or this process would get their second tries
+    def _on_response(self, response: BatchResponse, head: bytes, data: bytes | memoryview) -> None:
+        """Handle the response to the batch in flight. `head`: its encoded form."""
+        requests, self.in_flight, content = self.in_flight, [], bytes(data)
+        self._trip.returned, self._trip.compute_s = self._owner.clock(), max(response.took_s, 0.0)
+        self.latency.on_return(self._trip, self.rows)
+        self.latency.least_s = self.latency.row_s * self.rows / max(self.rows, sum(response.rows))
+        if not (self._is_retried and self._is_overtaken(requests)):
+            self._owner.has_responded(self, self._trip)
+        if self._subqueue is not None:  # it counts a file as one row, however many it has
+            self._subqueue.speed.took(max(1, min(self.rows, sum(response.rows))), max(response.took_s, 0.0))
+        if self.is_stuck:  # deliver first, or this process would get the retries
             self._unstick()
-            for prediction in asked:
-                prediction.trip = self._trip
-            self._hand_on(asked, answered, head, content)
+            for request in requests:
+                request.trip = self._trip
+            self._deliver(requests, response, head, content)
             self._owner.is_idle(self)
         else:
             self._owner.is_idle(self)
-            self._hand_on(asked, answered, head, content)
+            self._deliver(requests, response, head, content)
 
-    def _hand_on(self, asked: list[InferenceRequest], answered: BatchResponse, head: bytes, content: bytes) -> None:
-        first = asked[0]
+    def _deliver(self, requests: list[InferenceRequest], response: BatchResponse, head: bytes, content: bytes) -> None:
+        first = requests[0]
         if isinstance(first, RelayedRequest):
-            if not first.over:
-                first.over = True
-                first.answered(head, content)
+            if not first.finished:
+                first.finished = True
+                first.forward(head, content)
             return
         try:
-            outputs = _outputs(answered, content, len(asked), self.key[1])
+            outputs = _outputs(response, content, len(requests), self.key[1])
         except (ValueError, LookupError) as error:
-            log.error("answer of a model does not fit", extra={"model": self.key[0], "error": kind_of(error)})
-            failed = ModelFailed(f"the process of model {self.key[0]} answered something else than was asked")
-            outputs = [failed] * len(asked)
-        for prediction, output in zip(asked, outputs, strict=True):
-            end(prediction, output)
+            log.error("model response does not match its batch", extra={"model": self.key[0], "error": kind_of(error)})
+            failed = ModelFailed(f"the process of model {self.key[0]} sent a response that does not match the request")
+            outputs = [failed] * len(requests)
+        for request, output in zip(requests, outputs, strict=True):
+            finish(request, output)
 
 
 class LocalChannel(Channel):
@@ -222,7 +221,7 @@ class LocalChannel(Channel):
         super().__init__(key, owner)
         self.number = number
         self._packets = packets
-        self._has_answered = False  # the last question
+        self._has_responded = False  # to the last batch
         self.steps: deque[InferenceRequest] = deque()  # of streams in this process, waiting for it
         self.was_step = False  # the last request was one of these
         self.has_streams = False
@@ -240,57 +239,57 @@ class LocalChannel(Channel):
             if packet is not None:
                 if packet.descriptors:
                     close_all(packet.descriptors)
-                answered = decode_response(packet.head)
-                self.death = answered.died[:1000]
-                if answered.id == self._id and self.asked:  # else it is for a gateway that has ended
-                    self._has_answered, self.has_streams = True, answered.open_streams > 0
-                    self._owner.has_computed(self, sum(answered.rows), answered.took_s)
-                    self._answered(answered, packet.head, packet.data)
+                response = decode_response(packet.head)
+                self.death = response.died[:1000]
+                if response.id == self._id and self.in_flight:  # else it is for a gateway that has ended
+                    self._has_responded, self.has_streams = True, response.open_streams > 0
+                    self._owner.has_computed(self, sum(response.rows), response.took_s)
+                    self._on_response(response, packet.head, packet.data)
         except Ended:
-            self._owner.has_died(self, self._unanswered())
+            self._owner.has_died(self, self._take_back())
         except TooLarge:
-            if self.asked:
-                self._fail(TooLarge(f"the answer is larger than {DATA_BYTES_MAX >> 20} MiB: send fewer rows"))
-        except (DecodeError, OSError) as error:  # or its file is none that can be read
-            log.error("answer of a model cannot be read", extra={"model": self.key[0], "error": kind_of(error)})
-            if self.asked:
+            if self.in_flight:
+                self._fail(TooLarge(f"the response is larger than {DATA_BYTES_MAX >> 20} MiB: send fewer rows"))
+        except (DecodeError, OSError) as error:  # or its file cannot be read
+            log.error("model response cannot be read", extra={"model": self.key[0], "error": kind_of(error)})
+            if self.in_flight:
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
 
-    def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
-        has_answered, self._has_answered, self._trip.process = self._has_answered, False, self.number
-        if type(question) is StreamRequest:
+    def _send(self, message: BatchRequest, data: Sequence[Bytes]) -> None:
+        has_responded, self._has_responded, self._trip.process = self._has_responded, False, self.number
+        if type(message) is StreamRequest:
             self.has_streams = True
         try:
-            sent = self._packets.send(encode(question), data, all_are_read=has_answered)
+            sent = self._packets.send(encode(message), data, all_are_read=has_responded)
         except Ended:
-            return  # `readable` will tell
+            return  # `readable` will report it
         except OSError as error:
             self._fail(ModelFailed(f"the request cannot be handed to the model: {error.strerror}"))
             return
-        if not sent:  # the process has not read what earlier gateways asked
+        if not sent:  # the process has not read what earlier gateways sent
             self._fail(ModelFailed(f"the process of model {self.key[0]} takes no requests now: try again"))
 
 
-def end(prediction: InferenceRequest, outcome: Outputs | IdunnoError) -> None:
-    """Tell the prediction, unless it is over."""
-    if prediction.over:
+def finish(request: InferenceRequest, outcome: Outputs | IdunnoError) -> None:
+    """Deliver the outcome, unless the request is finished."""
+    if request.finished:
         return
-    prediction.over = True
+    request.finished = True
     try:
         if isinstance(outcome, Outputs):
-            prediction.done(outcome)
+            request.done(outcome)
         else:
-            prediction.failed(outcome)
-    except Exception:  # one answer that cannot be written must not cost the others theirs
-        log.exception("answer not handed on", extra={"model": prediction.model})
+            request.failed(outcome)
+    except Exception:  # one response that cannot be written must not affect the others
+        log.exception("response not delivered", extra={"model": request.model})
 
 
-def _question(number: int, batch: list[InferenceRequest], now: float) -> tuple[BatchRequest, Sequence[Bytes]]:
+def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tuple[BatchRequest, Sequence[Bytes]]:
     first = batch[0]
     left_s = max(map(_DEADLINE, batch)) - now
     content = first.content
     if isinstance(content, Relayed):
-        return msgspec.structs.replace(content.question, id=number, left_s=left_s), [content.data]
+        return msgspec.structs.replace(content.batch, id=number, left_s=left_s), [content.data]
     tensors = not first.values
     if isinstance(content, Body):
         if isinstance(content, StreamStep):
@@ -317,19 +316,19 @@ def _step(number: int, step: StreamStep, pin: Pin | None, left_s: float) -> Stre
     )
 
 
-def _outputs(answered: BatchResponse, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:
-    """The outcome for each of `count` predictions. Raises ValueError, LookupError for an answer
-    that does not fit."""
-    rows = answered.rows
+def _outputs(response: BatchResponse, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:
+    """The outcome of each of `count` requests. Raises ValueError, LookupError for a response that
+    does not match."""
+    rows = response.rows
     if len(rows) != count:
-        raise ValueError(f"{len(rows)} requests were answered, not {count}")
+        raise ValueError(f"{len(rows)} requests got a response, not {count}")
     found: list[Outputs | IdunnoError] = []
     first = 0
-    if answered.apart:
-        found += _apart(answered, data, version)
-    elif answered.outputs:
+    if response.apart:
+        found += _apart(response, data, version)
+    elif response.outputs:
         columns = []
-        for output in answered.outputs:
+        for output in response.outputs:
             columns.append(_tensors(output, data[first : first + output.size], rows))
             first += output.size
         for tensors in zip(*columns, strict=True):
@@ -338,40 +337,40 @@ def _outputs(answered: BatchResponse, data: bytes, count: int, version: int) -> 
         *lines, rest = data.split(b"\n", sum(rows))
         if rest or len(lines) != sum(rows):
             raise ValueError(f"the lines are not those of {sum(rows)} rows")
-        kind = Chunk if answered.streamed else Outputs
+        kind = Chunk if response.streamed else Outputs
         for number in rows:
             found.append(kind(version, tuple(lines[first : first + number])))
             first += number
-    for request, note in answered.notes.items():
+    for request, note in response.notes.items():
         if isinstance(outputs := found[request], Outputs):
             found[request] = msgspec.structs.replace(outputs, note=note)
-    for refusal in answered.refused:
+    for refusal in response.refused:
         code = refusal.code if refusal.code in REFUSALS else ModelFailed.code
         found[refusal.request] = from_code(code, refusal.text)
     return found
 
 
-def _apart(answered: BatchResponse, data: bytes, version: int) -> Iterator[Outputs]:
+def _apart(response: BatchResponse, data: bytes, version: int) -> Iterator[Outputs]:
     """For each request its own outputs. Raises ValueError, LookupError."""
-    refused = {refusal.request for refusal in answered.refused}
-    each = len(answered.outputs) // max(1, len(answered.rows) - len(refused))
+    refused = {refusal.request for refusal in response.refused}
+    each = len(response.outputs) // max(1, len(response.rows) - len(refused))
     place = first = 0
-    for request, rows in enumerate(answered.rows):
+    for request, rows in enumerate(response.rows):
         tensors = []
         for _ in range(0 if request in refused else each):
-            output = answered.outputs[place]
+            output = response.outputs[place]
             tensors += _tensors(output, data[first : first + output.size], [rows])
             place, first = place + 1, first + output.size
         yield Outputs(version, (), tuple(tensors))
 
 
 def _tensors(output: Output, data: bytes, rows: list[int]) -> list[Tensor]:
-    """Each prediction's part of an output."""
+    """Each request's part of an output."""
     name, kind, found, first = output.name, output.type, [], 0
     if kind in LISTS:
         lines = data.split(b"\n", sum(rows))
         for count in rows:  # lists without their brackets are one list
-            inside = b",".join(filter(None, [line[1:-1] for line in lines[first : first + count]]))
+            inside = b",".join(filter(None, [subqueue[1:-1] for subqueue in lines[first : first + count]]))
             found.append(Tensor(name, kind, (count, *output.shape), b"[%b]" % inside))
             first += count
         return found

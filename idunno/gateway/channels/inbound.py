@@ -1,6 +1,7 @@
-# The gateways of other nodes that ask the processes of this one.
+# The gateways of other nodes that send batches to this node's processes.
 #
-# Rule 1: only who shows a ticket is let in. Tickets go to members, over the nodes' own connections.
+# Rule 1: only a peer with a ticket is admitted. Tickets go to members, over the nodes' own
+#         connections.
 # Rule 2: nothing listens before the first invitation.
 # Rule 3: a node has one link here. It ends when the node leaves the roster.
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from idunno.base.os_errors import reason
-from idunno.gateway.channels.links import End, Holds, Link, Message, Ping, Ticket
+from idunno.gateway.channels.links import Link, LinkConnection, Message, Ping, ProcessList, Ticket
 from idunno.gateway.channels.node_link import accept_batch
 from idunno.gateway.control.messages import Invitation, Predict
 from idunno.gateway.http.tls import own_context
@@ -21,9 +22,9 @@ from idunno.gateway.inference.core.request import InferenceRequest
 log = logging.getLogger("idunno.gateway")
 
 TICKET_S: Final = 10.0
-"""For a guest to connect and show its ticket."""
-STRANGERS_MAX: Final = 256
-"""Connections that have shown no ticket yet. All nodes of the largest cluster may come at once."""
+"""For a peer to connect and present its ticket."""
+UNAUTHENTICATED_MAX: Final = 256
+"""Connections without a ticket yet. All nodes of the largest cluster may come at once."""
 
 
 class _InboundPeer:
@@ -31,25 +32,25 @@ class _InboundPeer:
 
     def __init__(self, node: str, submit: Callable[[InferenceRequest], None], until: float) -> None:
         self.node, self.until, self.ticket = node, until, secrets.token_bytes(32)
-        self.ends: dict[bool, End] = {}  # by whether it is for what is large
+        self.connections: dict[bool, LinkConnection] = {}  # True: the one for large messages
         self.link: Link | None = None
         self._submit, self._now = submit, asyncio.get_running_loop().time
 
-    def heard(self, end: End, message: Message, data: bytes | memoryview) -> None:
+    def on_message(self, connection: LinkConnection, message: Message, data: bytes | memoryview) -> None:
         if self.link is None:
             self.close()
         elif isinstance(message, Predict):
             accept_batch(message, bytes(data), self._now(), self, self.link.send, self._submit)
         elif isinstance(message, Ping):
-            end.send(message)
+            connection.send(message)
 
-    def lost(self, end: End) -> None:
+    def on_lost(self, connection: LinkConnection) -> None:
         self.close()
 
     def close(self) -> None:
         self.link, self.until = None, 0.0
-        for end in self.ends.values():
-            end.close()
+        for connection in self.connections.values():
+            connection.close()
 
 
 class InboundPeers:
@@ -58,9 +59,9 @@ class InboundPeers:
     def __init__(self, submit: Callable[[InferenceRequest], None]) -> None:
         self.place = "127.0.0.1", 0
         self._submit = submit
-        self._guests: dict[str, _InboundPeer] = {}  # by their nodes
-        self._strangers: dict[End, asyncio.TimerHandle] = {}
-        self._holds = Holds([])
+        self._peers: dict[str, _InboundPeer] = {}  # by their nodes
+        self._unauthenticated: dict[LinkConnection, asyncio.TimerHandle] = {}
+        self._processes = ProcessList([])
         self._server: asyncio.Server | None = None
         self._fingerprint = b""
         self._opening = asyncio.Lock()
@@ -73,64 +74,66 @@ class InboundPeers:
         except OSError as error:
             log.warning("other gateways cannot connect", extra={"port": self.place[1], "error": reason(error)})
             return Invitation()
-        if node in self._guests:
-            self._guests[node].close()
-        guest = self._guests[node] = _InboundPeer(node, self._submit, asyncio.get_running_loop().time() + TICKET_S)
-        return Invitation(port=port, fingerprint=self._fingerprint, ticket=guest.ticket)
+        if node in self._peers:
+            self._peers[node].close()
+        peer = self._peers[node] = _InboundPeer(node, self._submit, asyncio.get_running_loop().time() + TICKET_S)
+        return Invitation(port=port, fingerprint=self._fingerprint, ticket=peer.ticket)
 
-    def tell(self, holds: Holds) -> None:
-        """What this node has processes for, from now on."""
-        self._holds = Holds([]) if self._is_leaving else holds
-        for guest in self._guests.values():
-            if guest.link is not None:
-                guest.link.send(self._holds)
+    def announce(self, processes: ProcessList) -> None:
+        """Send all peers the current list of this node's processes."""
+        self._processes = ProcessList([]) if self._is_leaving else processes
+        for peer in self._peers.values():
+            if peer.link is not None:
+                peer.link.send(self._processes)
 
     def leave(self) -> None:
-        """This gateway ends soon: nobody should ask it any more."""
+        """This gateway ends soon: peers should stop using it."""
         self._is_leaving = True
-        self.tell(Holds([]))
+        self.announce(ProcessList([]))
 
     def keep(self, nodes: Collection[str]) -> None:
-        for node in sorted(self._guests.keys() - nodes):
-            self._guests.pop(node).close()
+        for node in sorted(self._peers.keys() - nodes):
+            self._peers.pop(node).close()
 
     def close(self) -> None:
         self.keep(())
-        for end in list(self._strangers):
-            self.lost(end)
+        for connection in list(self._unauthenticated):
+            self.on_lost(connection)
         if self._server is not None:
             self._server.close()
 
     # -- connections without a ticket --------------------------------------------------------------
 
-    def heard(self, end: End, message: Message, data: bytes | memoryview) -> None:
-        guest = self._invited(message) if isinstance(message, Ticket) else None
-        if guest is None or not isinstance(message, Ticket) or end not in self._strangers:
-            self.lost(end)
+    def on_message(self, connection: LinkConnection, message: Message, data: bytes | memoryview) -> None:
+        peer = self._invited(message) if isinstance(message, Ticket) else None
+        if peer is None or not isinstance(message, Ticket) or connection not in self._unauthenticated:
+            self.on_lost(connection)
             return
-        self._strangers.pop(end).cancel()
-        guest.ends[message.is_large], end.listener = end, guest
-        end.trust()
-        if len(guest.ends) == 2:
-            guest.link = Link(guest.ends[False], guest.ends[True])
-            guest.link.send(self._holds)
+        self._unauthenticated.pop(connection).cancel()
+        peer.connections[message.is_large], connection.listener = connection, peer
+        connection.trust()
+        if len(peer.connections) == 2:
+            peer.link = Link(peer.connections[False], peer.connections[True])
+            peer.link.send(self._processes)
 
-    def lost(self, end: End) -> None:
-        if end in self._strangers:
-            self._strangers.pop(end).cancel()
-        end.close()
+    def on_lost(self, connection: LinkConnection) -> None:
+        if connection in self._unauthenticated:
+            self._unauthenticated.pop(connection).cancel()
+        connection.close()
 
-    def _invited(self, shown: Ticket) -> _InboundPeer | None:
+    def _invited(self, presented: Ticket) -> _InboundPeer | None:
         now = asyncio.get_running_loop().time()
-        waited_for = (one for one in self._guests.values() if now < one.until and shown.is_large not in one.ends)
-        return next((one for one in waited_for if secrets.compare_digest(one.ticket, shown.ticket)), None)
+        waited_for = (
+            one for one in self._peers.values() if now < one.until and presented.is_large not in one.connections
+        )
+        return next((one for one in waited_for if secrets.compare_digest(one.ticket, presented.ticket)), None)
 
-    def _connected(self) -> End:
-        if len(self._strangers) >= STRANGERS_MAX:
-            self.lost(next(iter(self._strangers)))
-        end = End(self)
-        self._strangers[end] = asyncio.get_running_loop().call_later(TICKET_S, self.lost, end)
-        return end
+    def _connected(self) -> LinkConnection:
+        if len(self._unauthenticated) >= UNAUTHENTICATED_MAX:
+            self.on_lost(next(iter(self._unauthenticated)))
+        connection = LinkConnection(self)
+        self._unauthenticated[connection] = asyncio.get_running_loop().call_later(TICKET_S, self.on_lost, connection)
+        return connection
 
     async def _listen(self) -> int:
         """Returns the port. Raises OSError."""

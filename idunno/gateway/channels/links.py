@@ -1,9 +1,9 @@
-# A link between the gateways of two nodes, and what they say over it
+# A link between the gateways of two nodes, and its messages
 # (docs/internals/decisions/0017-gateways-talk-to-each-other.md).
 #
-# Rule 1: the guest asks, the host answers. A gateway that needs both has two links.
-# Rule 2: a link has two connections. What is large takes the second one, and holds up nothing else.
-# Rule 3: a link ends as a whole, with either connection. Nothing is said about what was under way.
+# Rule 1: the connecting peer sends batches, and the other responds. Two directions need two links.
+# Rule 2: a link has two connections. Large messages take the second, and delay nothing else.
+# Rule 3: a link ends as a whole, with either connection. Batches in flight get no response.
 from __future__ import annotations
 
 import asyncio
@@ -15,52 +15,52 @@ import msgspec
 
 from idunno.base.errors import DecodeError
 from idunno.gateway.control.messages import Predict, Predicted, encode
-from idunno.gateway.inference.core.request import ANSWER_BYTES_MAX
+from idunno.gateway.inference.core.request import RESPONSE_BYTES_MAX
 from idunno.ipc.packets import INLINE_BYTES, Bytes
 from idunno.wire.frames import FrameDecoder, Kind, frame_head
 
 log = logging.getLogger("idunno.gateway")
 
-STRANGER_BYTES_MAX: Final = 256
-"""Of a message from somebody who has shown no ticket yet."""
+UNAUTHENTICATED_BYTES_MAX: Final = 256
+"""Of a message from a peer that has not presented a ticket."""
 HEAD_BYTES_MAX: Final = 4 * 1024 * 1024
-"""An answer may refuse each of its requests with a text."""
-DATA_BYTES_MAX: Final = 2 * ANSWER_BYTES_MAX
+"""A response may have an error text for each of its requests."""
+DATA_BYTES_MAX: Final = 2 * RESPONSE_BYTES_MAX
 
 
 class Ticket(msgspec.Struct, frozen=True, tag="ticket"):
-    """The guest's first message on each connection."""
+    """The connecting peer's first message on each connection."""
 
     ticket: bytes
     is_large: bool
 
 
-class Holds(msgspec.Struct, frozen=True, tag="holds"):
-    """The host's first message, and again after each change."""
+class ProcessList(msgspec.Struct, frozen=True, tag="holds"):
+    """The accepting peer's first message, and again after each change."""
 
     processes: list[tuple[str, int, int, int]]
-    """Model, version, how many processes it has, and in how many a question is stuck."""
+    """Model, version, how many processes it has, and in how many a batch is stuck."""
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping"):
-    """The host answers with the same."""
+    """The accepting peer echoes it."""
 
 
-Message: TypeAlias = Ticket | Holds | Ping | Predict | Predicted
+Message: TypeAlias = Ticket | ProcessList | Ping | Predict | Predicted
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
 
 
 class Listener(Protocol):
-    def heard(self, end: End, message: Message, data: bytes | memoryview) -> None: ...
-    def lost(self, end: End) -> None: ...
+    def on_message(self, connection: LinkConnection, message: Message, data: bytes | memoryview) -> None: ...
+    def on_lost(self, connection: LinkConnection) -> None: ...
 
 
-class End(asyncio.BufferedProtocol):
-    """Of one connection."""
+class LinkConnection(asyncio.BufferedProtocol):
+    """One of a link's two connections."""
 
     def __init__(self, listener: Listener) -> None:
         self.listener = listener
-        self._frames = FrameDecoder(STRANGER_BYTES_MAX, 0)
+        self._frames = FrameDecoder(UNAUTHENTICATED_BYTES_MAX, 0)
         self._transport: asyncio.Transport | None = None
 
     def trust(self) -> None:
@@ -68,7 +68,7 @@ class End(asyncio.BufferedProtocol):
         self._frames.header_bytes_max, self._frames.body_bytes_max = HEAD_BYTES_MAX, DATA_BYTES_MAX
 
     def send(self, message: Message, data: Sequence[Bytes] = ()) -> None:
-        """Who calls this bounds what waits to be sent: a guest has few questions under way."""
+        """The caller limits the send buffer: a peer has few batches in flight."""
         if self._transport is not None and not self._transport.is_closing():
             head = encode(message)
             self._transport.write(b"".join([frame_head(Kind.NOTIFY, 0, len(head), sum(map(len, data))), head, *data]))
@@ -78,7 +78,7 @@ class End(asyncio.BufferedProtocol):
         if transport is not None:
             transport.abort()
 
-    # -- the transport's calls ---------------------------------------------------------------------
+    # -- called by the transport -------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -86,7 +86,7 @@ class End(asyncio.BufferedProtocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
         self._frames.drop()
-        self.listener.lost(self)
+        self.listener.on_lost(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._frames.buffer()
@@ -95,7 +95,7 @@ class End(asyncio.BufferedProtocol):
         self._frames.received(nbytes)
         try:
             while self._transport is not None and (frame := self._frames.next()) is not None:
-                self.listener.heard(self, _decoded(frame.header), frame.body)
+                self.listener.on_message(self, _decoded(frame.header), frame.body)
         except DecodeError as error:
             log.info("message between gateways cannot be read", extra={"error": str(error)})
             self.close()
@@ -104,7 +104,7 @@ class End(asyncio.BufferedProtocol):
 class Link:
     """Both connections."""
 
-    def __init__(self, small: End, large: End) -> None:
+    def __init__(self, small: LinkConnection, large: LinkConnection) -> None:
         self._small, self._large = small, large
 
     def send(self, message: Message, data: Sequence[Bytes] = ()) -> None:
@@ -119,4 +119,4 @@ def _decoded(head: bytes) -> Message:
     try:
         return _DECODER.decode(head)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are no message of another gateway: {error}") from error
+        raise DecodeError(f"{len(head)} bytes are not a message from another gateway: {error}") from error

@@ -1,10 +1,10 @@
 # The gateway's end of its connection to the node.
 #
-# Rule 1: the node tells what there is (routes, doors), and gives away predictions for which this
-#         node has no process.
+# Rule 1: the node sends its state (routes, channels), and relays batches for which this node has no
+#         process.
 # Rule 2: the gateway ends with the node: when the connection does.
-# Rule 3: the node tells its state only once. A gateway that cannot read a message, or cannot take
-#         in that state, fails, and the next one is told everything again.
+# Rule 3: the node sends its state only once. A gateway that cannot read or apply it exits, and the
+#         next one is sent everything again.
 from __future__ import annotations
 
 import itertools
@@ -22,24 +22,24 @@ from idunno.gateway.control.messages import (
     ChannelFree,
     ChannelOpened,
     Connect,
+    ControlResponse,
     Demands,
     Drain,
     FromGateway,
     FromNode,
+    GetInvitation,
+    GetStats,
     Invitation,
     Invite,
+    Invited,
     Listen,
-    Look,
-    Meet,
-    Met,
+    LogLine,
     Predict,
     Predicted,
     Routes,
     RpcControl,
     RpcRequest,
     RpcResponse,
-    Said,
-    Seen,
     ValidKeys,
     encode,
     from_node,
@@ -47,14 +47,14 @@ from idunno.gateway.control.messages import (
 from idunno.gateway.control.outbox import Outbox
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, InferenceRequest, Pin, Relayed
 from idunno.ipc.inference import BatchRequest, StreamRequest, decode_request, decode_response
-from idunno.ipc.inference import encode as encode_question
+from idunno.ipc.inference import encode as encode_request
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, close_all
 from idunno.scheduler.core.common.messages import Demand
 from idunno.wire.rpc import Connection, connect_socket
 
 log = logging.getLogger("idunno.gateway")
 
-QUESTIONS: Final = (Predict, Predicted, RpcRequest, RpcControl, Look)
+PER_REQUEST: Final = (Predict, Predicted, RpcRequest, RpcControl, GetStats)
 """Messages that concern one request. A bug in handling one must not end the others."""
 AT_ONCE: Final = 16
 """Messages read in one turn of the loop, because requests wait meanwhile."""
@@ -63,14 +63,14 @@ AT_ONCE: Final = 16
 class Gateway(Protocol):
     """What the node's messages are for."""
 
-    def listen(self, told: Listen, sockets: Sequence[socket.socket]) -> None: ...
+    def listen(self, listen: Listen, sockets: Sequence[socket.socket]) -> None: ...
     def change_keys(self, keys: Sequence[Key]) -> None: ...
     def change_routes(self, routes: Routes) -> None: ...
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None: ...
     def withdraw(self, number: int) -> None: ...
-    def submit(self, prediction: InferenceRequest) -> None: ...
+    def submit(self, request: InferenceRequest) -> None: ...
     def drain(self, grace_s: float) -> None: ...
-    def look(self, look: Look) -> Seen: ...
+    def get_stats(self, get_stats: GetStats) -> ControlResponse: ...
     def invite(self, invite: Invite) -> None: ...
     def invited(self, node: str, invitation: Invitation) -> None: ...
     def serve_rpc(self, message: RpcRequest | RpcControl, data: bytes) -> None: ...
@@ -83,10 +83,10 @@ class NodeLink:
 
     def __init__(self, packets: Packets, now: Callable[[], float], rng: random.Random | None = None) -> None:
         self._packets, self._now, self.rng = packets, now, rng or random.Random()
-        # The node may still answer what an earlier gateway asked: nobody here may have its number.
+        # The node may still respond to an earlier gateway, so the ids must differ from its ids.
         self._numbers = itertools.count(self.rng.getrandbits(48))
-        self._passed: dict[int, RelayChannel] = {}
-        self._answers: Outbox[FromGateway] = Outbox(self._tell)
+        self._relayed: dict[int, RelayChannel] = {}
+        self._outbox: Outbox[FromGateway] = Outbox(self._send_message)
         self.gateway: Gateway | None = None
 
     def fileno(self) -> int:
@@ -104,47 +104,47 @@ class NodeLink:
         except Ended:
             self.gateway.has_no_node()
         except Exception as error:  # noqa: BLE001 - rule 3
-            self.gateway.fail("message of the node", error)
+            self.gateway.fail("message from the node", error)
 
-    def say(self, level: int, text: str, fields: dict[str, str]) -> None:
+    def log(self, level: int, text: str, fields: dict[str, str]) -> None:
         """Write to the node's log, if there is room."""
-        self._tell(Said(level, text, fields))
+        self._send_message(LogLine(level, text, fields))
 
-    async def connect(self, person: str, timeout_s: float) -> Connection:
-        """Implements api/people.Connect."""
+    async def connect(self, user: str, timeout_s: float) -> Connection:
+        """Implements access.clients.Connect."""
         here, there = socket.socketpair()
         with there:
-            if not self._tell(Connect(person), (), [there.fileno()]):
+            if not self._send_message(Connect(user), (), [there.fileno()]):
                 here.close()
                 raise Exhausted("the node takes no more calls now: try again")
         return await connect_socket(here, "this node", timeout_s)
 
     def channel_is_free(self, number: int) -> None:
-        self._tell(ChannelFree(number))
+        self._send_message(ChannelFree(number))
 
     def channel_has_streams(self, number: int) -> None:
-        self._tell(ChannelFree(number, later=True))
+        self._send_message(ChannelFree(number, later=True))
 
-    def meet(self, node: str) -> None:
-        self._tell(Meet(node))
+    def request_invitation(self, node: str) -> None:
+        self._send_message(GetInvitation(node))
 
-    def answer(self, response: Seen | RpcResponse, data: Sequence[Bytes] = ()) -> None:
-        self._answers.put(response, data)
+    def respond(self, response: ControlResponse | RpcResponse, data: Sequence[Bytes] = ()) -> None:
+        self._outbox.put(response, data)
 
-    def tell_demands(self, demands: list[Demand]) -> None:
-        self._tell(Demands(demands))
+    def report_demands(self, demands: list[Demand]) -> None:
+        self._send_message(Demands(demands))
 
-    def pass_on(self, passage: RelayChannel, question: BatchRequest, data: Sequence[Bytes]) -> None:
-        """Have another node answer. Raises Exhausted."""
+    def relay(self, channel: RelayChannel, batch: BatchRequest, data: Sequence[Bytes]) -> None:
+        """Relay a batch through the node. Raises Exhausted."""
         number = next(self._numbers)
-        model, version = passage.key
-        if not self._tell(Predict(number, model, version, encode_question(question), node=passage.node), data):
-            raise Exhausted("this node passes on as many requests as it can: try again, or ask a node with the model")
-        self._passed[number] = passage
+        model, version = channel.key
+        if not self._send_message(Predict(number, model, version, encode_request(batch), node=channel.node), data):
+            raise Exhausted("this node cannot relay more requests: try again, or use a node that has the model")
+        self._relayed[number] = channel
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _tell(self, message: FromGateway, data: Sequence[Bytes] = (), descriptors: Sequence[int] = ()) -> bool:
+    def _send_message(self, message: FromGateway, data: Sequence[Bytes] = (), descriptors: Sequence[int] = ()) -> bool:
         try:
             return self._packets.send(encode(message), data, descriptors)
         except Ended:  # `readable` sees it, too
@@ -157,9 +157,9 @@ class NodeLink:
         message: FromNode | None = None
         try:
             match message := from_node(packet.head):
-                case Listen() as told:
+                case Listen() as listen:
                     sockets = [socket.socket(fileno=descriptors.pop(0)) for _ in packet.descriptors]
-                    gateway.listen(told, sockets)
+                    gateway.listen(listen, sockets)
                 case ValidKeys() as valid:
                     gateway.change_keys(valid.keys)
                 case Routes() as routes:
@@ -171,24 +171,24 @@ class NodeLink:
                     gateway.withdraw(channel.number)
                 case Drain() as drain:
                     gateway.drain(drain.grace_s)
-                case Look() as look:
-                    self.answer(gateway.look(look))
+                case GetStats() as get_stats:
+                    self.respond(gateway.get_stats(get_stats))
                 case Invite() as invite:
                     gateway.invite(invite)
-                case Met() as met:
+                case Invited() as met:
                     gateway.invited(met.node, met.invitation)
                 case RpcRequest() | RpcControl():
                     gateway.serve_rpc(message, bytes(packet.data))
-                case Predict() as asked:
-                    accept_batch(asked, bytes(packet.data), self._now(), self, self._answers.put, gateway.submit)
-                case Predicted() as answer:
-                    passage = self._passed.pop(answer.id, None)
-                    if passage is not None:
-                        passage.came(answer, packet.data)
+                case Predict() as predict:
+                    accept_batch(predict, bytes(packet.data), self._now(), self, self._outbox.put, gateway.submit)
+                case Predicted() as predicted:
+                    relay = self._relayed.pop(predicted.id, None)
+                    if relay is not None:
+                        relay.receive(predicted, packet.data)
         except Exception:
-            if not isinstance(message, QUESTIONS):
+            if not isinstance(message, PER_REQUEST):
                 raise
-            log.exception("message of the node not handled", extra={"kind": type(message).__name__})
+            log.exception("message from the node not handled", extra={"kind": type(message).__name__})
         finally:
             close_all(descriptors)
 
@@ -197,29 +197,36 @@ Reply: TypeAlias = Callable[[Predicted, Sequence[Bytes]], None]
 
 
 def accept_batch(
-    asked: Predict, data: bytes, now: float, client: Hashable, reply: Reply, submit: Callable[[InferenceRequest], None]
+    predict: Predict,
+    data: bytes,
+    now: float,
+    client: Hashable,
+    reply: Reply,
+    submit: Callable[[InferenceRequest], None],
 ) -> None:
-    """Have a process here answer what another node, or a client of this one, asks."""
+    """Submit a batch from another node to a process here."""
     try:
-        question = decode_request(asked.question)
+        batch = decode_request(predict.batch)
     except DecodeError as error:
-        reply(Predicted(asked.id, code=error.code, text=str(error)), ())
+        reply(Predicted(predict.id, code=error.code, text=str(error)), ())
         return
-    submit(InboundRequest(asked, Relayed(question, data), client, now + min(question.left_s, DEADLINE_MAX_S), reply))
+    submit(InboundRequest(predict, Relayed(batch, data), client, now + min(batch.left_s, DEADLINE_MAX_S), reply))
 
 
 class InboundRequest(RelayedRequest):
     __slots__ = ("_number", "_reply", "pin")
 
-    def __init__(self, asked: Predict, content: Relayed, client: Hashable, deadline: float, reply: Reply) -> None:
-        values = not content.question.tensors
-        super().__init__(asked.model, content, client=client, deadline=deadline, version=asked.version, values=values)
-        self._number, self._reply = asked.id, reply
-        process = content.question.process if isinstance(content.question, StreamRequest) else 0
+    def __init__(self, predict: Predict, content: Relayed, client: Hashable, deadline: float, reply: Reply) -> None:
+        values = not content.batch.tensors
+        super().__init__(
+            predict.model, content, client=client, deadline=deadline, version=predict.version, values=values
+        )
+        self._number, self._reply = predict.id, reply
+        process = content.batch.process if isinstance(content.batch, StreamRequest) else 0
         self.pin = Pin(None, process) if process else None
 
-    def answered(self, answer: bytes, data: bytes) -> None:
-        self._reply(Predicted(self._number, answer, process=self.trip.process if self.trip else 0), [data])
+    def forward(self, response: bytes, data: bytes) -> None:
+        self._reply(Predicted(self._number, response, process=self.trip.process if self.trip else 0), [data])
 
     def failed(self, error: IdunnoError) -> None:
         self._reply(Predicted(self._number, code=error.code, text=str(error)), ())
@@ -231,19 +238,19 @@ class InboundRequest(RelayedRequest):
 class RemoteChannel(Channel):
     """To a process of another node."""
 
-    def came(self, answer: Predicted, data: bytes | memoryview) -> None:
-        """What the other side says to the question."""
-        self._trip.worker, self._trip.process = answer.worker or self._trip.worker, answer.process
-        if answer.died:
-            self.death = answer.text
-            self._owner.has_died(self, self._unanswered())
-        elif answer.again:
-            self._owner.is_to_ask(self, self._unanswered())
-        elif answer.code:
-            self._fail(from_code(answer.code, answer.text))
+    def receive(self, predicted: Predicted, data: bytes | memoryview) -> None:
+        """Handle the other side's response."""
+        self._trip.worker, self._trip.process = predicted.worker or self._trip.worker, predicted.process
+        if predicted.died:
+            self.death = predicted.text
+            self._owner.has_died(self, self._take_back())
+        elif predicted.again:
+            self._owner.needs_retry(self, self._take_back())
+        elif predicted.code:
+            self._fail(from_code(predicted.code, predicted.text))
         else:
             try:
-                self._answered(decode_response(answer.answer), answer.answer, data)
+                self._on_response(decode_response(predicted.response), predicted.response, data)
             except DecodeError as error:
                 self._fail(error)
 
@@ -255,9 +262,9 @@ class RelayChannel(RemoteChannel):
         super().__init__(key, owner)
         self._link, self.node = link, node
 
-    def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
-        self._trip.worker = ""  # until one has answered
+    def _send(self, batch: BatchRequest, data: Sequence[Bytes]) -> None:
+        self._trip.worker = ""  # until one has responded
         try:
-            self._link.pass_on(self, question, data)
+            self._link.relay(self, batch, data)
         except Exhausted as error:
             self._fail(error)

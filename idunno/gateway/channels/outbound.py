@@ -1,10 +1,10 @@
-# The gateways of other nodes that this one asks.
+# The gateways of other nodes to which this one sends batches.
 #
-# Rule 1: a link is made when a model needs it, and nothing waits for it: until it is there,
+# Rule 1: a link is opened when a model needs it, and nothing waits for it: until it is there,
 #         requests stay here or go through the nodes.
-# Rule 2: a gateway that owes answers and is silent for SILENT_S is left. What it had is asked
-#         again, because models change nothing.
-# Rule 3: the ticket is shown only to the certificate that the invitation names.
+# Rule 2: a gateway with batches in flight that is silent for SILENT_S is disconnected. Its batches
+#         are retried, which is safe because models change nothing.
+# Rule 3: the ticket is presented only to the certificate that the invitation names.
 from __future__ import annotations
 
 import asyncio
@@ -18,10 +18,10 @@ from idunno.base.errors import DecodeError, Exhausted, NotFound, NotReady, Unava
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
 from idunno.gateway.channels.channel import ChannelOwner
-from idunno.gateway.channels.links import End, Holds, Link, Message, Ping, Ticket
+from idunno.gateway.channels.links import Link, LinkConnection, Message, Ping, ProcessList, Ticket
 from idunno.gateway.channels.node_link import RemoteChannel
 from idunno.gateway.control.messages import Invitation, Predict, Predicted
-from idunno.gateway.inference.core.routing import Pace
+from idunno.gateway.inference.core.routing import LatencyTracker
 from idunno.ipc.inference import BatchRequest, encode
 from idunno.ipc.packets import Bytes
 from idunno.wire.certificates import client_context, fingerprint
@@ -32,76 +32,77 @@ SILENT_S: Final = 0.5
 PINGS: Final = 5
 """In SILENT_S. They are counted, not timed, so that a pause of this process blames nobody."""
 CONNECT_S: Final = 3.0
-MEET_AGAIN_S: Final = 5.0
-"""A node is not asked for an invitation more often."""
-MEET_MAX: Final = 8
+INVITATION_INTERVAL_S: Final = 5.0
+"""The minimum interval between requests to a node for an invitation."""
+INVITATIONS_MAX: Final = 8
 """At once, because each link costs two handshakes."""
 AVOIDED_S: Final = 0.5
-"""So long a replica that has refused a question gets no other one."""
+"""How long a replica that has refused a batch gets no other."""
 NOT_HERE: Final = frozenset(cls.code for cls in (NotReady, NotFound, Unavailable, Exhausted, DecodeError))
 """Errors that say nothing about other replicas. An earlier release cannot decode a stream."""
 
 Key = tuple[str, int]
 
 
-class Replica(Pace):
+class Replica(LatencyTracker):
     """The processes that another node has for a version of a model."""
 
-    __slots__ = ("avoided_until", "neighbour")
+    __slots__ = ("avoided_until", "peer")
 
-    def __init__(self, neighbour: OutboundPeer) -> None:
+    def __init__(self, peer: OutboundPeer) -> None:
         super().__init__()
-        self.neighbour, self.avoided_until = neighbour, 0.0
+        self.peer, self.avoided_until = peer, 0.0
 
 
 class PeerChannel(RemoteChannel):
-    """Straight to the gateway of another node, for one question."""
+    """Straight to the gateway of another node, for one batch."""
 
     def __init__(self, key: Key, owner: ChannelOwner, replica: Replica) -> None:
         super().__init__(key, owner, replica)
         self._replica = replica
 
-    def _send(self, question: BatchRequest, data: Sequence[Bytes]) -> None:
-        self._trip.worker = self._replica.neighbour.node
-        self._replica.neighbour.ask(self, question, data)
+    def _send(self, batch: BatchRequest, data: Sequence[Bytes]) -> None:
+        self._trip.worker = self._replica.peer.node
+        self._replica.peer.send(self, batch, data)
 
-    def came(self, answer: Predicted, data: bytes | memoryview) -> None:
-        try_another = answer.code in NOT_HERE and not any(one.pin for one in self.asked)
-        if answer.died or try_another:
+    def receive(self, predicted: Predicted, data: bytes | memoryview) -> None:
+        try_another = predicted.code in NOT_HERE and not any(one.pin for one in self.in_flight)
+        if predicted.died or try_another:
             self._replica.avoided_until = self._owner.clock() + AVOIDED_S
-        super().came(Predicted(answer.id, again=True) if try_another else answer, data)
+        super().receive(Predicted(predicted.id, again=True) if try_another else predicted, data)
 
 
 class OutboundPeer:
-    """Implements links.Listener. `changed` hears of the versions whose replicas came, went or work
-    again."""
+    """Implements links.Listener. `changed` is called with the versions whose replicas came, went or
+    work again."""
 
     def __init__(self, node: str, changed: Callable[[Collection[Key]], None]) -> None:
         self.node, self._changed = node, changed
         self.replicas: dict[Key, Replica] = {}
         self.is_over = self.is_connected = False
-        self._small, self._large = End(self), End(self)
+        self._small, self._large = LinkConnection(self), LinkConnection(self)
         self._link = Link(self._small, self._large)
         self._numbers = itertools.count()
-        self._asked: dict[int, PeerChannel] = {}
-        self._unanswered = 0  # pings
+        self._in_flight: dict[int, PeerChannel] = {}
+        self._pings = 0  # since the last message
         self._timer: asyncio.TimerHandle | None = None
 
     async def connect(self, invitation: Invitation) -> None:
         """Raises OSError."""
         loop, tls = asyncio.get_running_loop(), client_context(None, None, None)
-        for end in (self._small, self._large):
-            transport, _ = await loop.create_connection(lambda end=end: end, invitation.host, invitation.port, ssl=tls)  # type: ignore[misc]
-            shown = transport.get_extra_info("ssl_object").getpeercert(True)
-            if fingerprint(shown) != invitation.fingerprint:
-                raise ConnectionError("something else than the node's gateway answers there")
-            end.trust()
-            end.send(Ticket(invitation.ticket, end is self._large))
+        address = invitation.host, invitation.port
+        for connection in (self._small, self._large):
+            transport, _ = await loop.create_connection(lambda one=connection: one, *address, ssl=tls)  # type: ignore[misc]
+            certificate = transport.get_extra_info("ssl_object").getpeercert(True)
+            if fingerprint(certificate) != invitation.fingerprint:
+                raise ConnectionError("the certificate is not that of the node's gateway")
+            connection.trust()
+            connection.send(Ticket(invitation.ticket, connection is self._large))
 
-    def ask(self, bridge: PeerChannel, question: BatchRequest, data: Sequence[Bytes]) -> None:
+    def send(self, channel: PeerChannel, batch: BatchRequest, data: Sequence[Bytes]) -> None:
         number = next(self._numbers)
-        self._asked[number] = bridge
-        self._link.send(Predict(number, *bridge.key, encode(question)), data)
+        self._in_flight[number] = channel
+        self._link.send(Predict(number, *channel.key, encode(batch)), data)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(SILENT_S / PINGS, self._ping)
 
@@ -110,43 +111,43 @@ class OutboundPeer:
         self._link.close()
         if self._timer is not None:
             self._timer.cancel()
-        self._hold(Holds([]))
-        asked, self._asked = self._asked, {}
-        for number, bridge in asked.items():
-            bridge.came(Predicted(number, again=True), b"")
+        self._update(ProcessList([]))
+        in_flight, self._in_flight = self._in_flight, {}
+        for number, channel in in_flight.items():
+            channel.receive(Predicted(number, again=True), b"")
 
-    # -- what the connections tell -----------------------------------------------------------------
+    # -- called by the connections -----------------------------------------------------------------
 
-    def heard(self, end: End, message: Message, data: bytes | memoryview) -> None:
-        self._unanswered = 0
-        if isinstance(message, Predicted) and message.id in self._asked:
-            self._asked.pop(message.id).came(message, data)
-        elif isinstance(message, Holds):
+    def on_message(self, connection: LinkConnection, message: Message, data: bytes | memoryview) -> None:
+        self._pings = 0
+        if isinstance(message, Predicted) and message.id in self._in_flight:
+            self._in_flight.pop(message.id).receive(message, data)
+        elif isinstance(message, ProcessList):
             self.is_connected = True
-            self._hold(message)
+            self._update(message)
 
-    def lost(self, end: End) -> None:
+    def on_lost(self, connection: LinkConnection) -> None:
         self.close()
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _hold(self, holds: Holds) -> None:
+    def _update(self, listed: ProcessList) -> None:
         before, self.replicas = self.replicas, {}
         freed = set()
-        for model, version, processes, stuck in holds.processes:
+        for model, version, processes, stuck in listed.processes:
             replica = self.replicas[model, version] = before.get((model, version)) or Replica(self)
-            if stuck < replica.said_stuck:
+            if stuck < replica.reported_stuck:
                 freed.add((model, version))
-            replica.processes, replica.said_stuck = processes, stuck
+            replica.processes, replica.reported_stuck = processes, stuck
         self._changed(sorted(before.keys() ^ self.replicas.keys() | freed))
 
     def _ping(self) -> None:
         self._timer = None
-        if not self._asked:
+        if not self._in_flight:
             return
-        self._unanswered += 1
-        if self._unanswered >= PINGS:
-            log.warning("gateway of another node is silent, and is left", extra={"node": self.node})
+        self._pings += 1
+        if self._pings >= PINGS:
+            log.warning("gateway of another node is silent: link closed", extra={"node": self.node})
             self.close()
             return
         self._link.send(Ping())
@@ -154,14 +155,16 @@ class OutboundPeer:
 
 
 class OutboundPeers:
-    """`meet` asks this node for an invitation of another one. `changed` hears of each version whose
-    replicas came or went."""
+    """`request_invitation` gets another node's invitation through this node. `changed` is called
+    with each version whose replicas came or went."""
 
-    def __init__(self, meet: Callable[[str], None], changed: Callable[[Key], None], rng: random.Random) -> None:
-        self._meet, self._changed, self._rng = meet, changed, rng
-        self._neighbours: dict[str, OutboundPeer] = {}
+    def __init__(
+        self, request_invitation: Callable[[str], None], changed: Callable[[Key], None], rng: random.Random
+    ) -> None:
+        self._request_invitation, self._changed, self._rng = request_invitation, changed, rng
+        self._peers: dict[str, OutboundPeer] = {}
         self._replicas: dict[Key, list[Replica]] = {}
-        self._tried: dict[str, float] = {}  # when a node was asked for an invitation
+        self._tried: dict[str, float] = {}  # when an invitation was last requested
         self._tasks = Tasks()
 
     def replicas(self, key: Key, now: float) -> list[Replica]:
@@ -169,48 +172,48 @@ class OutboundPeers:
 
     def replica_at(self, node: str, key: Key) -> Replica | None:
         """For a stream, whose process may already be leaving. None: there is no link."""
-        peer = self._neighbours.get(node)
+        peer = self._peers.get(node)
         if peer is None or peer.is_over or not peer.is_connected:
             return None
         return peer.replicas.get(key) or Replica(peer)
 
-    def meet(self, nodes: Sequence[str], now: float) -> None:
+    def discover(self, nodes: Sequence[str], now: float) -> None:
         """Make links to some of these nodes that have none."""
-        self._tried = {node: then for node, then in self._tried.items() if now - then < MEET_AGAIN_S}
-        linked = {node for node, neighbour in self._neighbours.items() if not neighbour.is_over}
+        self._tried = {node: then for node, then in self._tried.items() if now - then < INVITATION_INTERVAL_S}
+        linked = {node for node, peer in self._peers.items() if not peer.is_over}
         new = [node for node in nodes if node not in linked and node not in self._tried]
-        for node in self._rng.sample(new, min(len(new), MEET_MAX)):
+        for node in self._rng.sample(new, min(len(new), INVITATIONS_MAX)):
             self._tried[node] = now
-            self._meet(node)
+            self._request_invitation(node)
 
     def invited(self, node: str, invitation: Invitation) -> None:
-        if node in self._neighbours:
-            self._neighbours[node].close()
-        neighbour = self._neighbours[node] = OutboundPeer(node, self._count)
-        self._tasks.begin(self._connect(neighbour, invitation), "link to another gateway")
+        if node in self._peers:
+            self._peers[node].close()
+        peer = self._peers[node] = OutboundPeer(node, self._count)
+        self._tasks.begin(self._connect(peer, invitation), "link to another gateway")
 
     def keep(self, nodes: Collection[str]) -> None:
-        for node in sorted(self._neighbours.keys() - nodes):
-            self._neighbours.pop(node).close()
+        for node in sorted(self._peers.keys() - nodes):
+            self._peers.pop(node).close()
 
     def close(self) -> None:
         self._tasks.cancel()
         self.keep(())
 
-    async def _connect(self, neighbour: OutboundPeer, invitation: Invitation) -> None:
+    async def _connect(self, peer: OutboundPeer, invitation: Invitation) -> None:
         try:
             async with asyncio.timeout(CONNECT_S):
-                await neighbour.connect(invitation)
+                await peer.connect(invitation)
         except OSError as error:
-            fields = {"node": neighbour.node, "port": invitation.port, "error": reason(error) or "no answer"}
+            fields = {"node": peer.node, "port": invitation.port, "error": reason(error) or "no response"}
             log.info("no link to another gateway: requests go through the nodes", extra=fields)
-            neighbour.is_over = True
-        if neighbour.is_over:
-            neighbour.close()
+            peer.is_over = True
+        if peer.is_over:
+            peer.close()
 
     def _count(self, keys: Collection[Key]) -> None:
         for key in keys:
-            found = [one.replicas[key] for one in self._neighbours.values() if key in one.replicas]
+            found = [one.replicas[key] for one in self._peers.values() if key in one.replicas]
             if found:
                 self._replicas[key] = found
             else:

@@ -1,9 +1,9 @@
 # The messages between a node and its gateway, over a socket pair
 # (ipc/packets.py).
 #
-# Rule 1: neither side waits for the other. Of routes and doors the node sends the present state; a
-#         prediction for which there is no room is refused.
-# Rule 2: the gateway is told everything again when it starts, because it keeps nothing.
+# Rule 1: neither side waits for the other. The node sends the current state of routes and channels;
+#         a request for which there is no room is refused.
+# Rule 2: a gateway stores nothing, so it is sent everything again when it starts.
 from __future__ import annotations
 
 from typing import Final, TypeAlias
@@ -27,7 +27,7 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
 
     node: str
     hosts: list[str]
-    """Names by which people may call this node, besides addresses and localhost."""
+    """Names by which clients may address this node, besides addresses and localhost."""
     addresses: list[Address] = []
     """Of the sockets."""
     certificate: str = ""
@@ -39,13 +39,13 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
 
 
 GRPC: Final = "grpc"
-"""In place of a dialect: the Open Inference Protocol over gRPC."""
+"""In place of a compatibility protocol: the Open Inference Protocol over gRPC."""
 
 
 class Address(msgspec.Struct, frozen=True):
     """Of a socket."""
 
-    dialect: str = ""
+    protocol: str = msgspec.field(default="", name="dialect")
     """"": idunno's own routes, and the Open Inference Protocol."""
     is_open: bool = False
     """Other machines reach it, so it speaks TLS and takes a key."""
@@ -63,7 +63,7 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
     changed: list[ModelRoute]
     gone: list[str]
     are_all: bool
-    """Whether the node has heard of all models there are, now that this is told."""
+    """Whether the node has caught up, so that the gateway now has all models."""
     nodes: list[str] = []
     """The names of all members."""
     applications: list[Application] = []
@@ -78,7 +78,7 @@ class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):
 
     id: int
     name: str
-    trial: bool = False
+    rollout: bool = msgspec.field(default=False, name="trial")
     """The statistics are those of the model's rollout."""
     stats: bool = msgspec.field(default=False, name="figures")
     kind: str = ""
@@ -105,7 +105,7 @@ class Obsolete(msgspec.Struct, frozen=True, tag="node-request"):
 
 
 class ChannelOpened(msgspec.Struct, frozen=True, tag="door"):
-    """The descriptor beside it is the door."""
+    """The descriptor beside it is the channel's socket."""
 
     number: int
     model: str
@@ -113,19 +113,20 @@ class ChannelOpened(msgspec.Struct, frozen=True, tag="door"):
 
 
 class ChannelCloses(msgspec.Struct, frozen=True, tag="closes"):
-    """Use the door no more, and say when nothing is under way there (DoorFree)."""
+    """Stop using the channel, and send ChannelFree when nothing is in flight on it."""
 
     number: int
 
 
 class Drain(msgspec.Struct, frozen=True, tag="drain"):
-    """Take no more requests, answer those that are under way, and end."""
+    """Take no more requests, finish those in flight, and end."""
 
     grace_s: float
 
 
-class Look(msgspec.Struct, frozen=True, tag="look"):
-    """The node wants the last requests (core/history.py), or the figures of all models."""
+class GetStats(msgspec.Struct, frozen=True, tag="look"):
+    """The node wants the last requests (inference/core/history.py), or the statistics of all
+    models."""
 
     id: int
     after: int = 0
@@ -135,7 +136,7 @@ class Look(msgspec.Struct, frozen=True, tag="look"):
 
 
 class Invite(msgspec.Struct, frozen=True, tag="invite"):
-    """The gateway of this node wants a link (guests.py). The answer is a Seen."""
+    """The gateway of this node wants a link (channels/inbound.py)."""
 
     id: int
     node: str
@@ -151,8 +152,8 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True):
     ticket: bytes = b""
 
 
-class Met(msgspec.Struct, frozen=True, tag="met"):
-    """The answer to a Meet, if there is one."""
+class Invited(msgspec.Struct, frozen=True, tag="met"):
+    """The response to GetInvitation, if the node gave one."""
 
     node: str
     invitation: Invitation
@@ -167,8 +168,8 @@ class ChannelFree(msgspec.Struct, frozen=True, tag="free"):
     """Not yet: its process has open streams. Another ChannelFree follows."""
 
 
-class Seen(msgspec.Struct, frozen=True, tag="seen"):
-    """The answer to a Look or an Invite."""
+class ControlResponse(msgspec.Struct, frozen=True, tag="seen"):
+    """The response to GetStats or Invite."""
 
     id: int
     requests: list[PastRequest] = []
@@ -176,24 +177,24 @@ class Seen(msgspec.Struct, frozen=True, tag="seen"):
     invitation: Invitation = Invitation()
 
 
-class Meet(msgspec.Struct, frozen=True, tag="meet"):
-    """The gateway wants an invitation of this node (neighbours.py)."""
+class GetInvitation(msgspec.Struct, frozen=True, tag="meet"):
+    """The gateway wants an invitation from this node (channels/outbound.py)."""
 
     node: str
 
 
 class Demands(msgspec.Struct, frozen=True, tag="demands"):
-    """For the scheduler, each second in which models were asked."""
+    """For the scheduler, each second in which models had requests."""
 
     demands: list[Demand]
 
 
 class Connect(msgspec.Struct, frozen=True, tag="connect"):
-    """The descriptor beside it is a socket, which the node serves as a connection of this person.
+    """The descriptor beside it is a socket, which the node serves as a connection of this user.
     The node takes it only from its own gateway."""
 
-    person: str
-    """Empty for a reader without a name."""
+    user: str = msgspec.field(name="person")
+    """Empty for an anonymous reader."""
 
 
 class RpcResponse(msgspec.Struct, frozen=True, tag="application-answered"):
@@ -203,12 +204,12 @@ class RpcResponse(msgspec.Struct, frozen=True, tag="application-answered"):
     prediction: Prediction | None = None
     chunk: bool = False
     """The data is one chunk of a stream. The next follows after an RpcControl."""
-    figures: ApplicationStats | None = None
+    stats: ApplicationStats | None = msgspec.field(default=None, name="figures")
     code: str = ""
     text: str = ""
 
 
-class Said(msgspec.Struct, frozen=True, tag="said"):
+class LogLine(msgspec.Struct, frozen=True, tag="said"):
     """A line for the log of the node."""
 
     level: int
@@ -216,17 +217,17 @@ class Said(msgspec.Struct, frozen=True, tag="said"):
     fields: dict[str, str]
 
 
-# -- both ways -------------------------------------------------------------------------------------
+# -- both directions ------------------------------------------------------------------------------
 
 
 class Predict(msgspec.Struct, frozen=True, tag="predict"):
-    """A question to a process of the model, for the other side to have answered. The data is that
-    of the question (ipc/inference.py)."""
+    """A batch for the other side to send to a process of the model. The data is the batch's
+    (ipc/inference.py)."""
 
     id: int
     model: str
     version: int
-    question: bytes
+    batch: bytes = msgspec.field(name="question")
     wake: bool = False
     """Whether to load the model for it. Only one node needs to."""
     node: str = ""
@@ -234,19 +235,19 @@ class Predict(msgspec.Struct, frozen=True, tag="predict"):
 
 
 class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
-    """The data is that of the answer."""
+    """The data is that of the response."""
 
     id: int
-    answer: bytes = b""
+    response: bytes = msgspec.field(default=b"", name="answer")
     code: str = ""
-    """Of the error if the question as a whole has none."""
+    """Of the error, if the whole batch failed."""
     text: str = ""
     died: bool = False
-    """The process died of it, or beside it. It may be asked again, each request alone."""
+    """The process died while it had the batch. Each request may be retried alone."""
     again: bool = False
-    """The asking node has a process with the model by now."""
+    """Submit the requests again: the route has changed, or there is a local process now."""
     worker: str = ""
-    """The node that has answered."""
+    """The node that served it."""
     process: int = 0
     """The number of the channel there."""
 
@@ -258,16 +259,18 @@ FromNode: TypeAlias = (
     | ChannelOpened
     | ChannelCloses
     | Drain
-    | Look
+    | GetStats
     | Obsolete
     | RpcControl
     | RpcRequest
     | Invite
-    | Met
+    | Invited
     | Predict
     | Predicted
 )
-FromGateway: TypeAlias = ChannelFree | Connect | RpcResponse | Said | Seen | Meet | Demands | Predict | Predicted
+FromGateway: TypeAlias = (
+    ChannelFree | Connect | RpcResponse | LogLine | ControlResponse | GetInvitation | Demands | Predict | Predicted
+)
 
 encode = msgspec.msgpack.Encoder().encode
 _FROM_NODE: Final[msgspec.msgpack.Decoder[FromNode]] = msgspec.msgpack.Decoder(FromNode)
@@ -278,11 +281,11 @@ def from_node(head: bytes) -> FromNode:
     try:
         return _FROM_NODE.decode(head)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are no message of a node: {error}") from error
+        raise DecodeError(f"{len(head)} bytes are not a message from a node: {error}") from error
 
 
 def from_gateway(head: bytes) -> FromGateway:
     try:
         return _FROM_GATEWAY.decode(head)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are no message of a gateway: {error}") from error
+        raise DecodeError(f"{len(head)} bytes are not a message from a gateway: {error}") from error

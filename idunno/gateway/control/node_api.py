@@ -1,4 +1,4 @@
-# The call of a node that only a route makes.
+# The node's RPC that only a route of the gateway calls.
 from __future__ import annotations
 
 from typing import Final

@@ -1,4 +1,4 @@
-# Answers between a node and its gateway, which must arrive. Their socket
+# Responses between a node and its gateway, which must arrive. Their socket
 # has room for three large ones, and the other side may be busy for some milliseconds.
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from idunno.ipc.packets import Bytes
 
 AGAIN_S: Final = 0.005
 WAITING_MAX: Final = 1_000
-"""A side that reads none of so many hangs. Those who asked first have given up by then."""
+"""A side that leaves this many unread hangs. The oldest requests have timed out by then."""
 Message = TypeVar("Message")
 
 

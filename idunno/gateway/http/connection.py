@@ -1,12 +1,12 @@
 # HTTP/1.1 on one connection.
 #
 # Rule 1: callbacks only. A task and a future for each request would cost a third of the speed.
-# Rule 2: answers leave in the order of their requests.
-# Rule 3: all that a client can make long or slow has a limit (config.py), and all that is kept for
-#         it is counted (memory.py). Where a limit says wait, nothing more is read.
-# Rule 4: a head that came before, byte for byte, is not read again. Most clients send the same one
-#         for hours, and reading it is a fifth of the work for a small request.
-# Rule 5: a refused request is answered before the connection ends, and its rest is thrown away.
+# Rule 2: responses are sent in the order of their requests.
+# Rule 3: every size and wait that a client controls has a limit (config.py), and all its buffers
+#         are counted (memory.py). Reading pauses while a limit is reached.
+# Rule 4: a head (request line and headers) that is byte for byte in the cache is not parsed again.
+#         Most clients repeat theirs for hours, and parsing is a fifth of a small request's work.
+# Rule 5: a refused request gets its response before the connection closes; its rest is discarded.
 from __future__ import annotations
 
 import asyncio
@@ -36,7 +36,7 @@ CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
 class Head(NamedTuple):
-    """What stands in the head of a request."""
+    """A parsed request line and headers."""
 
     method: bytes
     target: bytes
@@ -53,17 +53,17 @@ class Site:
         self.connections: set[Connection] = set()
         self.connections_max = 0
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
-        self.durably: Callable[[Any], None] | None = None  # stores a prediction as a durable request
-        self.heads: dict[bytes, Head] = {}  # those that came before, by their bytes
-        self.is_ending = False
-        self.emptied = asyncio.Event()  # no connection is left of a server that ends
+        self.store_durable: Callable[[Any], None] | None = None  # stores a prediction as a durable request
+        self.heads: dict[bytes, Head] = {}  # the cache, by their bytes
+        self.is_stopping = False
+        self.emptied = asyncio.Event()  # no connection is left of a stopping server
         self.set_time(0.0, "")
 
     def set_time(self, now: float, date: str) -> None:
-        """`now`: the loop's time, exact to SWEEP_S. `date`: the same as HTTP writes it."""
+        """`now`: the loop's time, accurate to SWEEP_S. `date`: the Date header."""
         self.now = now
         self.common = b"x-content-type-options: nosniff\r\ndate: %b\r\n" % date.encode()
-        self.usual = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%bcontent-length: " % (JSON, self.common)
+        self.ok_prefix = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%bcontent-length: " % (JSON, self.common)
 
 
 class Connection(asyncio.Protocol):
@@ -72,13 +72,13 @@ class Connection(asyncio.Protocol):
         self.client = ""  # its address
         self._transport = cast(asyncio.Transport, None)  # until connection_made
         self._parser = httptools.HttpRequestParser(self)
-        self._under_way: deque[Request] = deque()  # in the order of their answers
+        self._in_flight: deque[Request] = deque()  # in the order of their responses
         self._receiving: Request | None = None
-        self._whole: Request | None = None  # the last one that came with what was just read
+        self._whole: Request | None = None  # the last one in the data just read
         self._more: list[bytes] = []  # of its body
         self._received = 0  # bytes of its body
-        self._is_large = False  # its head may pass the limit
-        self._fed = 0  # bytes that came for it after those with which it began
+        self._is_large = False  # its head may exceed the limit
+        self._fed = 0  # its bytes after the first read
         self._since = site.now  # it began to arrive, or the connection is idle
         self._is_reading = True
         self._waits_for_room = False
@@ -87,44 +87,44 @@ class Connection(asyncio.Protocol):
         self._is_last = False  # no more requests are taken
         self._has_rest = False  # of a refused request
         self._is_half_closed = False
-        self._begun: Request | None = None  # the first byte of its answer has left
-        self._streaming: Request | None = None  # the headers of its streamed response have left
+        self._begun: Request | None = None  # the first byte of its response has been sent
+        self._streaming: Request | None = None  # the headers of its streamed response have been sent
 
-    # -- the transport's calls ---------------------------------------------------------------------
+    # -- called by the transport -------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         site = self.site
         site.connections.add(self)
-        self.client = self.ends[0][0]
+        self.client = self.addresses[0][0]
         if len(site.connections) > site.connections_max:
             self._fail(Exhausted(f"there are {site.connections_max} connections already: try again later"))
-            self._transport.close()  # at once, because descriptors are what lacks
+            self._transport.close()  # at once, because descriptors are scarce
 
     def connection_lost(self, error: Exception | None) -> None:
         site = self.site
         site.connections.discard(self)
-        if site.is_ending and not site.connections:
+        if site.is_stopping and not site.connections:
             site.emptied.set()
         self._is_last = True
-        left, self._under_way = self._under_way, deque()
+        abandoned, self._in_flight = self._in_flight, deque()
         if self._receiving is not None:
-            left.append(self._receiving)
+            abandoned.append(self._receiving)
             self._receiving = None
         self._more, self._whole, self._begun, self._streaming = [], None, None, None
         del self._parser  # it holds this connection, which only the collector would free
         if self._unsent is not None:
             site.memory.free(self._unsent)
-        for request in left:
+        for request in abandoned:
             site.memory.free(request.size)
-            if request.left is not None and not request.is_over:
-                request.left()
-            request.left, request.drained, request.answered = None, None, b""
+            if request.on_disconnect is not None and not request.is_over:
+                request.on_disconnect()
+            request.on_disconnect, request.on_drain, request.response = None, None, b""
 
     def data_received(self, data: bytes) -> None:
         if self._is_last:
             return None
-        if self._receiving is None and self._take_known(data):
+        if self._receiving is None and self._take_cached(data):
             return None
         size = len(data)
         self._is_large = size > config.HEAD_BYTES_MAX
@@ -139,7 +139,7 @@ class Connection(asyncio.Protocol):
                 data = self._without_upgrade() + data[upgrade.args[0] :]
             except httptools.HttpParserCallbackError as error:
                 log.exception("a request made the server fail", exc_info=error.__context__ or error)
-                return self._fail(InternalError("this is a mistake in idunno: the node's log has it"))
+                return self._fail(InternalError("internal error in idunno: see the node's log"))
             except httptools.HttpParserError as error:
                 return self._unreadable(error)
         return self._after_reading(data)
@@ -154,18 +154,18 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """The client sends no more, but may still read: True keeps the connection for that."""
-        if self._streaming is not None:  # nobody ends only one side in the middle of a response
+        if self._streaming is not None:  # no client half-closes in the middle of a response
             return False
         self._is_half_closed = self._is_last = True
         if self._receiving is not None:
             self._fail(DecodeError(f"the request is cut off after {self._received} bytes of its body"))
-        return bool(self._under_way) and self._still_reads(self._under_way[0])
+        return bool(self._in_flight) and self._still_reads(self._in_flight[0])
 
     def _still_reads(self, request: Request) -> bool:
-        """A client that gave up looks the same as one that only ended its side, until it gets a
-        byte. All answers begin with the same one, and on this machine the refusal comes at once."""
+        """A closed client looks like a half-closed one until it is sent a byte. All responses begin
+        with the same byte, and on loopback the reset comes at once."""
         found = self._transport.get_extra_info("socket")
-        if found is None or request.answered is not None or request is self._begun:
+        if found is None or request.response is not None or request is self._begun:
             return True
         self._begun = request
         self._transport.write(b"H")
@@ -175,22 +175,22 @@ class Connection(asyncio.Protocol):
         self._unsent = self._transport.get_write_buffer_size()
         self.site.memory.add(self._unsent)
         self._since = self.site.now
-        self._regulate()
+        self._update_reading()
 
     def resume_writing(self) -> None:
         unsent, self._unsent = self._unsent, None
         self.site.memory.free(unsent or 0)
         self._flush()
-        self._regulate()
-        if self._streaming is not None and self._streaming.drained is not None:
-            self._streaming.drained()
+        self._update_reading()
+        if self._streaming is not None and self._streaming.on_drain is not None:
+            self._streaming.on_drain()
 
-    # -- the parser's calls ------------------------------------------------------------------------
+    # -- called by the parser ----------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
         if self._is_last:
             return
-        if len(self._under_way) >= config.UNDER_WAY_MAX:  # they came in one piece
+        if len(self._in_flight) >= config.IN_FLIGHT_MAX:  # they came in one piece
             self._is_last = self._has_rest = True
             return
         self._receiving = Request(self, self.site.clock())
@@ -217,7 +217,7 @@ class Connection(asyncio.Protocol):
         if self._is_large and _head_size(request) > config.HEAD_BYTES_MAX:
             return self._fail(_head_too_large())
         if b"host" not in request.headers and self._parser.get_http_version() == "1.1":
-            return self._fail(InvalidArgument("the request has no header Host"))
+            return self._fail(InvalidArgument("the request has no Host header"))
         request.method = self._parser.get_method()
         headers = request.headers
         if b"upgrade" in headers and self._parser.should_upgrade():
@@ -243,7 +243,7 @@ class Connection(asyncio.Protocol):
             else:
                 self.site.memory.wait(size, lambda: self._granted(request, size))
                 self._waits_for_room = True
-                self._regulate()
+                self._update_reading()
         if self._owes_continue:
             self._continue()
         return None
@@ -257,14 +257,14 @@ class Connection(asyncio.Protocol):
         else:
             request.body = part
         self._received += len(part)
-        if self._received > request.size and not self._waits_for_room:  # its length was not said before
+        if self._received > request.size and not self._waits_for_room:  # no Content-Length
             memory = self.site.memory
             memory.add(self._received - request.size)
             request.size = self._received
             if self._received > config.BODY_BYTES_MAX:
                 self._fail(_body_too_large())
             elif memory.is_full:
-                self._fail(Exhausted("too many bytes of requests are under way: try again later"))
+                self._fail(Exhausted("too many request bytes are in flight: try again later"))
 
     def on_message_complete(self) -> None:
         request = self._receiving
@@ -277,30 +277,30 @@ class Connection(asyncio.Protocol):
             self._more = []
         if not self._parser.should_keep_alive():
             self._is_last = True
-        self._has_come(request, request.handler)
+        self._dispatch(request, request.handler)
 
-    def _has_come(self, request: Request, handler: Handler) -> None:
-        if self.site.is_ending:
+    def _dispatch(self, request: Request, handler: Handler) -> None:
+        if self.site.is_stopping:
             self._is_last = True
-        self._under_way.append(request)
-        if len(self._under_way) >= config.UNDER_WAY_MAX:
-            self._regulate()
+        self._in_flight.append(request)
+        if len(self._in_flight) >= config.IN_FLIGHT_MAX:
+            self._update_reading()
         request.handle(handler)
 
-    # -- heads that came before --------------------------------------------------------------------
+    # -- cached heads ------------------------------------------------------------------------------
 
-    def _take_known(self, data: bytes) -> bool:
-        """Whether `data` was a whole request with a known head. If it was, it is taken."""
+    def _take_cached(self, data: bytes) -> bool:
+        """Handle `data` if it is one whole request with a cached head. Returns whether it was."""
         end = data.find(_END) + len(_END)
         head = self.site.heads.get(data[:end])
-        if head is None or len(data) != end + head.body_size or len(self._under_way) >= config.UNDER_WAY_MAX:
+        if head is None or len(data) != end + head.body_size or len(self._in_flight) >= config.IN_FLIGHT_MAX:
             return False
         if not self.site.memory.take(head.body_size):
             return False
         request = Request(self, self.site.clock())
         request.method, request.target, request.headers, handler, request.size = head
         request.body = data[end:]
-        self._has_come(request, handler)
+        self._dispatch(request, handler)
         return True
 
     def _remember(self, request: Request, data: bytes) -> None:
@@ -324,37 +324,37 @@ class Connection(asyncio.Protocol):
         lines += [b"%b: %b" % header for header in request.headers.items() if header[0] != b"upgrade"]
         return b"\r\n".join(lines) + b"\r\n\r\n"
 
-    # -- answers -----------------------------------------------------------------------------------
+    # -- responses ---------------------------------------------------------------------------------
 
-    def answer(self, request: Request, status: int, body: bytes, kind: bytes, headers: bytes) -> None:
-        if not self._under_way:  # the client left
+    def respond(self, request: Request, status: int, body: bytes, kind: bytes, headers: bytes) -> None:
+        if not self._in_flight:  # the client left
             return
-        assert request.answered is None, "a second answer"
-        request.left = request.drained = None
+        assert request.response is None, "a second response"
+        request.on_disconnect = request.on_drain = None
         headers += request.id_header
-        if self._is_last and self._under_way[-1] is request:
+        if self._is_last and self._in_flight[-1] is request:
             headers += b"connection: close\r\n"
-        elif b"connection" in request.headers:  # clients of HTTP/1.0 want to hear it
+        elif b"connection" in request.headers:  # HTTP/1.0 clients need it
             headers += b"connection: keep-alive\r\n"
         sent = b"" if request.method == b"HEAD" else body
         if status == 200 and kind is JSON:
-            answer = b"%b%d\r\n%b\r\n%b" % (self.site.usual, len(body), headers, sent)
+            response = b"%b%d\r\n%b\r\n%b" % (self.site.ok_prefix, len(body), headers, sent)
         else:
-            answer = b"HTTP/1.1 %d %b\r\ncontent-type: %b\r\n%bcontent-length: %d\r\n%b\r\n%b" % (
+            response = b"HTTP/1.1 %d %b\r\ncontent-type: %b\r\n%bcontent-length: %d\r\n%b\r\n%b" % (
                 *(status, REASONS.get(status, b""), kind, self.site.common, len(body), headers, sent),
             )
-        request.answered = answer[1:] if request is self._begun else answer
-        if self._under_way[0] is request and self._unsent is None:
+        request.response = response[1:] if request is self._begun else response
+        if self._in_flight[0] is request and self._unsent is None:
             self._flush()
         else:
-            self.hold(request, len(answer))
+            self.hold(request, len(response))
 
     def begin_stream(self, request: Request, kind: bytes, headers: bytes) -> None:
-        if not self._under_way or self._under_way[0] is not request:
+        if not self._in_flight or self._in_flight[0] is not request:
             raise InvalidArgument("a streamed response cannot be pipelined behind other requests")
         self._is_last |= HTTP_1_0 in request.headers
         headers += request.id_header + (b"" if HTTP_1_0 in request.headers else b"transfer-encoding: chunked\r\n")
-        if self._is_last and len(self._under_way) == 1:
+        if self._is_last and len(self._in_flight) == 1:
             headers += b"connection: close\r\n"
         head = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%b%b\r\n" % (kind, self.site.common, headers)
         self._transport.write(head[1:] if request is self._begun else head)
@@ -370,58 +370,58 @@ class Connection(asyncio.Protocol):
     def end_stream(self, request: Request) -> None:
         if not request.is_over:
             is_chunked = HTTP_1_0 not in request.headers and request.method != b"HEAD"
-            request.left, request.drained, request.answered = None, None, b"0\r\n\r\n" if is_chunked else b""
+            request.on_disconnect, request.on_drain, request.response = None, None, b"0\r\n\r\n" if is_chunked else b""
             self._streaming = None
             self._flush()
 
     def hold(self, request: Request, size: int) -> None:
-        """Count more bytes for a request, until its answer has left."""
+        """Count more bytes for a request, until its response is sent."""
         request.size += size
         self.site.memory.add(size)
 
     def _flush(self) -> None:
-        under_way = self._under_way
-        was_full = len(under_way) >= config.UNDER_WAY_MAX
-        while under_way and self._unsent is None:
-            request = under_way[0]
-            if request.answered is None:
+        in_flight = self._in_flight
+        was_full = len(in_flight) >= config.IN_FLIGHT_MAX
+        while in_flight and self._unsent is None:
+            request = in_flight[0]
+            if request.response is None:
                 break
-            under_way.popleft()
+            in_flight.popleft()
             if request.size:
                 self.site.memory.free(request.size)
-            self._transport.write(request.answered)
-        if not under_way:
+            self._transport.write(request.response)
+        if not in_flight:
             self._since = self.site.now
             if self._owes_continue:
                 self._continue()
             if self._is_last:
-                self._end()
+                self._close()
         if was_full:
-            self._regulate()
+            self._update_reading()
 
     def _fail(self, error: IdunnoError) -> None:
-        """Answer the request that arrives with an error, and take no others."""
+        """Refuse the incoming request, and accept no others."""
         request = self._receiving or Request(self)
         self._receiving = None
         self._more = []
         self._waits_for_room = self._owes_continue = False
         self._is_last = self._has_rest = True
-        self._under_way.append(request)
+        self._in_flight.append(request)
         request.refuse(error)
 
     def _unreadable(self, error: httptools.HttpParserError) -> None:
         if self._is_last:  # it came after the last request
             self._has_rest = True
         else:
-            self._fail(DecodeError(f"this is no request of HTTP/1.1: {error}"))
+            self._fail(DecodeError(f"this is not an HTTP/1.1 request: {error}"))
 
     def _continue(self) -> None:
-        """Ask for the body that the client holds back, when it is its turn."""
-        if not self._under_way and not self._waits_for_room and self._receiving is not None:
+        """Send 100 Continue when it is this request's turn."""
+        if not self._in_flight and not self._waits_for_room and self._receiving is not None:
             self._owes_continue = False
             self._transport.write(CONTINUE)
 
-    # -- reading, and the end ----------------------------------------------------------------------
+    # -- flow control and closing ------------------------------------------------------------------
 
     def _granted(self, request: Request, size: int) -> bool:
         """There is room for the body of `request` now."""
@@ -432,12 +432,12 @@ class Connection(asyncio.Protocol):
         self._since = self.site.now
         if self._owes_continue:
             self._continue()
-        self._regulate()
+        self._update_reading()
         return True
 
-    def _regulate(self) -> None:
-        """Read on, or do not."""
-        is_busy = self._waits_for_room or self._unsent is not None or len(self._under_way) >= config.UNDER_WAY_MAX
+    def _update_reading(self) -> None:
+        """Pause or resume reading."""
+        is_busy = self._waits_for_room or self._unsent is not None or len(self._in_flight) >= config.IN_FLIGHT_MAX
         wanted = not self._is_half_closed and (not is_busy or self._is_last)
         if wanted is not self._is_reading and not self._transport.is_closing():
             self._is_reading = wanted
@@ -446,7 +446,7 @@ class Connection(asyncio.Protocol):
             else:
                 self._transport.pause_reading()
 
-    def _end(self) -> None:
+    def _close(self) -> None:
         if self._has_rest and not self._is_half_closed and self._transport.can_write_eof():
             self._since = self.site.now
             self._transport.write_eof()
@@ -454,32 +454,32 @@ class Connection(asyncio.Protocol):
             self._transport.close()
 
     @property
-    def server_ends(self) -> bool:
-        return self.site.is_ending
+    def server_is_stopping(self) -> bool:
+        return self.site.is_stopping
 
     @property
-    def ends(self) -> tuple[tuple[str, int], tuple[str, int]]:
+    def addresses(self) -> tuple[tuple[str, int], tuple[str, int]]:
         """Host and port of the client, and of this server."""
         client, server = map(self._transport.get_extra_info, ("peername", "sockname"))
-        nobody = "", 0  # the client has left
-        return (client or nobody)[:2], (server or nobody)[:2]
+        unknown = "", 0  # the client has left
+        return (client or unknown)[:2], (server or unknown)[:2]
 
     def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
-        """Status, body and type of the answer to a refused request."""
+        """Status, body and type of the response to a refused request."""
         return self.site.refusal(error)
 
-    def end_soon(self) -> None:
-        """The server stops: answer what has begun to arrive, and nothing later."""
+    def shut_down(self) -> None:
+        """The server stops: serve what has begun to arrive, then close."""
         if self._receiving is None and not self._is_last:
             self._is_last = True
-            if not self._under_way:
-                self._end()
+            if not self._in_flight:
+                self._close()
 
     def abort(self) -> None:
         self._transport.abort()
 
-    def look(self) -> None:
-        """End the connection of a client that lets others wait. It is called now and then."""
+    def check_timeouts(self) -> None:
+        """Close the connection of a slow or idle client. Called periodically."""
         waited = self.site.now - self._since
         if self._unsent is not None:
             unsent = self._transport.get_write_buffer_size()
@@ -492,7 +492,7 @@ class Connection(asyncio.Protocol):
             allowed = config.SLOW_S + self._received / config.BODY_BYTES_PER_S
             if waited > allowed and not self._waits_for_room:
                 self._fail(TooSlow(f"the request did not arrive within {allowed:.0f} s"))
-        elif not self._under_way and waited > (config.LINGER_S if self._is_last else config.IDLE_S):
+        elif not self._in_flight and waited > (config.LINGER_S if self._is_last else config.IDLE_S):
             self._transport.close()
 
 
@@ -501,7 +501,7 @@ def _head_size(request: Request) -> int:
 
 
 def _head_too_large() -> HeadTooLarge:
-    return HeadTooLarge(f"the request's line and headers have more than {config.HEAD_BYTES_MAX} bytes")
+    return HeadTooLarge(f"the request line and headers exceed {config.HEAD_BYTES_MAX} bytes")
 
 
 def _body_too_large() -> TooLarge:

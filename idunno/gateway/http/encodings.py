@@ -1,7 +1,7 @@
-# Bodies that are packed, by their senders and for their readers.
+# Compressed request and response bodies.
 #
-# Rule 1: threads do it, and unpack no more than the limit for bodies: a megabyte of gzip can hold a
-#         gigabyte.
+# Rule 1: this runs in threads, and decompresses no more than the body limit: a megabyte of gzip can
+#         hold a gigabyte.
 from __future__ import annotations
 
 import asyncio
@@ -13,25 +13,25 @@ from idunno.gateway.http import config
 from idunno.gateway.http.errors import UnsupportedEncoding
 from idunno.gateway.http.request import Handler, Request
 
-PACKED_BYTES_MIN: Final = 1400
-"""Smaller answers are one packet anyway."""
+COMPRESSED_BYTES_MIN: Final = 1400
+"""Smaller responses are one packet anyway."""
 MEMBERS_MAX: Final = 100
-"""Of gzip files that were joined. Each costs a copy of the rest."""
+"""Of concatenated gzip files. Each costs a copy of the rest."""
 WINDOWS: Final = {b"gzip": (31,), b"x-gzip": (31,), b"deflate": (15, -15)}
-"""What zlib calls each encoding. Some send deflate without the head that HTTP asks for."""
+"""zlib's `wbits` for each encoding. Some clients send deflate without the zlib header."""
 
 
-def unpacking(handler: Handler, encoding: bytes) -> Handler:
-    """A handler that gives `handler` the unpacked body. Raises UnsupportedEncoding."""
+def decompressing(handler: Handler, encoding: bytes) -> Handler:
+    """A handler that gives `handler` the decompressed body. Raises UnsupportedEncoding."""
     encoding = encoding.strip().lower()
     if encoding in (b"", b"identity"):
         return handler
     if encoding not in WINDOWS:
         shown = encoding.decode(errors="replace")[:40]
-        raise UnsupportedEncoding(f"a body packed by {shown} is not read: use gzip, or send it as it is")
+        raise UnsupportedEncoding(f"unsupported Content-Encoding {shown}: use gzip, or send the body uncompressed")
 
     def handle(request: Request) -> None:
-        work = asyncio.get_running_loop().run_in_executor(None, unpack, request.body, encoding)
+        work = asyncio.get_running_loop().run_in_executor(None, decompress, request.body, encoding)
 
         def done(found: asyncio.Future[bytes]) -> None:
             if found.cancelled() or request.is_over:
@@ -48,7 +48,7 @@ def unpacking(handler: Handler, encoding: bytes) -> Handler:
     return handle
 
 
-def unpack(body: bytes, encoding: bytes) -> bytes:
+def decompress(body: bytes, encoding: bytes) -> bytes:
     """Raises DecodeError for damaged bodies, and TooLarge."""
     for window in WINDOWS[encoding]:
         found = _members(body, window)
@@ -56,47 +56,47 @@ def unpack(body: bytes, encoding: bytes) -> bytes:
             continue
         if len(found) > config.BODY_BYTES_MAX:
             del found  # the error's trace would keep it
-            raise TooLarge(f"the body has more than {config.BODY_BYTES_MAX >> 20} MiB when it is unpacked")
+            raise TooLarge(f"the body has more than {config.BODY_BYTES_MAX >> 20} MiB after decompression")
         return found
     raise DecodeError(f"the body is not {encoding.decode()}, or it is cut off")
 
 
 def _members(body: bytes, window: int) -> bytes | None:
-    """All that is packed in `body`, up to a byte beyond the limit. None: it is damaged."""
+    """The decompressed `body`, up to a byte beyond the limit. None: it is damaged."""
     parts, room = [], config.BODY_BYTES_MAX + 1
     for _ in range(MEMBERS_MAX):
-        unpacker = zlib.decompressobj(window)
+        decompressor = zlib.decompressobj(window)
         try:
-            parts.append(unpacker.decompress(body, room))
+            parts.append(decompressor.decompress(body, room))
         except zlib.error:
             return None
-        room, body = room - len(parts[-1]), unpacker.unused_data.lstrip(b"\0")
-        if not room or (unpacker.eof and not body):
+        room, body = room - len(parts[-1]), decompressor.unused_data.lstrip(b"\0")
+        if not room or (decompressor.eof and not body):
             return b"".join(parts)
-        if not unpacker.eof:
+        if not decompressor.eof:
             return None
     return None
 
 
-def answer(request: Request, body: bytes, kind: bytes, headers: bytes = b"") -> None:
-    """Answer with a body that is packed if the client asks for that."""
-    if len(body) < PACKED_BYTES_MIN or b"accept-encoding" not in request.headers:
-        return request.answer(body, kind=kind, headers=headers)
+def respond(request: Request, body: bytes, kind: bytes, headers: bytes = b"") -> None:
+    """Respond with a body that is compressed if the client accepts that."""
+    if len(body) < COMPRESSED_BYTES_MIN or b"accept-encoding" not in request.headers:
+        return request.respond(body, kind=kind, headers=headers)
     accepted = request.headers[b"accept-encoding"].lower()
     encoding = next((name for name in (b"gzip", b"deflate") if name in accepted), None)
     if encoding is None:
-        return request.answer(body, kind=kind, headers=headers)
-    work = asyncio.get_running_loop().run_in_executor(None, pack, body, encoding)
+        return request.respond(body, kind=kind, headers=headers)
+    work = asyncio.get_running_loop().run_in_executor(None, compress, body, encoding)
     headers += b"content-encoding: %b\r\nvary: accept-encoding\r\n" % encoding
 
     def done(found: asyncio.Future[bytes]) -> None:
         if not found.cancelled() and not request.is_over:
-            request.answer(found.result(), kind=kind, headers=headers)
+            request.respond(found.result(), kind=kind, headers=headers)
 
     work.add_done_callback(done)
     return None
 
 
-def pack(body: bytes, encoding: bytes) -> bytes:
-    packer = zlib.compressobj(1, wbits=WINDOWS[encoding][0])
-    return packer.compress(body) + packer.flush()
+def compress(body: bytes, encoding: bytes) -> bytes:
+    compressor = zlib.compressobj(1, wbits=WINDOWS[encoding][0])
+    return compressor.compress(body) + compressor.flush()

@@ -1,5 +1,4 @@
-# What only HTTP can refuse. Most have the code of an invalid
-# argument, and a status of their own.
+# Errors specific to HTTP. Most have the code invalid-argument, and a status of their own.
 from __future__ import annotations
 
 from idunno.base.errors import InvalidArgument, NotFound, Unauthenticated
@@ -16,7 +15,7 @@ class MethodNotAllowed(InvalidArgument):
 
 
 class WrongKey(Unauthenticated):
-    """The answer waits for `delay_s`, so that nobody can try many keys."""
+    """The response is delayed by `delay_s`, to slow down key guessing."""
 
     def __init__(self, text: str, delay_s: float) -> None:
         super().__init__(text)
@@ -34,18 +33,18 @@ class TooSlow(InvalidArgument):
 
 
 class UnsupportedEncoding(InvalidArgument):
-    """The body is packed in a way that is not read."""
+    """The body has an unsupported Content-Encoding."""
 
     http_status = 415
 
 
 class HeadTooLarge(InvalidArgument):
-    """The request line and headers pass their limit."""
+    """The request line and headers exceed their limit."""
 
     http_status = 431
 
 
-class NotImplementedYet(InvalidArgument):
+class Unsupported(InvalidArgument):
     """The protocol has it, this server does not."""
 
     http_status = 501

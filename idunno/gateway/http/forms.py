@@ -1,6 +1,6 @@
 # The fields of a form, with files (multipart/form-data) or without.
 #
-# Rule 1: all other requests wait while a form is read. So what takes long in large ones is bounded.
+# Rule 1: all other requests wait while a form is parsed, so the work for a large one is bounded.
 from __future__ import annotations
 
 import re
@@ -28,7 +28,7 @@ PLAIN_BYTES_MAX: Final = 256 * 1024
 class Field(NamedTuple):
     content: bytes
     type: bytes
-    """As the client says: curl goes by the file's name. b"": not said."""
+    """As sent by the client: curl derives it from the file name. b"": not given."""
     is_file: bool
     name: str = ""
     file_name: str = ""
@@ -38,7 +38,7 @@ def fields(body: bytes, content_type: bytes) -> list[Field]:
     """Raises DecodeError."""
     boundary = _boundary(content_type)
     if boundary is None:
-        raise DecodeError("the form does not say where its fields end: let the client set Content-Type")
+        raise DecodeError("the form has no boundary: let the client set Content-Type")
     _, *parts = (b"\r\n" + body).split(b"\r\n--" + boundary[1], FIELDS_MAX + 2)
     if len(parts) > FIELDS_MAX + 1:
         raise DecodeError(f"the form has more than {FIELDS_MAX} fields: send rows as JSON or as a CSV")
@@ -47,12 +47,12 @@ def fields(body: bytes, content_type: bytes) -> list[Field]:
     found = []
     for part in parts[:-1]:
         head, _, content = part.partition(b"\r\n\r\n")
-        said = _type(head)
+        declared = _type(head)
         name, file_name = _name(head), _file_name(head)
         found.append(
             Field(
                 content,
-                said[1].strip().lower() if said else b"",
+                declared[1].strip().lower() if declared else b"",
                 _filename(head) is not None,
                 name[1].decode(errors="replace") if name else "",
                 (file_name[1] or file_name[2] or b"").decode(errors="replace") if file_name else "",

@@ -1,9 +1,9 @@
-# Keeps web pages of others away.
+# Protects against DNS rebinding and cross-site requests.
 #
-# Rule 1: the host that is asked for is an address or a known name. A page whose name was pointed to
-#         this machine would otherwise read answers as if they were its own.
-# Rule 2: a browser says which page sends a POST. Only pages of this server may. Programs say
-#         nothing, and may.
+# Rule 1: Host must be an IP address or a known name. Otherwise a page whose name was pointed at
+#         this machine could read responses as its own.
+# Rule 2: a browser names the page that sends a POST, and only this server's pages are allowed.
+#         Programs name none, and are allowed.
 from __future__ import annotations
 
 import re
@@ -34,7 +34,7 @@ class Guard:
         name = found[1].strip("[]").rstrip(".") if found else ""
         if name not in self._names and not _is_address(name):
             raise PermissionDenied(
-                f"{host[:80]!r} is no name of this server: ask for localhost or its address, or add it to "
+                f"{host[:80]!r} is not a name of this server: use localhost or its address, or add it to "
                 "`http_names` in node.toml"
             )
 
@@ -50,7 +50,7 @@ def check_page(headers: Mapping[bytes, bytes]) -> None:
     own = origin is None or origin.lower() in (b"http://" + host, b"https://" + host)
     if not own or headers.get(b"sec-fetch-site", b"none") not in (b"none", b"same-origin"):
         page = (origin or b"another server").decode("latin-1")[:80]
-        raise PermissionDenied(f"pages of {page} may not use this server")
+        raise PermissionDenied(f"pages from {page} may not use this server")
 
 
 def _is_address(name: str) -> bool:

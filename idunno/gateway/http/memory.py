@@ -1,4 +1,4 @@
-# One count of the bytes of all requests and answers under way.
+# Counts the bytes of all requests and responses in flight.
 #
 # Rule 1: a body of known length gets its room as a whole before it is read. Bodies that each have
 #         half of theirs would wait for each other for ever.
@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 
 class Memory:
-    """Whoever waits for room is called when there is some, in order."""
+    """A byte budget. Waiters are called in order as room becomes free."""
 
     def __init__(self, bytes_max: int) -> None:
         self.used = 0
@@ -29,7 +29,7 @@ class Memory:
         return True
 
     def wait(self, size: int, granted: Callable[[], bool]) -> None:
-        """`granted` is called when there is room. It returns False if nobody wants it any more."""
+        """`granted` is called when there is room. It returns False if it no longer needs it."""
         self._waiting.append((size, granted))
 
     def add(self, size: int) -> None:

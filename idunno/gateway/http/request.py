@@ -1,4 +1,4 @@
-# One request, and how it is answered.
+# One HTTP request, and how to respond to it.
 from __future__ import annotations
 
 import asyncio
@@ -47,39 +47,39 @@ REASONS: Final = {
 
 
 class Request:
-    """`body` is there when the handler is called, which may answer then or later, but once."""
+    """`body` is complete when the handler is called, which must respond once, then or later."""
 
     __slots__ = (
-        *("answered", "began", "body", "connection", "handler", "headers", "id_header", "left", "method", "size"),
-        *("drained", "target", "user"),
+        *("began", "body", "connection", "handler", "headers", "id_header", "method", "on_disconnect", "on_drain"),
+        *("response", "size", "target", "user"),
     )
 
     def __init__(self, connection: Connection, began: float = 0.0) -> None:
         self.connection = connection
         self.began = began  # when its first byte came
         self.user = ""  # of its key
-        self.id_header = b""  # for its answer, whichever that is
+        self.id_header = b""  # added to any response
         self.target = b""  # the path with its query, as sent
         self.headers: dict[bytes, bytes] = {}  # by lower-case name
         self.method = b""
         self.body = b""
         self.handler: Handler | None = None
-        self.left: Callable[[], object] | None = None  # called if the client leaves before its answer
-        self.drained: Callable[[], object] | None = None  # called when a streamed response may go on
+        self.on_disconnect: Callable[[], object] | None = None  # called if the client leaves before the response
+        self.on_drain: Callable[[], object] | None = None  # called when a streamed response may go on
         self.size = 0  # bytes counted for the body
-        self.answered: bytes | None = None
+        self.response: bytes | None = None
 
-    def answer(self, body: bytes, status: int = 200, kind: bytes = JSON, headers: bytes = b"") -> None:
-        """`headers`: further lines, each with its end."""
-        self.connection.answer(self, status, body, kind, headers)
+    def respond(self, body: bytes, status: int = 200, kind: bytes = JSON, headers: bytes = b"") -> None:
+        """`headers`: additional lines, each ending in CRLF."""
+        self.connection.respond(self, status, body, kind, headers)
 
     def begin_stream(self, kind: bytes, headers: bytes = b"") -> None:
-        """Answer in pieces: `stream` sends each, and `end_stream` ends the response. Raises
+        """Respond in pieces: `stream` sends each, and `end_stream` ends the response. Raises
         InvalidArgument."""
         self.connection.begin_stream(self, kind, headers)
 
     def stream(self, piece: bytes) -> bool:
-        """Returns False if the client has left, or has no room for more until `drained`."""
+        """Returns False if the client has left, or has no room for more until `on_drain`."""
         return self.connection.stream(self, piece)
 
     def end_stream(self) -> None:
@@ -94,10 +94,10 @@ class Request:
     def _refuse(self, error: IdunnoError) -> None:
         if not self.is_over:
             status, body, kind = self.connection.refusal(error)
-            self.answer(body, status, kind, error_headers(error))
+            self.respond(body, status, kind, error_headers(error))
 
     def handle(self, handler: Handler) -> None:
-        """Call `handler`, and answer what it raises."""
+        """Call `handler`, and respond with the error that it raises."""
         try:
             handler(self)
         except IdunnoError as error:
@@ -105,7 +105,7 @@ class Request:
         except Exception:
             log.exception("%s %s failed", self.method.decode(), self.logged_path)
             if not self.is_over:
-                self.refuse(InternalError("this is a mistake in idunno: the node's log has it"))
+                self.refuse(InternalError("internal error in idunno: see the node's log"))
 
     @property
     def logged_path(self) -> str:
@@ -113,29 +113,29 @@ class Request:
         return self.target.partition(b"?")[0][:200].decode(errors="replace")
 
     @property
-    def server_ends(self) -> bool:
+    def server_is_stopping(self) -> bool:
         """The server takes no more requests after those that have begun to arrive."""
-        return self.connection.server_ends
+        return self.connection.server_is_stopping
 
     @property
     def is_over(self) -> bool:
-        """It is answered, or the client left."""
-        return self.answered is not None
+        """It has a response, or the client left."""
+        return self.response is not None
 
     def replace_body(self, body: bytes) -> None:
-        """Go on with what the body holds."""
+        """Continue with a decoded body."""
         self.connection.hold(self, len(body))
         self.body = body
 
 
 Handler: TypeAlias = Callable[[Request], None]
 Router: TypeAlias = Callable[[Request], Handler]
-"""Called when the head of a request is there, before its body is read. Raises IdunnoError to refuse
+"""Called when the headers have arrived, before its body is read. Raises IdunnoError to refuse
 the request."""
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
-    """Status, body and type of the answer."""
+    """Status, body and type of the response."""
     return error.http_status, msgspec.json.encode({"error": str(error), "code": error.code}), JSON
 
 

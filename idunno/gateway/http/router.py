@@ -1,4 +1,4 @@
-# Which function answers a request.
+# Maps a request's method and path to its handler.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
@@ -6,14 +6,14 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 from urllib.parse import unquote
 
-from idunno.gateway.http.encodings import unpacking
+from idunno.gateway.http.encodings import decompressing
 from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.request import Handler, Request
 from idunno.wire.calls import Role
 
-KNOWN_MAX: Final = 1000
-"""Of requests whose handler is remembered."""
+CACHED_MAX: Final = 1000
+"""Entries in the cache of handlers."""
 
 Action: TypeAlias = Callable[..., None]
 """Takes the request, and the parts of its path that have a name."""
@@ -25,22 +25,22 @@ class HttpRoute(NamedTuple):
     """Parts in braces have any value: /models/{model}"""
     action: Action
     role: Role = Role.READER
-    """The least that a key's user must have."""
+    """The minimum role of the key's user."""
     early: bool = False
-    """It also answers before the node has caught up (starting.py)."""
+    """It also is served before the node has caught up (starting.py)."""
 
 
 def liveness(path: str, action: Action) -> HttpRoute:
-    """A route that says only that this process answers."""
+    """A route that reports only that this process is alive."""
     return HttpRoute("GET", path, action, Role.ANYONE, early=True)
 
 
 class Router:
-    """Called with each request whose head has come. Raises IdunnoError to refuse it."""
+    """Called with each request whose headers have arrived. Raises IdunnoError to refuse it."""
 
     def __init__(self, routes: Iterable[HttpRoute], guard: Guard) -> None:
         self._guard = guard
-        self._known: dict[tuple[bytes, bytes, bytes | None], Handler] = {}
+        self._cache: dict[tuple[bytes, bytes, bytes | None], Handler] = {}
         self._actions: dict[tuple[str, ...], dict[str, Action]] = {}
         for route in routes:
             self._actions.setdefault(tuple(route.path.strip("/").split("/")), {})[route.method] = route.action
@@ -48,17 +48,17 @@ class Router:
     def __call__(self, request: Request) -> Handler:
         headers = request.headers
         key = (request.method, request.target, headers.get(b"host"))
-        handler = self._known.get(key)
+        handler = self._cache.get(key)
         if handler is None:
             self._guard.check_host(headers)
             handler = self._find(request)
-            if len(self._known) >= KNOWN_MAX:
-                self._known.clear()
-            self._known[key] = handler
+            if len(self._cache) >= CACHED_MAX:
+                self._cache.clear()
+            self._cache[key] = handler
         if b"origin" in headers or b"sec-fetch-site" in headers:
             self._guard.check_origin(request)
         if b"content-encoding" in headers:
-            return unpacking(handler, headers[b"content-encoding"])
+            return decompressing(handler, headers[b"content-encoding"])
         return handler
 
     def _find(self, request: Request) -> Handler:
@@ -73,7 +73,7 @@ class Router:
             if action is None:
                 raise MethodNotAllowed(method, path[:80], ", ".join(actions))
             return partial(action, **names)
-        raise NoRoute(f"there is no {path[:80]!r} here: /openapi.json lists what there is")
+        raise NoRoute(f"there is no route {path[:80]!r}: see /openapi.json")
 
 
 def _match(pattern: tuple[str, ...], parts: list[str]) -> dict[str, Any] | None:

@@ -1,4 +1,4 @@
-# The connections of one server, from its sockets to its end.
+# An HTTP server: its listening sockets, connections and shutdown.
 from __future__ import annotations
 
 import asyncio
@@ -52,12 +52,13 @@ class Server:
             self._servers.append(made)
 
     async def close(self, within_s: float) -> None:
-        """Take no new requests, answer those that have begun to arrive, and end all connections."""
-        self._site.is_ending = True
+        """Accept no new requests, serve those that have begun to arrive, and close all
+        connections."""
+        self._site.is_stopping = True
         for server in self._servers:
             server.close()
         for connection in list(self._site.connections):
-            connection.end_soon()
+            connection.shut_down()
         if self._site.connections:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._site.emptied.wait(), within_s)
@@ -69,5 +70,5 @@ class Server:
     def _sweep(self, loop: asyncio.AbstractEventLoop) -> None:
         self._site.set_time(loop.time(), formatdate(self._wall_time(), usegmt=True))
         for connection in list(self._site.connections):
-            connection.look()
+            connection.check_timeouts()
         self._timer = loop.call_later(config.SWEEP_S, self._sweep, loop)

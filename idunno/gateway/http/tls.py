@@ -1,7 +1,8 @@
 # The certificate with which the gateway serves other machines.
 #
 # Rule 1: certificates of public authorities are renewed every few weeks, under the same name. So
-#         the files are read again when they have changed. While they do not fit, the old one stays.
+#         the files are read again when they have changed. While they do not match, the old one
+#         stays.
 from __future__ import annotations
 
 import asyncio
@@ -16,11 +17,11 @@ from idunno.wire.certificates import fingerprint, make_ca
 
 log = logging.getLogger("idunno.gateway")
 
-LOOK_S: Final = 30.0
+POLL_S: Final = 30.0
 
 
 def http_context(certificate: str, key: str, protocol: str = "http/1.1") -> ssl.SSLContext:
-    """Raises OSError (ssl.SSLError too) for files that are no certificate with its key."""
+    """Raises OSError (ssl.SSLError too) for files that are not a certificate and its key."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # 1.3 is what the nodes speak; many programs are older
     context.set_alpn_protocols([protocol])
@@ -29,7 +30,7 @@ def http_context(certificate: str, key: str, protocol: str = "http/1.1") -> ssl.
 
 
 def own_context() -> tuple[ssl.SSLContext, bytes]:
-    """For the gateways of other nodes: a new certificate that signs itself, and its fingerprint.
+    """For the gateways of other nodes: a new self-signed certificate, and its fingerprint.
     Its key is never on a disk. Raises OSError."""
     certificate, key = make_ca()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -43,11 +44,11 @@ def own_context() -> tuple[ssl.SSLContext, bytes]:
     return context, fingerprint(certificate)
 
 
-async def follow(context: ssl.SSLContext, certificate: str, key: str) -> None:
-    """Let new connections see the files' present content."""
+async def reload_on_change(context: ssl.SSLContext, certificate: str, key: str) -> None:
+    """Reload the certificate for new connections whenever the files change."""
     seen = _changed(certificate, key)
     while True:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         now = _changed(certificate, key)
         if now == seen:
             continue
@@ -55,9 +56,9 @@ async def follow(context: ssl.SSLContext, certificate: str, key: str) -> None:
             http_context(certificate, key)  # a failure half-way must not leave half a pair in use
             context.load_cert_chain(certificate, key)
         except OSError as error:
-            log.warning("new certificate for HTTP is not used", extra={"path": certificate, "error": str(error)})
+            log.warning("new HTTP certificate rejected", extra={"path": certificate, "error": str(error)})
         else:
-            log.info("new certificate for HTTP", extra={"path": certificate})
+            log.info("new HTTP certificate loaded", extra={"path": certificate})
             seen = now
 
 

@@ -104,7 +104,7 @@ class InferenceService:
                 raise InvalidArgument(f"{request.model} does not stream: only a model with a `stream` generator does")
             elif endpoint.plan is not None and not request.version:
                 run = self.applications.submit(request, endpoint.plan, max_age_s)
-                request.work = None if request.over else run
+                request.work = None if request.finished else run
             else:
                 if not request.is_replay:
                     endpoint.breaker.check(request.model, request.started)
@@ -113,7 +113,7 @@ class InferenceService:
                 else:
                     self.backend.submit(request)
         except IdunnoError as error:
-            request.over = True
+            request.finished = True
             request.refuse(error)
 
     def _stream(self, request: ClientRequest, streaming: Streaming) -> None:
@@ -158,12 +158,12 @@ class InferenceService:
             return old
         if route is None:
             self._models.pop(model, None)
-            self.check_knows()
+            self.check_caught_up()
             raise NotFound(f"there is no model {model[:80]!r}; see /models or `idunno models`")
         is_same = old is not None and old.route.version == route.version and old.route.state == route.state
         breaker = old.breaker if old is not None and is_same else Breaker()
         stats = RequestStats() if old is None else old.stats
-        new = self._models[model] = ModelEndpoint(route, stats, breaker, self.applications.trial(model))
+        new = self._models[model] = ModelEndpoint(route, stats, breaker, self.applications.rollout(model))
         for name in self._models.keys() - self.backend.routes.keys():
             del self._models[name]
         return new
@@ -186,7 +186,7 @@ class InferenceService:
                 "removed, or use the exact name at idunno's own address"
             )
 
-    def check_knows(self) -> None:
+    def check_caught_up(self) -> None:
         """Raises NotReady until the node has reported all models."""
         if not self.backend.knows_all:
             raise NotReady(CATCHING_UP)
@@ -222,7 +222,7 @@ class ClientRequest(StreamedRequest):
         # Calling the base class would take a twentieth of a small request's time.
         self.model, self.content, self.version, self.values = endpoint.route.model, content, version, values
         self.client, self.deadline = client, now + endpoint.deadline_s
-        self.deaths, self.over, self.trip = 0, False, None
+        self.deaths, self.finished, self.trip = 0, False, None
 
     # -- what a transport implements ---------------------------------------------------------------
 
@@ -265,14 +265,14 @@ class ClientRequest(StreamedRequest):
             self.endpoint.breaker.worked()
         return self.send_chunk(value)
 
-    def done(self, answer: Outputs) -> None:
+    def done(self, outputs: Outputs) -> None:
         endpoint, content, now, self.work = self.endpoint, self.content, self.service.clock(), None
         self.number = self.number or self.service.history.next_number()
-        rows = len(answer.values) or (content.rows if type(content) is PackedRows else 1)
+        rows = len(outputs.values) or (content.rows if type(content) is PackedRows else 1)
         endpoint.stats.add(rows, self.started, now, self.trip)
         endpoint.breaker.worked()
-        self.respond(answer)
-        self._record(answer.version, 200, "", rows, now)
+        self.respond(outputs)
+        self._record(outputs.version, 200, "", rows, now)
 
     def failed(self, error: IdunnoError) -> None:
         self.work = None
@@ -297,7 +297,7 @@ class ClientRequest(StreamedRequest):
         endpoint = self.service.endpoint(self.model)
         content = self.repack(endpoint) if endpoint.route.version != self.endpoint.route.version else None
         if content is not None:
-            self.endpoint, self.content, self.over = endpoint, content, False
+            self.endpoint, self.content, self.finished = endpoint, content, False
             self.service.submit(self)
         return content is not None
 
@@ -309,6 +309,6 @@ class ClientRequest(StreamedRequest):
             order, self.model, version, self.caller, status, error, rows,
             self.began, self.started, self.trip, now, written, self.number,
         )  # fmt: skip
-        (history.answered if status == 200 else history.failed).append(entry)
+        (history.succeeded if status == 200 else history.failed).append(entry)
         if self.traceparent:
             history.trace(entry, self.traceparent)

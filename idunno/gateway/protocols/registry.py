@@ -1,5 +1,5 @@
-# The systems as which an address may answer ("NAME@HOST:PORT" in
-# node.toml), by name. Each is a module below api/ (api/dialects.py).
+# The compatibility protocols that an address may use ("NAME@HOST:PORT" in node.toml). Each
+# implements common/interface.py.
 from __future__ import annotations
 
 from typing import Final
@@ -19,5 +19,4 @@ PROTOCOLS: Final[dict[str, str]] = {
 def check_protocol(name: str) -> None:
     """Raises InvalidArgument."""
     if name not in PROTOCOLS:
-        known = ", ".join(sorted(PROTOCOLS))
-        raise InvalidArgument(f"idunno does not know the system {name[:40]!r}, as which to answer; it knows {known}")
+        raise InvalidArgument(f"unknown protocol {name[:40]!r}; supported: {', '.join(sorted(PROTOCOLS))}")

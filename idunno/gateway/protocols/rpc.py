@@ -23,8 +23,8 @@ class RpcRequests:
             self._control(message)
         elif message.stats:
             applications = self.service.applications
-            plan = applications.trial(message.name) if message.trial else applications.plans.get(message.name)
-            self.send(RpcResponse(message.id, figures=plan.figures if plan is not None else None), ())
+            plan = applications.rollout(message.name) if message.rollout else applications.plans.get(message.name)
+            self.send(RpcResponse(message.id, stats=plan.stats if plan is not None else None), ())
         else:
             try:
                 self._predict(message, Body(data, message.kind))
@@ -91,8 +91,8 @@ class _Replay(_RpcPrediction):
     __slots__ = ()
     is_replay = True
 
-    def done(self, answer: Outputs) -> None:
-        self.respond(answer)
+    def done(self, outputs: Outputs) -> None:
+        self.respond(outputs)
 
     def failed(self, error: IdunnoError) -> None:
         self.refuse(error)

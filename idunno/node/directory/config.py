@@ -159,7 +159,7 @@ class HttpAddress(NamedTuple):
     port: int
     or_next: bool
     """Whether to fall back to the next free port."""
-    dialect: str = ""
+    protocol: str = ""
     """The protocol that it serves; "" for idunno's own."""
 
 

@@ -1,7 +1,7 @@
-# Where each node answers over HTTP.
+# Collects the HTTP addresses of all nodes.
 #
-# Rule 1: the nodes are asked, and their answers are kept for a while. A node that does not answer
-#         soon holds up nobody who wants to see the members.
+# Rule 1: each node's response is cached for a while. A node that does not respond quickly does not
+#         delay the list of members.
 from __future__ import annotations
 
 import asyncio
@@ -15,7 +15,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.api import Member
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
 
-ANSWER_S: Final = 0.3
+TIMEOUT_S: Final = 0.3
 KEPT_S: Final = 30.0
 """A node that was restarted may have another port."""
 
@@ -32,30 +32,30 @@ class HttpAddresses:
 
     def __init__(self, me: NodeId, mine: Callable[[], list[str]], peers: Peers, server: Registrar) -> None:
         self._me, self._mine, self._peers = me, mine, peers
-        self._known: dict[NodeId, tuple[str, float]] = {}  # until when
-        server.register(HTTP_ADDRESSES, self._asked)
+        self._cache: dict[NodeId, tuple[str, float]] = {}  # until when
+        server.register(HTTP_ADDRESSES, self._serve)
 
     async def add_to(self, members: Sequence[Member]) -> list[Member]:
         """The members, with their addresses for HTTP."""
         loop = asyncio.get_running_loop()
         now_s, active = loop.time(), [member.id for member in members if member.state == "active"]
-        self._known = {node: known for node, known in self._known.items() if node in active and known[1] > now_s}
-        await asyncio.gather(*(self._ask(node, now_s + KEPT_S) for node in active if node not in self._known))
+        self._cache = {node: entry for node, entry in self._cache.items() if node in active and entry[1] > now_s}
+        await asyncio.gather(*(self._fetch(node, now_s + KEPT_S) for node in active if node not in self._cache))
         return [
-            msgspec.structs.replace(member, http=self._known[member.id][0]) if member.id in self._known else member
+            msgspec.structs.replace(member, http=self._cache[member.id][0]) if member.id in self._cache else member
             for member in members
         ]
 
-    async def _ask(self, node: NodeId, until_s: float) -> None:
+    async def _fetch(self, node: NodeId, until_s: float) -> None:
         if node == self._me:
-            self._known[node] = " ".join(self._mine()), 0.0
+            self._cache[node] = " ".join(self._mine()), 0.0
             return
         try:
-            answer = await self._peers.to(node).call(HTTP_ADDRESSES, Empty(), timeout_s=ANSWER_S)
+            response = await self._peers.to(node).call(HTTP_ADDRESSES, Empty(), timeout_s=TIMEOUT_S)
         except IdunnoError:  # it is off, or of an earlier release: then it has none to show
-            self._known[node] = "", until_s
+            self._cache[node] = "", until_s
         else:
-            self._known[node] = " ".join(answer.http), until_s
+            self._cache[node] = " ".join(response.http), until_s
 
-    async def _asked(self, call: Call[Empty]) -> Addresses:
+    async def _serve(self, call: Call[Empty]) -> Addresses:
         return Addresses(self._mine())

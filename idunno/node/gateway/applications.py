@@ -20,9 +20,9 @@ from idunno.scheduler.api.applications import (
 )
 from idunno.wire.calls import Call, Method, Peers, Registrar, Role, left_s
 
-OWN_FIGURES: Final = Method("application.own-figures", ByApplication, ApplicationStats, Role.NODE, provisional=True)
-FIGURES_S: Final = 2.0
-"""A node that is silent for so long is left out."""
+OWN_STATS: Final = Method("application.own-figures", ByApplication, ApplicationStats, Role.NODE, provisional=True)
+TIMEOUT_S: Final = 2.0
+"""A node that is silent for this long is left out."""
 _COUNTS: Final = ("answered", "failed", "seconds", "compared", "different", "deviating", "skipped")
 
 
@@ -31,22 +31,22 @@ class AllStats:
 
     def __init__(self, machine: ClusterStateMachine, rpcs: GatewayRpcs, peers: Peers, server: Registrar) -> None:
         self._machine, self._rpcs, self._peers = machine, rpcs, peers
-        server.register(OWN_FIGURES, self._own)
-        server.register(APPLICATION_STATS, self._figures)
+        server.register(OWN_STATS, self._own)
+        server.register(APPLICATION_STATS, self._total)
 
     async def _own(self, call: Call[ByApplication]) -> ApplicationStats:
-        name, trial = call.request.name, call.request.trial
+        name, rollout = call.request.name, call.request.trial
         if not self._machine.applications.find(name) and not self._machine.registry.find(name):
             return ApplicationStats()  # there may be no gateway
         response, _ = await self._rpcs.call(
-            RpcRequest(next(self._rpcs.numbers), name, trial, True, left_s=left_s(call))
+            RpcRequest(next(self._rpcs.numbers), name, rollout, True, left_s=left_s(call))
         )
-        return response.figures or ApplicationStats()
+        return response.stats or ApplicationStats()
 
-    async def _figures(self, call: Call[ByApplication]) -> ApplicationStats:
+    async def _total(self, call: Call[ByApplication]) -> ApplicationStats:
         async def of(node: NodeId) -> ApplicationStats:
             try:
-                return await self._peers.to(node).call(OWN_FIGURES, call.request, timeout_s=FIGURES_S)
+                return await self._peers.to(node).call(OWN_STATS, call.request, timeout_s=TIMEOUT_S)
             except IdunnoError:
                 return ApplicationStats(unreachable=[self._machine.roster.name(node)])
 
@@ -54,9 +54,9 @@ class AllStats:
         return _sum(await asyncio.gather(*map(of, present)))
 
 
-def _sum(figures: Iterable[ApplicationStats]) -> ApplicationStats:
+def _sum(stats: Iterable[ApplicationStats]) -> ApplicationStats:
     total, variants = ApplicationStats(), dict[tuple[object, ...], VariantStats]()
-    for one in figures:
+    for one in stats:
         total.answered += one.answered
         total.defaults += one.defaults
         total.failed += one.failed

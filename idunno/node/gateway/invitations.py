@@ -31,7 +31,7 @@ class GatewayInvitations:
         server: Registrar,
     ) -> None:
         self._roster, self._invite, self._peers = roster, invite, peers
-        server.register(INVITE, self._asked)
+        server.register(INVITE, self._serve)
 
     async def of(self, name: str) -> Invitation:
         """It has no port if the node gives none: it is off, or of an earlier release."""
@@ -43,7 +43,7 @@ class GatewayInvitations:
             return Invitation()
         return msgspec.structs.replace(invitation, host=parse_address(node.address)[0])
 
-    async def _asked(self, call: Call[Empty]) -> Invitation:
+    async def _serve(self, call: Call[Empty]) -> Invitation:
         if call.peer.node is None:
             raise PermissionDenied("only the gateways of nodes are invited")
         return await self._invite(self._roster().name(call.peer.node))

@@ -1,4 +1,4 @@
-# Asks this node's own HTTP addresses for `idunno doctor`.
+# Probes this node's own HTTP addresses for `idunno doctor`.
 #
 # Rule 1: the system accepts connections whether a gateway runs or not, so only a response counts.
 #         Any response does: an address for other machines refuses a request without a key.
@@ -12,7 +12,7 @@ from typing import Final
 from idunno.base.os_errors import reason
 from idunno.gateway.control.messages import GRPC, Address
 
-ANSWER_S: Final = 7.0
+TIMEOUT_S: Final = 7.0
 """The first gateway may have to start for it. A step of the check has 10 s."""
 HTTP_REQUEST: Final = b"GET /healthz HTTP/1.0\r\n\r\n"
 GRPC_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -27,14 +27,14 @@ async def why_silent(host: str, port: int, address: Address) -> str:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port, ssl=tls)
             try:
-                writer.write(GRPC_PREFACE if address.dialect == GRPC else HTTP_REQUEST)
+                writer.write(GRPC_PREFACE if address.protocol == GRPC else HTTP_REQUEST)
                 return "" if await reader.read(1) else "the connection was closed without a response"
             finally:
                 writer.transport.abort()
     except TimeoutError:
-        return f"no response within {ANSWER_S:g} s"
+        return f"no response within {TIMEOUT_S:g} s"
     except OSError as error:
         return reason(error)

@@ -1,8 +1,8 @@
-# Has the gateways of all nodes hear of a change of models,
-# applications or keys, so that whoever made it may ask any node next.
+# Pushes a change of models, applications or keys to the gateways of all nodes, so that the client
+# that made it can use any node next.
 #
-# Rule 1: nothing depends on it but that moment: each node learns of a change from the log anyway.
-#         So a node that is slow or gone holds the caller up for HEAR_S at most, and is passed by.
+# Rule 1: this only closes a short window: each node learns of a change from the log anyway. So a
+#         slow or dead node delays the caller by at most HEAR_S, and is skipped.
 from __future__ import annotations
 
 import asyncio
@@ -18,36 +18,36 @@ from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_
 
 log = logging.getLogger("idunno.gateway")
 
-HEAR_NEWS: Final = Method("routes.hear", Empty, Empty, Role.NODE, provisional=True)
+SYNC_ROUTES: Final = Method("routes.hear", Empty, Empty, Role.NODE, provisional=True)
 
 
 class RouteUpdates:
-    """`read` waits until this node's machine has all that was acknowledged. `tell_gateway` passes
-    on what has changed there."""
+    """`read` waits until this node's state machine has every acknowledged change. `sync_gateway`
+    sends the changes to the gateway."""
 
     def __init__(
         self,
         read: Callable[[float], Awaitable[ClusterStateMachine]],
-        tell_gateway: Callable[[], None],
+        sync_gateway: Callable[[], None],
         peers: Peers,
         server: Registrar,
     ) -> None:
-        self._read, self._tell_gateway, self._peers = read, tell_gateway, peers
+        self._read, self._sync_gateway, self._peers = read, sync_gateway, peers
         server.register(SPREAD_NEWS, self._spread)
-        server.register(HEAR_NEWS, self._hear)
+        server.register(SYNC_ROUTES, self._sync)
 
     async def _spread(self, call: Call[Empty]) -> Empty:
         roster = (await self._read(left_s(call))).roster
-        await asyncio.gather(*(self._tell(one.node, one.name) for one in roster.nodes() if one.presence == "present"))
+        await asyncio.gather(*(self._notify(one.node, one.name) for one in roster.nodes() if one.presence == "present"))
         return Empty()
 
-    async def _tell(self, node: NodeId, name: str) -> None:
+    async def _notify(self, node: NodeId, name: str) -> None:
         try:
-            await self._peers.to(node).call(HEAR_NEWS, Empty(), timeout_s=HEAR_S)
+            await self._peers.to(node).call(SYNC_ROUTES, Empty(), timeout_s=HEAR_S)
         except IdunnoError as error:
-            log.info("node hears of a change later", extra={"member": name, "error": str(error)})
+            log.info("node will get a route change later", extra={"member": name, "error": str(error)})
 
-    async def _hear(self, call: Call[Empty]) -> Empty:
+    async def _sync(self, call: Call[Empty]) -> Empty:
         await self._read(left_s(call))
-        self._tell_gateway()
+        self._sync_gateway()
         return Empty()

@@ -1,8 +1,8 @@
 # The models as this node's gateway knows them.
 #
-# Rule 1: every node knows what every model takes and gives: from its own process, or else from the
-#         contract in SDFS, which it reads once a version.
-# Rule 2: a route never waits for its contract. It says that one comes, and is told again with it.
+# Rule 1: every node knows every model's signature: from its own process, or else from SDFS, where
+#         it reads it once per version.
+# Rule 2: a route never waits for its signature. It is marked pending, and sent again with it.
 from __future__ import annotations
 
 import asyncio
@@ -26,7 +26,7 @@ from idunno.worker.storage.signatures import Store, StoredSignature
 log = logging.getLogger("idunno.gateway")
 
 READ_S: Final = 2.0
-"""Requests that need a contract wait for so long."""
+"""Requests that need a signature wait this long."""
 READ_AGAIN_S: Final = 10.0
 READS_MAX: Final = 4
 """At once. A node that starts may have hundreds to read."""
@@ -41,7 +41,7 @@ class _Version:
 
 
 class GatewayRoutes:
-    """`changed` hears of a model whose route is another one now."""
+    """`changed` is called with a model whose route has changed."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class GatewayRoutes:
         versions: dict[int, _Version] = {}
         for number in dict.fromkeys(numbers):
             if (record := registry.version(model, number)) is not None:
-                # A model of the same name may have been deployed anew.
+                # A model of the same name may have been deployed again.
                 is_known = number in before and before[number].record.files == record.files
                 versions[number] = before.pop(number) if is_known else _Version(record)
                 versions[number].record = record
@@ -74,9 +74,9 @@ class GatewayRoutes:
             return None
         self._versions[model] = versions
         first, *others = map(self._route, versions.values())
-        trial = registry.trial(model)
-        tried = (trial.version, trial.percent) if trial is not None else None
-        return msgspec.structs.replace(first, others=tuple(others), trial=tried)
+        found = registry.trial(model)
+        rollout = (found.version, found.percent) if found is not None else None
+        return msgspec.structs.replace(first, others=tuple(others), rollout=rollout)
 
     async def stop(self) -> None:
         await self._tasks.end()
@@ -88,7 +88,7 @@ class GatewayRoutes:
                 version.signature = channel.signature
         ready = [self._machine.roster.name(worker.node) for worker in record.workers if worker.state == "ready"]
         if version.signature is None and version.reading is None and ready and self._store is not None:
-            version.reading = self._tasks.begin(self._read(self._store, version), "contract for the gateway")
+            version.reading = self._tasks.begin(self._read(self._store, version), "signature for the gateway")
         signature = version.signature
         return ModelRoute(
             model=record.model,
@@ -100,7 +100,7 @@ class GatewayRoutes:
             # The gateway needs no labels, and there may be 20,000.
             signature=None if signature is None else msgspec.structs.replace(signature, labels=()),
             digest="" if signature is None else rules_of(signature),
-            signature_comes=signature is None and version.reading is not None and not version.was_tried,
+            signature_pending=signature is None and version.reading is not None and not version.was_tried,
             holders=tuple(name for name in ready if name != self._name),
         )
 
@@ -112,7 +112,7 @@ class GatewayRoutes:
                     found = await StoredSignature(store, record.model, record.version, record.files).read(READ_S)
                 version.signature = version.signature or found
             except (IdunnoError, TimeoutError) as error:
-                log.debug("contract not read", extra={"model": record.model, "error": str(error)})
+                log.debug("signature not read", extra={"model": record.model, "error": str(error)})
             if version.signature is not None or not version.was_tried:
                 version.was_tried = True
                 self._changed(record.model)

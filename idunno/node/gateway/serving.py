@@ -1,5 +1,5 @@
-# All by which people ask the models of this node at once: its
-# gateway, the sockets on which it listens, and the questions between nodes.
+# The node's side of online serving: its gateway, the sockets on which that listens, and the relay
+# between nodes.
 from __future__ import annotations
 
 import asyncio
@@ -36,7 +36,7 @@ from idunno.wire.server import Server
 from idunno.worker.hosting.channels import ProcessChannels
 
 GRACE_S: Final = 1.0
-"""For the requests that are under way when the node stops. Most take milliseconds."""
+"""For the requests in flight when the node stops. Most take milliseconds."""
 
 
 class Serving:
@@ -59,7 +59,7 @@ class Serving:
         rng: random.Random,
         certificate: tuple[str, str],
         store: FileClient | None = None,
-        heard: Callable[[list[Demand]], None] | None = None,
+        on_demand: Callable[[list[Demand]], None] | None = None,
     ) -> None:
         self._config, self._certificate, self._addresses = config, certificate, list[str]()
         self.origins: list[str] = []
@@ -71,36 +71,36 @@ class Serving:
             machine,
             channels,
             spawn,
-            asked=lambda asked, data: self._relay.pass_on(asked, data),
-            people=UserCalls(lambda: machine.roster, server.serve_socket),
-            meet=lambda node: invitations.of(node),
-            heard=heard,
+            relay=lambda batch, data: self._relay.submit(batch, data),
+            user_calls=UserCalls(lambda: machine.roster, server.serve_socket),
+            get_invitation=lambda node: invitations.of(node),
+            on_demand=on_demand,
             store=store,
             pair=pair,
         )
-        self.looks = self._gateway.looks
-        invitations = GatewayInvitations(lambda: machine.roster, self.looks.invitation, peers, server)
+        self.stats = self._gateway.stats
+        invitations = GatewayInvitations(lambda: machine.roster, self.stats.invitation, peers, server)
         self._relay = Relay(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
         RpcPredictions(machine, self._gateway, self._gateway.rpcs, server)
         AllStats(machine, self._gateway.rpcs, peers, server)
-        RouteUpdates(read, self._gateway.tell_now, peers, server)
+        RouteUpdates(read, self._gateway.sync, peers, server)
         applier.subscribe(self._gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
 
     def start(self) -> None:
         """Raises Conflict if a port is taken, and InvalidArgument for a bad certificate."""
         config = self._config
-        spoken = [one.dialect for one in http_addresses(config.http)]
-        if GRPC in spoken and find_spec("h2") is None:
+        protocols = [one.protocol for one in http_addresses(config.http)]
+        if GRPC in protocols and find_spec("h2") is None:
             raise InvalidArgument(f"an address for {GRPC} needs an extra: pip install 'idunno[grpc]'")
         sockets = listen(config.http)
-        own = [one for name, one in zip(spoken, sockets, strict=True) if not name]
+        own = [one for name, one in zip(protocols, sockets, strict=True) if not name]
         self._addresses = addresses(own, parse_address(config.address)[0])
         schemes = ["https" if is_open(one) else "http" for one in own]
         self.origins = [f"{scheme}://{address}" for scheme, address in zip(schemes, self._addresses, strict=True)]
         certificate, key = self._certificate
         if config.http_certificate:
             certificate, key = config.http_certificate, config.http_key
-        places = [Address(name, is_open(one)) for name, one in zip(spoken, sockets, strict=True)]
+        places = [Address(name, is_open(one)) for name, one in zip(protocols, sockets, strict=True)]
         for shown, one, at in zip(addresses(sockets), sockets, places, strict=True):
             host, port = one.getsockname()[:2]
             self._bound[shown] = host, port, at
@@ -111,7 +111,7 @@ class Serving:
         self._gateway.start(sockets, Listen(config.name, names, places, certificate, key, place))
 
     def caught_up(self) -> None:
-        """The machine has all that was acknowledged before this node started."""
+        """The state machine has every change that was acknowledged before this node started."""
         self._gateway.caught_up()
 
     def check_caught_up(self) -> None:
@@ -124,7 +124,7 @@ class Serving:
         return dict(zip(self._bound, reasons, strict=True))
 
     async def drain(self) -> None:
-        """Answer what is under way, and take nothing more."""
+        """Finish the requests in flight, and accept no more."""
         await self._gateway.drain(GRACE_S)
 
     async def stop(self) -> None:

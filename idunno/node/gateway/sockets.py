@@ -31,7 +31,7 @@ def listen(http: str) -> list[socket.socket]:
 
 
 def addresses(listeners: list[socket.socket], reached: str = "") -> list[str]:
-    """HOST:PORT of each, for people. `reached`: this machine's host, for a socket at all
+    """HOST:PORT of each, for display. `reached`: this machine's host, for a socket at all
     addresses."""
     found = []
     for listener in listeners:

@@ -1,5 +1,4 @@
-# Asks this node's gateway for its last requests and figures,
-# and for invitations.
+# Fetches recent requests, statistics and invitations from this node's gateway.
 from __future__ import annotations
 
 import asyncio
@@ -7,48 +6,48 @@ import itertools
 from collections.abc import Callable
 from typing import Final
 
-from idunno.gateway.control.messages import Invitation, Invite, Look, Seen
+from idunno.gateway.control.messages import ControlResponse, GetStats, Invitation, Invite
 from idunno.gateway.inference.core.history import KEPT, PastRequest
 from idunno.gateway.inference.core.stats import Counts
 
-LOOK_S: Final = 2.0
-"""A gateway that is silent for so long has ended or hangs."""
+TIMEOUT_S: Final = 2.0
+"""A gateway that is silent for this long has ended or hangs."""
 
 
 class GatewayStats:
-    """`tell` sends to the gateway, and returns False if none runs or it has no room. Then, and if
-    it does not answer, there is nothing to see."""
+    """`send` returns False if no gateway runs or it has no room. Then, and if the gateway does not
+    respond, the result is empty."""
 
-    def __init__(self, tell: Callable[[Look | Invite], bool]) -> None:
-        self._tell, self._numbers = tell, itertools.count()
-        self._waiting: dict[int, asyncio.Future[Seen]] = {}
+    def __init__(self, send: Callable[[GetStats | Invite], bool]) -> None:
+        self._send, self._numbers = send, itertools.count()
+        self._waiting: dict[int, asyncio.Future[ControlResponse]] = {}
 
     async def requests(self, *, after: int = 0, limit: int = KEPT, only_traced: bool = False) -> list[PastRequest]:
         """Newest first. `after`: the greatest number that the caller knows."""
-        return (await self._look(Look(next(self._numbers), after, limit, only_traced))).requests
+        return (await self._call(GetStats(next(self._numbers), after, limit, only_traced))).requests
 
     async def counts(self) -> list[Counts]:
         """Of all models, since the gateway began: the next one begins at 0."""
-        return (await self._look(Look(next(self._numbers), counts=True))).counts
+        return (await self._call(GetStats(next(self._numbers), counts=True))).counts
 
     async def invitation(self, node: str) -> Invitation:
         """For the gateway of that node."""
-        return (await self._look(Invite(next(self._numbers), node))).invitation
+        return (await self._call(Invite(next(self._numbers), node))).invitation
 
-    def answered(self, seen: Seen) -> None:
-        waiting = self._waiting.get(seen.id)
+    def receive(self, response: ControlResponse) -> None:
+        waiting = self._waiting.get(response.id)
         if waiting is not None and not waiting.done():
-            waiting.set_result(seen)
+            waiting.set_result(response)
 
-    async def _look(self, look: Look | Invite) -> Seen:
-        if not self._tell(look):
-            return Seen(look.id)
-        answer: asyncio.Future[Seen] = asyncio.get_running_loop().create_future()
-        self._waiting[look.id] = answer
+    async def _call(self, message: GetStats | Invite) -> ControlResponse:
+        if not self._send(message):
+            return ControlResponse(message.id)
+        future: asyncio.Future[ControlResponse] = asyncio.get_running_loop().create_future()
+        self._waiting[message.id] = future
         try:
-            async with asyncio.timeout(LOOK_S):
-                return await answer
+            async with asyncio.timeout(TIMEOUT_S):
+                return await future
         except TimeoutError:
-            return Seen(look.id)
+            return ControlResponse(message.id)
         finally:
-            del self._waiting[look.id]
+            del self._waiting[message.id]

@@ -1,7 +1,7 @@
-# What people ask the node over HTTP, through its gateway.
+# The calls that users make to the node over HTTP, through its gateway.
 #
-# Rule 1: only the node's own gateway is believed, over their socket pair. It names the person, whom
-#         the roster must have at that moment, and whose role is the roster's.
+# Rule 1: only the node's own gateway is trusted, over their socket pair. It names the user, who
+#         must be in the roster at that moment, and gets the role recorded there.
 # Rule 2: a connection is served as that of any client with this name and role.
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from idunno.gateway.control.messages import ValidKeys
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.local_user import local_actor
 
-ONLOOKER: Final = Actor("anybody@http", Role.READER)
+ANONYMOUS_READER: Final = Actor("anybody@http", Role.READER)
 """No user can have this name."""
 Serve = Callable[[socket.socket, Callable[[], Peer]], Awaitable[None]]
 """wire.server.Server.serve_socket"""
@@ -36,9 +36,9 @@ class UserCalls:
         return ValidKeys(found)
 
     async def serve(self, connection: socket.socket, name: str) -> None:
-        await self._serve(connection, lambda: Peer(self._person(name) if name else ONLOOKER))
+        await self._serve(connection, lambda: Peer(self._actor(name) if name else ANONYMOUS_READER))
 
-    def _person(self, name: str) -> Actor:
+    def _actor(self, name: str) -> Actor:
         """Raises Unauthenticated."""
         if name.endswith("@local"):
             own = local_actor(os.getuid())

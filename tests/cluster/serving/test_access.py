@@ -138,7 +138,7 @@ def test_all_addresses_answer_and_doctor_says_so(cluster) -> None:
 
 
 def test_a_gateway_that_hangs_is_noticed(cluster, monkeypatch) -> None:
-    monkeypatch.setattr(probes, "ANSWER_S", 0.2)
+    monkeypatch.setattr(probes, "TIMEOUT_S", 0.2)
     (gateway,) = children(cluster, "n2", "idunno.gateway.process")
     os.kill(gateway, signal.SIGSTOP)
     try:

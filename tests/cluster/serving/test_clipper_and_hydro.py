@@ -10,8 +10,8 @@ from functools import partial
 
 import pytest
 
-from tests.cluster.dialects import speaking
 from tests.cluster.harness import until
+from tests.cluster.protocols import speaking
 from tests.support.python_models import write
 
 pytestmark = pytest.mark.cluster

@@ -83,7 +83,7 @@ def test_a_model_cannot_harm_its_node_and_is_kept_from_one_without_a_sandbox(clu
     ):
         assert "PermissionError" in ask(cluster, "obeys", {"do": line})
     told = ask(cluster, "obeys", {"do": "[print('again', n) for n in range(10**9)]"})
-    assert "died of this request, and a second one, too: it printed more than 200,000 lines" in told
+    assert "it printed more than 200,000 lines" in told
     assert "last lines" not in told  # they may hold the data of others
     with pytest.raises(idunno.ModelFailed, match=r"exit status 3; last lines: .*for the owner"):
         ann.predict("obeys", [{"do": "print('for the owner') or os._exit(3)"}])

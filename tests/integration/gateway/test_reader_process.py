@@ -21,7 +21,7 @@ IMAGE = {"name": "image", "shape": [2, 1, 2, 2], "datatype": "FP32"}
 
 
 @pytest.mark.slow
-async def test_others_are_answered_while_a_large_request_is_read_and_it_gets_the_same_answer() -> None:
+async def test_others_are_served_while_a_large_request_is_read_and_it_gets_the_same_answer() -> None:
     reader = ReaderProcess()
     world = World(read_large=reader.read)
     more = {"id": "mine", "outputs": [{"name": "label", "parameters": {"binary_data": True}}, {"name": "scores"}]}
@@ -74,7 +74,7 @@ def test_a_small_request_cannot_make_a_million_empty_lists() -> None:
 def test_a_connection_that_stays_open_does_not_keep_its_last_body() -> None:
     world = World()
     bodies = []
-    world.site.router = lambda _: lambda request: (bodies.append(request.body), request.answer(b"{}"))
+    world.site.router = lambda _: lambda request: (bodies.append(request.body), request.respond(b"{}"))
     world.send("POST", "/", b"x" * 1000)
     references = sys.getrefcount(bodies[0])
     assert references == 2  # the list's and the argument

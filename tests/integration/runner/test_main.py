@@ -384,7 +384,10 @@ def group(leader: int) -> list[str]:
         ),
         ("sys.stderr.write('x' * 10_000_000); os.abort()", r"signal 6 \(aborted\); last lines: x+"),
         ("print('hello', flush=True); time.sleep(60)", "broke the protocol and was killed: a frame has 1 to"),
-        ("os.write(1, b'\\x01\\0\\0\\0?'); time.sleep(60)", "broke the protocol and was killed: 1 bytes are no answer"),
+        (
+            "os.write(1, b'\\x01\\0\\0\\0?'); time.sleep(60)",
+            "broke the protocol and was killed: 1 bytes are not a response",
+        ),
         ("os.fork() or time.sleep(60); os._exit(4)", "exit status 4"),
     ],
 )

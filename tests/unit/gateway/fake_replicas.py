@@ -13,7 +13,7 @@ from idunno.base.errors import IdunnoError
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.control.messages import Predict, encode, from_gateway
 from idunno.gateway.inference.core.request import InferenceRequest, ModelRoute, Outputs, PackedRows
-from idunno.gateway.inference.core.routing import Pace
+from idunno.gateway.inference.core.routing import LatencyTracker
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.ipc.inference import BatchResponse, BodyRequest, Refusal, RowsRequest, decode_request
 from idunno.ipc.packets import Packet, Packets, pair
@@ -40,11 +40,11 @@ class Request(InferenceRequest):
         self.error = error
 
     async def ended(self) -> None:
-        await until(lambda: self.over)
+        await until(lambda: self.finished)
 
 
 class Process:
-    """The process's end of a door. It answers each row of 4 bytes with itself."""
+    """The process's end of a channel. It answers each row of 4 bytes with itself."""
 
     def __init__(self, world: World) -> None:
         world.channels += 1
@@ -52,22 +52,22 @@ class Process:
         self.packets = Packets(mine)
         world.dispatcher.open(self.number, ("m", 1), Packets(gateway))
 
-    async def question(self) -> tuple[RowsRequest | BodyRequest, bytes]:
+    async def next_batch(self) -> tuple[RowsRequest | BodyRequest, bytes]:
         packet = await next_of(self.packets)
         return decode_request(packet.head), bytes(packet.data)
 
     async def answer(self, refused: list[Refusal] | None = None, **more: Any) -> int:
-        """Answer the next question. Returns how many requests it had."""
-        question, data = await self.question()
-        assert isinstance(question, RowsRequest)
+        """Answer the next batch. Returns how many requests it had."""
+        message, data = await self.next_batch()
+        assert isinstance(message, RowsRequest)
         bad = {refusal.request for refusal in refused or ()}
-        rows = [0 if at in bad else count for at, count in enumerate(question.rows)]
+        rows = [0 if at in bad else count for at, count in enumerate(message.rows)]
         lines, at = b"", 0
-        for count, left in zip(question.rows, rows, strict=True):
+        for count, left in zip(message.rows, rows, strict=True):
             for _ in range(count):
                 lines += msgspec.json.encode(data[at : at + 4].decode()) + b"\n" if left else b""
                 at += 4
-        head = BatchResponse(**{"id": question.id, "rows": rows, "took_s": 0.001, "refused": refused or [], **more})
+        head = BatchResponse(**{"id": message.id, "rows": rows, "took_s": 0.001, "refused": refused or [], **more})
         assert self.packets.send(encode(head), [lines])
         return len(rows)
 
@@ -122,7 +122,7 @@ async def world() -> AsyncIterator[World]:
 
 
 def hang(w: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All that is under way has taken too long."""
+    """All that is in flight has taken too long."""
     with monkeypatch.context() as patch:
-        patch.setattr(Pace, "patience_s", lambda *_: -1.0)
-        w.dispatcher._look()
+        patch.setattr(LatencyTracker, "patience_s", lambda *_: -1.0)
+        w.dispatcher._sweep()

@@ -19,7 +19,7 @@ from tests.support.tables import FOUR
 
 
 def test_an_answer_that_grows_too_large_is_refused_before_all_is_computed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(online, "ANSWER_BYTES_MAX", 250)
+    monkeypatch.setattr(online, "RESPONSE_BYTES_MAX", 250)
     asked: list[int] = []
 
     def answer(group: Group) -> list[RowOutput]:
@@ -63,7 +63,7 @@ def test_a_mistake_in_a_reader_refuses_one_request_only(monkeypatch: pytest.Monk
     assert "ZeroDivisionError in test_requests.py" in str(batch.errors[0])
 
 
-@pytest.mark.parametrize(("content", "begins"), [(b"[1]", "the query has "), (b"[[1,2,3,4],[1]]", "row 1: has ")])
+@pytest.mark.parametrize(("content", "begins"), [(b"[1]", "the row has "), (b"[[1,2,3,4],[1]]", "row 1: has ")])
 def test_an_error_says_what_it_is_about(content: bytes, begins: str) -> None:
     question = SimpleNamespace(sizes=[len(content)], kind="json")
     assert str(online._read(question, memoryview(content), SimpleNamespace(signature=FOUR)).errors[0]).startswith(

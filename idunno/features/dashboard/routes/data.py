@@ -74,7 +74,7 @@ class Dashboard:
         elif b"text/html" in request.headers.get(b"accept", b""):
             serve_file(request, "index.html")
         else:
-            self._models.check_knows()
+            self._models.check_caught_up()
             index(request)
 
     async def _sign_in(self, request: Request, key: str) -> None:
@@ -90,7 +90,7 @@ class Dashboard:
                 f"{session.cookie_name}={session.cookie}; Path=/; Max-Age={session.seconds}; HttpOnly; SameSite=Strict"
             )
             headers = f"set-cookie: {cookie}{'; Secure' * is_tls}\r\nlocation: /#proof={session.proof}\r\n"
-        request.answer(b"", 303, b"text/plain", PRIVATE + headers.encode())
+        request.respond(b"", 303, b"text/plain", PRIVATE + headers.encode())
 
     async def _snapshot(self, request: Request) -> None:
         viewer, parts = await self._viewers.viewer(request), []
@@ -101,7 +101,7 @@ class Dashboard:
             while (item := await stream.receive()) is not None:
                 parts.append(bytes(item.body))
             await stream.response()
-        request.answer(b"".join(parts), headers=PRIVATE)
+        request.respond(b"".join(parts), headers=PRIVATE)
 
     async def _events(self, request: Request) -> None:
         viewer = await self._viewers.viewer(request)
@@ -111,7 +111,7 @@ class Dashboard:
         assert task is not None
         request.begin_stream(b"text/event-stream", PRIVATE + b"x-accel-buffering: no\r\n")
         drained = asyncio.Event()
-        request.left, request.drained = partial(_cancel, task), drained.set
+        request.on_disconnect, request.on_drain = partial(_cancel, task), drained.set
         self._pages += 1
         try:
             with suppress(IdunnoError):  # the page reconnects, and gets the reason then
@@ -121,7 +121,7 @@ class Dashboard:
                 ):
                     while (item := await stream.receive()) is not None:
                         has_ended = viewer is not ANONYMOUS and await self._viewers.viewer(request) != viewer
-                        if has_ended or request.server_ends:
+                        if has_ended or request.server_is_stopping:
                             break
                         drained.clear()
                         if not request.stream(bytes(item.body)):
@@ -205,7 +205,7 @@ def _query(request: Request) -> dict[str, str]:
 
 
 def _respond(request: Request, value: Any) -> None:
-    request.answer(msgspec.json.encode(value), kind=JSON, headers=PRIVATE)
+    request.respond(msgspec.json.encode(value), kind=JSON, headers=PRIVATE)
 
 
 def _cancel(task: asyncio.Task[Any]) -> None:

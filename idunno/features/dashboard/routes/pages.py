@@ -30,7 +30,7 @@ def serve_file(request: Request, name: str) -> None:
     content = _contents().get(name)
     if content is None:
         raise NotFound(f"the dashboard has no file {name[:80]!r}")
-    request.answer(content, kind=KINDS[name.rpartition(".")[2]], headers=_HEADERS)
+    request.respond(content, kind=KINDS[name.rpartition(".")[2]], headers=_HEADERS)
 
 
 @cache

@@ -43,7 +43,7 @@ class Viewers:
         """NOBODY, if the address allows that. Raises PermissionDenied, Unauthenticated."""
         check_page(request.headers)
         if b"authorization" in request.headers:
-            return await self._clients.access.person(request)
+            return await self._clients.access.authenticate(request)
         found = await self._signed_in(request) if PROOF in request.headers else await self._own_user(request)
         if found is ANONYMOUS and self.is_open:
             raise Unauthenticated(f"you are not signed in: {HOW}")
@@ -67,7 +67,7 @@ class Viewers:
 
     async def _own_user(self, request: Request) -> Actor:
         try:
-            return ANONYMOUS if self.is_open else await self._clients.access.person(request)
+            return ANONYMOUS if self.is_open else await self._clients.access.authenticate(request)
         except Unauthenticated:
             return ANONYMOUS
 
@@ -88,10 +88,10 @@ class Viewers:
         return self._known[shown][0]
 
     async def _call(self, method: Method[Q, A], request: Q, *, is_known: bool = False) -> A:
-        self._clients.access.check_knows()
+        self._clients.access.check_caught_up()
         if self._unknown.locked() and not is_known:
             raise Exhausted("too many browsers are signing in at once: try again")
-        async with self._unknown, self._clients.onlooker() as cluster:
+        async with self._unknown, self._clients.as_reader() as cluster:
             return await cluster.session.call(method, request, timeout_s=TIMEOUT_S)
 
 

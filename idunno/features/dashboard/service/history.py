@@ -79,9 +79,7 @@ class History:
         # Without counts the gateway may only be late, and what it has reported must not count
         # again.
         totals = (
-            {one.model: _total(one) for one in counts if one.figures.answered or one.figures.failures}
-            if counts
-            else last
+            {one.model: _total(one) for one in counts if one.stats.answered or one.stats.failures} if counts else last
         )
         self.waiting = {one.model: one.waiting for one in counts if one.waiting}
         seconds = min(max(0.0, now_s - last_s), 2.0 * POLL_S)  # the clock may have been set
@@ -150,7 +148,7 @@ class History:
 
 
 def _total(counts: Counts) -> Traffic:
-    return Traffic(0.0, counts.figures.failed, 0, tuple(counts.figures.classes), counts.figures.rows)
+    return Traffic(0.0, counts.stats.failed, 0, tuple(counts.stats.classes), counts.stats.rows)
 
 
 def _since(then: dict[str, Traffic], now: dict[str, Traffic], seconds: float) -> dict[str, Traffic]:

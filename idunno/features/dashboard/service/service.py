@@ -65,10 +65,10 @@ class DashboardService:
             now_ms=now_ms,
         )
         history = self._history = History(
-            me, disk, peers, server, counts=serving.looks.counts, members=members, now_s=now_s
+            me, disk, peers, server, counts=serving.stats.counts, members=members, now_s=now_s
         )
         applier.subscribe(history.follow, TaskCompleted)
-        VitalsService(name, platform, history, serving.looks, server, task_times=task_times, now_s=now_s)
+        VitalsService(name, platform, history, serving.stats, server, task_times=task_times, now_s=now_s)
         differences = DriftTracker(machine, self._drift.of_cluster)
         self._drift.reported = differences.record
         self._snapshots = Snapshots(

@@ -37,7 +37,7 @@ from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.rows import Rows, shortfall
 from idunno.features.dashboard.service.vitals import VITALS, AskVitals, Vitals
 from idunno.gateway.inference.core.stats import BOUNDS_S
-from idunno.node.gateway.user_calls import ONLOOKER
+from idunno.node.gateway.user_calls import ANONYMOUS_READER
 from idunno.node.services.status import StatusService
 from idunno.sdfs.core.api import REPAIR, Repair
 from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Call, Empty, Peers, Registrar, Role
@@ -109,7 +109,7 @@ class Snapshots:
             return self._latest
 
     async def _watch(self, call: Call[Watch]) -> Empty:
-        viewer = Actor("", Role.READER) if call.actor == ONLOOKER else call.actor
+        viewer = Actor("", Role.READER) if call.actor == ANONYMOUS_READER else call.actor
         shown = seen_by(viewer, await self.latest())
         if not call.request.events:
             await _send(call, msgspec.json.encode(shown))

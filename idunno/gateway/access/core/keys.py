@@ -1,6 +1,6 @@
-# Who a request is from, by its key; and how often it may come.
+# API keys: who sent a request, and its rate limit.
 #
-# Rule 1: no text that somebody showed is kept or logged, only its SHA-256.
+# Rule 1: a presented key is never kept or logged, only its SHA-256.
 from __future__ import annotations
 
 import base64
@@ -13,8 +13,8 @@ import msgspec
 from idunno.base.errors import Exhausted
 from idunno.wire.http_keys import hash_key
 
-FORGOTTEN_S: Final = 60.0
-"""After so long without another wrong key an address begins anew."""
+RESET_S: Final = 60.0
+"""An address's count is reset after this long without a wrong key."""
 DELAY_S: Final = 0.1
 DELAY_MAX_S: Final = 5.0
 ADDRESSES_MAX: Final = 1_000
@@ -32,14 +32,14 @@ class Key(msgspec.Struct, frozen=True, gc=False):
 
 
 class Keys:
-    """The valid keys, and what they have left of their requests."""
+    """The valid keys, each with a token bucket for its rate limit."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, Key] = {}
         self._left: dict[str, tuple[float, float]] = {}  # requests, and when that was counted
 
     def change(self, keys: Iterable[Key]) -> None:
-        """From now on these are valid."""
+        """Replace the valid keys."""
         self._keys = {key.secret_hash: key for key in keys}
         valid = {key.id for key in self._keys.values()}
         self._left = {key: left for key, left in self._left.items() if key in valid}
@@ -48,8 +48,7 @@ class Keys:
         return self._keys.get(hash_key(text))
 
     def count(self, key: Key, now: float) -> None:
-        """Count a request. After a pause a key may send those of a second at once. Raises
-        Exhausted."""
+        """Count a request. An idle key may burst one second's worth. Raises Exhausted."""
         rate = key.requests_per_s
         if not rate:
             return
@@ -57,26 +56,26 @@ class Keys:
         left = min(float(rate), left + (now - then) * rate)
         self._left[key.id] = left if left < 1 else left - 1, now  # a refused request costs nothing
         if left < 1:
-            raise Exhausted(f"key {key.id} may send {rate} requests/s to this node: wait, or ask another node, too")
+            raise Exhausted(f"key {key.id} may send {rate} requests/s to this node: wait, or use more nodes")
 
 
 class WrongKeys:
-    """How often each address has shown a wrong key."""
+    """How often each address has presented a wrong key."""
 
     def __init__(self) -> None:
         self._seen: dict[str, tuple[int, float]] = {}
 
     def add(self, address: str, now: float) -> tuple[int, float]:
-        """How often that was by now, and how long the answer must wait."""
+        """Returns the count so far, and how long to delay the response."""
         count, last = self._seen.pop(address, (0, now))
-        count = 1 if now - last > FORGOTTEN_S else count + 1
+        count = 1 if now - last > RESET_S else count + 1
         if len(self._seen) >= ADDRESSES_MAX:
             del self._seen[next(iter(self._seen))]
         self._seen[address] = count, now
         return count, min(DELAY_MAX_S, DELAY_S * 2 ** min(count - 1, 10))
 
 
-def shown_key(authorization: bytes) -> bytes:
+def presented_key(authorization: bytes) -> bytes:
     """The key in a header `Authorization`: that of a Bearer, or the password of a Basic. b"": there
     is none. As with many servers, a name without a password counts as the key."""
     scheme, _, rest = authorization.strip().partition(b" ")

@@ -1,5 +1,4 @@
-# Whose a connection of this machine is, by the kernel's table
-# (/proc/net/tcp and tcp6).
+# Finds the user of a local connection in the kernel's table (/proc/net/tcp and tcp6).
 #
 # Rule 1: only an open end has a user. The kernel lists one that was closed as root's.
 from __future__ import annotations
@@ -15,7 +14,7 @@ NOBODY: Final = 65_534
 
 
 def user_of(rows: Iterable[str], client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    """The user that holds the client's end of the connection; None: the table does not say."""
+    """The user that holds the client's end of the connection; None: unknown."""
     # Clients in Java and of gRPC reach an address of IPv4 from a socket of IPv6.
     prefixes = [""] if ":" in client[0] else ["", "::ffff:"]
     ends = [[_written(prefix + host, port) for host, port in (client, server)] for prefix in prefixes]

@@ -1,13 +1,12 @@
 # Takes a request through the stages of an application.
 #
-# Rule 1: a stage asks its models as any client does. So batches, other nodes, and second tries are
-#         those of the models.
-# Rule 2: a shadow is asked when the answer has left. If too many are under way, it is not asked.
-# Rule 3: a variant that is not ready is passed by, as long as another one of its stage is.
-# Rule 4: the default stands for models that are late or away. A request that a model refuses or
-#         fails on is an error, which names the stage.
-# Rule 5: a trial is a plan, too. It takes the requests for its model that name no version, also
-#         those of applications.
+# Rule 1: a stage calls its models as any client does, with the same batching, routing and retries.
+# Rule 2: a shadow is called after the response is sent, unless too many calls are in flight.
+# Rule 3: a variant that is not ready is skipped, as long as another one of its stage is ready.
+# Rule 4: the default replaces models that are late or unavailable. If a model rejects a request or
+#         fails on it, the error names the stage.
+# Rule 5: a rollout (canary or shadow) is a plan too. It takes the requests for its model that name
+#         no version, including those of applications.
 from __future__ import annotations
 
 import re
@@ -44,22 +43,22 @@ from idunno.gateway.inference.core.stream import Timer
 from idunno.scheduler.api.applications import Application, VariantStats, trial_of
 
 SHADOWS_MAX: Final = 256
-"""Under way for one variant."""
+"""In flight per variant."""
 BEHIND_S: Final = 1.0
-"""A shadow that owes an answer for so long gets no more requests, because others may need its
-model."""
+"""A shadow that lags by this long gets no more requests, because others may need its model."""
 SHADOW_BYTES_MAX: Final = 64 * 1024 * 1024
 LATE_MAX: Final = 8
-"""Questions of one application that go on after its bound, so that the cache has their answers."""
+"""Requests per application that continue past its SLO, so that their outputs get cached."""
 LATE: Final = "no answer came within the bound of"
-AWAY: Final = (DeadlineExceeded, NotFound, NotReady, Unavailable, Exhausted)
+"""Stored with durable responses and matched there, so it must not change."""
+UNAVAILABLE: Final = (DeadlineExceeded, NotFound, NotReady, Unavailable, Exhausted)
 
 
 class ApplicationResponse(Outputs, frozen=True):
-    """The answer of an application. Its version is that of the last model that was asked."""
+    """The response of an application. Its version is that of the last model called."""
 
     variants: tuple[str, ...] = ()
-    """Which models have answered, each as NAME@VERSION."""
+    """The models that responded, each as NAME@VERSION."""
     default: str = ""
     """Why the values are the default. "": they are not."""
     is_late: bool = False
@@ -70,19 +69,19 @@ class ApplicationResponse(Outputs, frozen=True):
 
 
 class Applications:
-    """All applications and trials. `later` calls back after so many seconds."""
+    """All applications and rollouts. `later(seconds, call)` sets a timer."""
 
     def __init__(
         self,
-        predictions: Backend,
+        backend: Backend,
         cache: Cache,
         clock: Callable[[], float],
         later: Callable[[float, Callable[[], None]], Timer],
     ) -> None:
-        self.predictions, self.cache, self.clock, self.later = predictions, cache, clock, later
+        self.backend, self.cache, self.clock, self.later = backend, cache, clock, later
         self.plans: dict[str, Plan] = {}
-        self._trials: dict[str, tuple[tuple[int, int], Plan]] = {}
-        self.shadow_bytes = 0  # under way
+        self._rollouts: dict[str, tuple[tuple[int, int], Plan]] = {}
+        self.shadow_bytes = 0  # in flight
 
     def change(self, changed: Iterable[Application], gone: Iterable[str]) -> None:
         for application in changed:
@@ -92,19 +91,19 @@ class Applications:
         for name in gone:
             self.plans.pop(name, None)
 
-    def trial(self, model: str) -> Plan | None:
-        route = self.predictions.routes.get(model)
-        if route is None or route.trial is None:
-            self._trials.pop(model, None)
+    def rollout(self, model: str) -> Plan | None:
+        route = self.backend.routes.get(model)
+        if route is None or route.rollout is None:
+            self._rollouts.pop(model, None)
             return None
-        tried, plan = self._trials.get(model, ((0, 0), None))
-        if plan is None or tried != route.trial:
-            plan = Plan(trial_of(model, *route.trial), plan if tried[0] == route.trial[0] else None)
-            self._trials[model] = route.trial, plan
+        split, plan = self._rollouts.get(model, ((0, 0), None))
+        if plan is None or split != route.rollout:
+            plan = Plan(trial_of(model, *route.rollout), plan if split[0] == route.rollout[0] else None)
+            self._rollouts[model] = route.rollout, plan
         return plan
 
     def route(self, model: str, version: int) -> ModelRoute | None:
-        route = self.predictions.routes.get(model)
+        route = self.backend.routes.get(model)
         return route.of(version) if route is not None else None
 
     def next_version(self, rollout: Plan) -> int:
@@ -113,28 +112,28 @@ class Applications:
         route = self.route(variant.model, variant.version)
         return variant.version if route is not None and route.state == "deployed" else 0
 
-    def submit(self, prediction: InferenceRequest, plan: Plan, max_age_s: int = 0) -> Run:
-        """The prediction ends with an Answer. `max_age_s`: of answers from the cache, if the client
-        takes older ones than the application does."""
-        run = Run(self, plan, prediction, max(max_age_s, plan.application.cache_s))
+    def submit(self, request: InferenceRequest, plan: Plan, max_age_s: int = 0) -> Run:
+        """The request ends with an ApplicationResponse. `max_age_s`: of cached outputs, if the
+        client accepts older ones than the application does."""
+        run = Run(self, plan, request, max(max_age_s, plan.application.cache_s))
         run.begin()
         return run
 
 
 class Run:
-    """One request on its way through the stages."""
+    """One request as it passes through the stages."""
 
     __slots__ = (
-        *("_asked", "_input", "_left", "_max_age_s", "_note", "_outer", "_rows", "_shadows", "_stage"),
+        *("_requests", "_input", "_pending", "_max_age_s", "_note", "_outer", "_rows", "_shadows", "_stage"),
         *("_timer", "_variants", "applications", "plan"),
     )
 
     def __init__(self, applications: Applications, plan: Plan, outer: InferenceRequest, max_age_s: int) -> None:
-        assert not isinstance(outer.content, Relayed), "what other nodes ask has been through its application"
+        assert not isinstance(outer.content, Relayed), "a relayed request has been through its application"
         self.applications, self.plan, self._outer, self._max_age_s = applications, plan, outer, max_age_s
         self._input: Body | PackedRows = outer.content  # of the last stage that was not chosen
-        self._stage = self._left = self._rows = 0  # the stages that have begun; their open questions
-        self._asked: list[_Question] = []
+        self._stage = self._pending = self._rows = 0  # the stages that have begun; their open requests
+        self._requests: list[_StageRequest] = []
         self._shadows: list[_Shadow] = []
         self._variants: list[str] = []
         self._note = ""
@@ -151,63 +150,65 @@ class Run:
         except InvalidArgument as error:
             self._end(InvalidArgument(f"application {plan.application.name}: {error}"))
             return
-        if plan.bound_s:
-            self._timer = self.applications.later(plan.bound_s, self._is_late)
+        if plan.slo_s:
+            self._timer = self.applications.later(plan.slo_s, self._is_late)
         self._begin_stage(())
 
     def cancel(self) -> None:
-        """Nobody waits for an answer any more."""
-        self._outer.over = True
+        """The response is no longer wanted."""
+        self._outer.finished = True
         if self._timer is not None:
             self._timer.cancel()
-        asked, self._asked = self._asked, []
-        for question in asked:
-            if not question.over:
-                question.cancel()
+        requests, self._requests = self._requests, []
+        for request in requests:
+            if not request.finished:
+                request.cancel()
 
-    # -- what the questions tell -------------------------------------------------------------------
+    # -- called by the stage requests --------------------------------------------------------------
 
-    def answered(self, question: _Question, answer: Outputs) -> None:
-        if self._outer.over:
+    def completed(self, request: _StageRequest, response: Outputs) -> None:
+        if self._outer.finished:
             return
-        self._note = self._note or answer.note
-        self._variants.append(f"{question.model}@{answer.version}")
-        self._left -= 1
-        if self._left:
+        self._note = self._note or response.note
+        self._variants.append(f"{request.model}@{response.version}")
+        self._pending -= 1
+        if self._pending:
             return
         stage = self.plan.stages[self._stage - 1]
         try:
-            values = self._values(stage, answer)
+            values = self._values(stage, response)
         except IdunnoError as error:
-            self._end(self._in_stage(error, question if stage.mode == "split" else None))
+            self._end(self._in_stage(error, request if stage.mode == "split" else None))
             return
         if stage.shadows or self.plan.application.trial:
-            self._plan_shadows(stage, question.planned, answer)
+            self._plan_shadows(stage, request.planned, response)
         self._rows = len(values)
         if self._stage < len(self.plan.stages):
             self._begin_stage(values)
         else:
             self._end(
-                ApplicationResponse(answer.version, tuple(values), answer.tensors, self._note, tuple(self._variants))
+                ApplicationResponse(
+                    response.version, tuple(values), response.tensors, self._note, tuple(self._variants)
+                )
             )
 
-    def failed(self, question: _Question, error: IdunnoError) -> None:
-        if self._outer.over:
+    def failed(self, request: _StageRequest, error: IdunnoError) -> None:
+        if self._outer.finished:
             return
-        if self.plan.default and isinstance(error, AWAY):
-            self._end_with_default(str(self._in_stage(error, question)), is_late=isinstance(error, DeadlineExceeded))
+        if self.plan.default and isinstance(error, UNAVAILABLE):
+            self._end_with_default(str(self._in_stage(error, request)), is_late=isinstance(error, DeadlineExceeded))
         else:
-            self._end(self._in_stage(error, question))
+            self._end(self._in_stage(error, request))
 
     # -- inside ------------------------------------------------------------------------------------
 
     def _begin_stage(self, values: Sequence[bytes]) -> None:
-        """`values`: the answers of the stage before."""
+        """`values`: the outputs of the previous stage."""
         stage = self.plan.stages[self._stage]
         self._stage += 1
         if stage.mode == "choose":
             try:
-                asked = self._chosen(stage, values)
+                requests = self._chosen(stage, values)
             except IdunnoError as error:
                 self._end(self._in_stage(error, None))
                 return
@@ -217,19 +218,19 @@ class Run:
             planned = stage.answering
             if stage.mode == "split" and len(planned) > 1:
                 planned = [self._next_ready(planned)]
-            asked = [_Question(self, one, self._input, self._outer) for one in planned]
-        self._asked, self._left = asked, len(asked)
-        if not self._rows and isinstance(asked[0].content, PackedRows):
-            self._rows = asked[0].content.rows
-        for question in asked:
-            if not self._outer.over:
-                question.submit(self._max_age_s)
+            requests = [_StageRequest(self, one, self._input, self._outer) for one in planned]
+        self._requests, self._pending = requests, len(requests)
+        if not self._rows and isinstance(requests[0].content, PackedRows):
+            self._rows = requests[0].content.rows
+        for request in requests:
+            if not self._outer.finished:
+                request.submit(self._max_age_s)
 
     def _next_ready(self, variants: Sequence[PlannedVariant]) -> PlannedVariant:
         chosen = next_of(variants)
         if self._is_ready(chosen) or not (ready := [one for one in variants if self._is_ready(one)]):
             return chosen
-        chosen.figures.skipped += 1
+        chosen.stats.skipped += 1
         return max(ready, key=lambda one: one.credit)
 
     def _is_ready(self, planned: PlannedVariant) -> bool:
@@ -238,74 +239,74 @@ class Run:
             return False
         return isinstance(self._input, Body) or self._input.digest == route.digest
 
-    def _chosen(self, stage: PlannedStage, values: Sequence[bytes]) -> list[_Question]:
+    def _chosen(self, stage: PlannedStage, values: Sequence[bytes]) -> list[_StageRequest]:
         """Raises ModelFailed, InvalidArgument."""
-        by_answer = {one.variant.when: one for one in stage.answering}
+        by_output = {one.variant.when: one for one in stage.answering}
         places: dict[PlannedVariant, list[int]] = {}
         for place, value in enumerate(values):
-            places.setdefault(by_answer[stage_rows.choice(value, by_answer)], []).append(place)
+            places.setdefault(by_output[stage_rows.choice(value, by_output)], []).append(place)
         if len(places) == 1:
-            return [_Question(self, one, self._input, self._outer, at) for one, at in places.items()]
+            return [_StageRequest(self, one, self._input, self._outer, at) for one, at in places.items()]
         rows = stage_rows.rows_of(self._input) if isinstance(self._input, Body) else None
         if not places or rows is None or len(rows) != len(values):
             raise InvalidArgument(
                 "the rows go to different models: send them as a JSON list or JSON lines, or each alone"
             )
         return [
-            _Question(self, one, stage_rows.as_input([rows[place] for place in at]), self._outer, at)
+            _StageRequest(self, one, stage_rows.as_input([rows[place] for place in at]), self._outer, at)
             for one, at in places.items()
         ]
 
     def _values(self, stage: PlannedStage, last: Outputs) -> Sequence[bytes]:
-        """What the stage answers, now that all its models have. Raises ModelFailed."""
-        for question in self._asked if self._stage > 1 else ():
-            sent = len(question.places) or self._rows
-            if len(question.answers) != sent:
-                raise ModelFailed(f"{question.model} has read {sent} rows as {len(question.answers)}")
+        """The stage's outputs, once all its models have responded. Raises ModelFailed."""
+        for request in self._requests if self._stage > 1 else ():
+            sent = len(request.places) or self._rows
+            if len(request.row_outputs) != sent:
+                raise ModelFailed(f"{request.model} read {sent} rows as {len(request.row_outputs)}")
         values: Sequence[bytes] = last.values
         if stage.mode == "choose":
-            placed = sorted(pair for one in self._asked for pair in zip(one.places, one.answers, strict=True))
+            placed = sorted(pair for one in self._requests for pair in zip(one.places, one.row_outputs, strict=True))
             values = [value for _, value in placed]
         if stage.mode != "join":
             return stage_rows.part_of(values, stage.output) if stage.output else values
-        answers = {str(one.planned.variant): one.answers for one in self._asked}
+        by_variant = {str(one.planned.variant): one.row_outputs for one in self._requests}
         if stage.output:
-            answers = {name: stage_rows.part_of(rows, stage.output) for name, rows in answers.items()}
-        return stage_rows.joined(answers)
+            by_variant = {name: stage_rows.part_of(rows, stage.output) for name, rows in by_variant.items()}
+        return stage_rows.joined(by_variant)
 
-    def _plan_shadows(self, stage: PlannedStage, answering: PlannedVariant, answer: Outputs) -> None:
-        pairs = [(one, one.figures) for one in stage.shadows]
+    def _plan_shadows(self, stage: PlannedStage, answering: PlannedVariant, response: Outputs) -> None:
+        pairs = [(one, one.stats) for one in stage.shadows]
         if self.plan.application.trial and answering is not stage.answering[0]:
-            pairs.append((stage.answering[0], answering.figures))  # what would have answered without the canary
-        for planned, figures in pairs:
+            pairs.append((stage.answering[0], answering.stats))  # the version that the canary replaces
+        for planned, stats in pairs:
             if self._is_ready(planned):
-                self._shadows.append(_Shadow(self.applications, planned, self._input, answer, stage.output, figures))
+                self._shadows.append(_Shadow(self.applications, planned, self._input, response, stage.output, stats))
             else:
-                figures.skipped += 1
+                stats.skipped += 1
 
-    def _in_stage(self, error: IdunnoError, question: _Question | None) -> IdunnoError:
+    def _in_stage(self, error: IdunnoError, request: _StageRequest | None) -> IdunnoError:
         application = self.plan.application
         if application.trial:
-            if question is None or not question.version:
+            if request is None or not request.version:
                 return error
-            return from_code(error.code, f"version {question.version}, which is on trial: {error}")
-        model = f" ({question.planned.variant})" if question is not None else ""
+            return from_code(error.code, f"canary version {request.version}: {error}")
+        model = f" ({request.planned.variant})" if request is not None else ""
         cause = str(error)
-        if question is not None and 0 < len(question.places) < self._rows:
-            cause = _renumbered(cause, question.places)
+        if request is not None and 0 < len(request.places) < self._rows:
+            cause = _renumbered(cause, request.places)
         text = f"stage {self._stage}{model} of application {application.name}: {cause}"
         stages = self.plan.stages[1 : self._stage]
         if isinstance(error, (InvalidArgument, DecodeError)) and any(stage.mode != "choose" for stage in stages):
-            return ModelFailed(text)  # what it refuses is not what the client has sent
+            return ModelFailed(text)  # the rejected input is not the client's
         return from_code(error.code, text)
 
     def _is_late(self) -> None:
         self._timer, plan = None, self.plan
-        waiting = [question for question in self._asked if not question.over]
+        waiting = [request for request in self._requests if not request.finished]
         if self._max_age_s and plan.late < LATE_MAX:
-            self._asked = []
-            for question in waiting:
-                question.is_late, plan.late = True, plan.late + 1
+            self._requests = []
+            for request in waiting:
+                request.is_late, plan.late = True, plan.late + 1
         error = DeadlineExceeded(f"{LATE} {plan.application.latency_ms:g} ms")
         if waiting:
             self.failed(waiting[0], error)
@@ -313,33 +314,33 @@ class Run:
     def _end_with_default(self, why: str, *, is_late: bool = False) -> None:
         content = self._outer.content
         rows = self._rows or (stage_rows.likely_rows(content) if isinstance(content, Body) else 1)
-        self.plan.figures.defaults += 1
+        self.plan.stats.defaults += 1
         self._end(ApplicationResponse(0, (self.plan.default,) * rows, (), "", tuple(self._variants), why, is_late))
 
     def _end(self, outcome: ApplicationResponse | IdunnoError) -> None:
         self.cancel()
         if isinstance(outcome, ApplicationResponse):
-            self.plan.figures.answered += 1
+            self.plan.stats.answered += 1
             self._outer.done(outcome)
         else:
-            self.plan.figures.failed += 1
+            self.plan.stats.failed += 1
             self._outer.failed(outcome)
         for shadow in self._shadows:
             shadow.submit()
 
 
 def _renumbered(cause: str, places: Sequence[int]) -> str:
-    """A model that got only the rows at `places` has counted them from 0."""
+    """Map a row number in a model's error back to the request: the model got only `places`."""
     found = re.match(r"row (\d{1,9}): ", cause)
     if found is None or int(found[1]) >= len(places):
         return cause
     return f"row {places[int(found[1])]}: {cause[found.end() :]}"
 
 
-class _Question(InferenceRequest):
-    """What a stage asks one of its models. `places`: of its rows, if the stage was chosen."""
+class _StageRequest(InferenceRequest):
+    """A stage's request to one of its models. `places`: of its rows, in a "choose" stage."""
 
-    __slots__ = ("_began", "_given", "_outer", "_run", "_trial", "answers", "is_late", "places", "planned")
+    __slots__ = ("_began", "_given", "_outer", "_rollout", "_run", "is_late", "places", "planned", "row_outputs")
 
     def __init__(
         self,
@@ -360,8 +361,8 @@ class _Question(InferenceRequest):
         )
         self._run, self._given, self._outer, self.planned, self.places = run, given, outer, planned, places
         self._began, self.is_late = run.applications.clock(), False
-        self._trial: Run | None = None
-        self.answers: Sequence[bytes] = ()
+        self._rollout: Run | None = None
+        self.row_outputs: Sequence[bytes] = ()
 
     @property
     def sees_output(self) -> bool:  # type: ignore[override]
@@ -369,54 +370,54 @@ class _Question(InferenceRequest):
 
     def submit(self, max_age_s: int) -> None:
         applications = self._run.applications
-        trial = None if self.version or self._run.plan.application.trial else applications.trial(self.model)
+        rollout = None if self.version or self._run.plan.application.trial else applications.rollout(self.model)
         route = applications.route(self.model, self.version) if max_age_s else None
-        if trial is not None:
-            self.content = self._given  # each version has its own contract
-            self._trial = applications.submit(self, trial, max_age_s)
+        if rollout is not None:
+            self.content = self._given  # each version has its own signature
+            self._rollout = applications.submit(self, rollout, max_age_s)
         elif route is not None and not route.is_unloaded:
             applications.cache.submit(self, route.version, max_age_s)
         else:
-            applications.predictions.submit(self)
+            applications.backend.submit(self)
 
     def cancel(self) -> None:
-        if self._trial is not None:
-            self._trial.cancel()
+        if self._rollout is not None:
+            self._rollout.cancel()
         else:
             self._run.applications.cache.cancel(self)
 
-    def done(self, answer: Outputs) -> None:
-        figures = self.planned.figures
-        figures.answered += 1
-        figures.seconds += self._run.applications.clock() - self._began
-        self.answers, self._outer.trip = answer.values, self.trip
+    def done(self, response: Outputs) -> None:
+        stats = self.planned.stats
+        stats.answered += 1
+        stats.seconds += self._run.applications.clock() - self._began
+        self.row_outputs, self._outer.trip = response.values, self.trip
         self._run.plan.late -= self.is_late
-        self._run.answered(self, answer)
+        self._run.completed(self, response)
 
     def failed(self, error: IdunnoError) -> None:
         if isinstance(error, Conflict) and self.content is not self._given:  # another version serves by now
-            self.content, self.over = self._given, False
+            self.content, self.finished = self._given, False
             self.submit(0)
             return
-        self.planned.figures.failed += 1
+        self.planned.stats.failed += 1
         self._run.plan.late -= self.is_late
         self._run.failed(self, error)
 
 
 class _Shadow(InferenceRequest):
-    """Asks a variant what another one has answered. Only `part` of the answers is compared, if
-    the stage names one. `figures`: where the differences count."""
+    """Replays a request on another variant and compares the outputs, or only their `part` if the
+    stage names one. The differences are counted in `stats`."""
 
-    __slots__ = ("_answer", "_applications", "_began", "_figures", "_given", "_part", "_planned")
+    __slots__ = ("_applications", "_began", "_given", "_part", "_planned", "_response", "_stats")
 
     def __init__(
         self,
         applications: Applications,
         planned: PlannedVariant,
         given: Body | PackedRows,
-        answer: Outputs,
+        response: Outputs,
         part: str,
-        figures: VariantStats,
+        stats: VariantStats,
     ) -> None:
         variant, self._began = planned.variant, applications.clock()
         super().__init__(
@@ -425,46 +426,46 @@ class _Shadow(InferenceRequest):
             client="shadows",
             deadline=self._began + deadline_s([applications.route(variant.model, variant.version)]),
             version=variant.version,
-            values=not answer.tensors,
+            values=not response.tensors,
         )
         self._applications, self._planned, self._given = applications, planned, given
-        self._answer, self._part, self._figures = answer, part, figures
+        self._response, self._part, self._stats = response, part, stats
 
     def submit(self) -> None:
-        applications, owed = self._applications, self._planned.owed
+        applications, in_flight = self._applications, self._planned.in_flight
         self._began = applications.clock()
-        is_behind = bool(owed) and (len(owed) >= SHADOWS_MAX or self._began - owed[0] > BEHIND_S)
+        is_behind = bool(in_flight) and (len(in_flight) >= SHADOWS_MAX or self._began - in_flight[0] > BEHIND_S)
         if is_behind or applications.shadow_bytes + self._size() > SHADOW_BYTES_MAX:
-            self._figures.skipped += 1
+            self._stats.skipped += 1
             return
-        owed.append(self._began)
+        in_flight.append(self._began)
         applications.shadow_bytes += self._size()
         self.content = self._planned.packed(self._given, applications.route(self.model, self.version))
-        applications.predictions.submit(self)
+        applications.backend.submit(self)
 
-    def done(self, answer: Outputs) -> None:
+    def done(self, response: Outputs) -> None:
         self._ended()
-        figures = self._figures
-        if figures.shadow:
-            figures.answered += 1
-            figures.seconds += self._applications.clock() - self._began
-        found = stage_rows.differences(self._answer, answer, self._part)
-        figures.compared += len(found)
-        figures.different += found.count("different")
-        figures.deviating += found.count("deviating")
+        stats = self._stats
+        if stats.shadow:
+            stats.answered += 1
+            stats.seconds += self._applications.clock() - self._began
+        found = stage_rows.differences(self._response, response, self._part)
+        stats.compared += len(found)
+        stats.different += found.count("different")
+        stats.deviating += found.count("deviating")
 
     def failed(self, error: IdunnoError) -> None:
         self._ended()
-        if self._figures.shadow:
-            self._figures.failed += 1
+        if self._stats.shadow:
+            self._stats.failed += 1
         else:
-            self._figures.skipped += 1
+            self._stats.skipped += 1
 
     def _ended(self) -> None:
-        self._planned.owed.popleft()
+        self._planned.in_flight.popleft()
         self._applications.shadow_bytes -= self._size()
 
     def _size(self) -> int:
-        given, answer = self._given, self._answer
+        given, response = self._given, self._response
         parts = (given.content,) if isinstance(given, Body) else given.inputs
-        return sum(map(len, (*parts, *answer.values, *(tensor.data for tensor in answer.tensors))))
+        return sum(map(len, (*parts, *response.values, *(tensor.data for tensor in response.tensors))))

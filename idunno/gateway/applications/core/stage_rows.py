@@ -1,5 +1,5 @@
-# What an application does with the rows between its stages. An
-# answer to a row is its JSON, which is taken apart no further than it must be.
+# Transforms rows between an application's stages. A row's output is JSON, which is parsed no
+# further than necessary.
 from __future__ import annotations
 
 import math
@@ -15,9 +15,9 @@ from idunno.gateway.inference.core.packing import CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, Outputs, Tensor
 
 READ_BYTES_MAX: Final = 100 * 1024
-"""More is not taken apart for a figure or a default, because all other requests would wait."""
+"""Larger bodies are not parsed for a statistic or a default: that would block other requests."""
 TOLERANCE: Final = 1e-3
-"""As in the proof that a model may be batched."""
+"""As in the batch-invariance check."""
 _WHOLE: Final = b"0123456789+-[], \t\r\n"
 _CHARACTERS: Final = {"integers": _WHOLE, "floats": _WHOLE + b".eE", "doubles": _WHOLE + b".eE"}
 _BOM: Final = b"\xef\xbb\xbf"
@@ -25,7 +25,7 @@ _is_text: Final = re.compile(rb'[\s\[]*"').match
 _array: Final = re.compile(
     rb"(?s)\x93NUMPY.{4,6}\{'descr': '.(.)\d+', 'fortran_order': \w+, 'shape': \((\d{1,9}, \d)?"
 ).match
-"""The head of an .npy file: the kind of its items, and the first axis if there are several."""
+"""The header of an .npy file: the kind of its items, and the first axis if there are several."""
 _ITEMS: Final = {"integers": b"iu", "floats": b"iuf", "doubles": b"iuf", "strings": b"U"}
 _rows: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _lines: Final = msgspec.json.Decoder(msgspec.Raw).decode_lines
@@ -34,12 +34,12 @@ _UNREADABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
 def typed(body: Body, input_type: str) -> Body:
-    """The body, to be read as what it was found to be. Raises InvalidArgument."""
+    """Check the body against `input_type`, and set its kind. Raises InvalidArgument."""
     content = body.content.removeprefix(_BOM)
     if (array := _array(content)) is not None and array[1] in _ITEMS.get(input_type, b""):
         return body
     if input_type == "strings" and not _is_text(content):
-        raise InvalidArgument("it takes strings: send a text in JSON, or a list of them")
+        raise InvalidArgument("it takes strings: send a JSON string, or a list of them")
     if input_type in _CHARACTERS and content.translate(None, _CHARACTERS[input_type]):
         raise InvalidArgument(f"it takes {input_type}: send a list of them as JSON, or a list of such lists")
     if input_type == "strings" and body.kind != "jsonl" and b"\n" not in content.strip():
@@ -47,10 +47,10 @@ def typed(body: Body, input_type: str) -> Body:
     return body
 
 
-def as_input(answers: Sequence[bytes]) -> Body:
-    if len(answers) > 1 and answers[0][:1] in b"-0123456789":  # a list of numbers would be one row
-        return Body(b"\n".join(answers), "jsonl")
-    return Body(b"[%b]" % b",".join(answers), "json")
+def as_input(outputs: Sequence[bytes]) -> Body:
+    if len(outputs) > 1 and outputs[0][:1] in b"-0123456789":  # a list of numbers would be one row
+        return Body(b"\n".join(outputs), "jsonl")
+    return Body(b"[%b]" % b",".join(outputs), "json")
 
 
 def rows_of(body: Body) -> list[bytes] | None:
@@ -64,52 +64,54 @@ def rows_of(body: Body) -> list[bytes] | None:
 
 
 def likely_rows(body: Body) -> int:
-    """How many rows there are, where no model has said it."""
+    """Estimate the number of rows when no model has reported it."""
     if (array := _array(body.content)) is not None:
         return min(int(array[2].partition(b",")[0]), ROWS_MAX) if array[2] else 1
     rows = rows_of(body) if len(body.content) <= READ_BYTES_MAX else None
     return len(rows) if rows and (body.kind == "jsonl" or rows[0][:1] in b'[{"') else 1
 
 
-def part_of(answers: Sequence[bytes], name: str) -> list[bytes]:
+def part_of(outputs: Sequence[bytes], name: str) -> list[bytes]:
     """Raises ModelFailed."""
     found = []
-    for answer in answers:
-        parts = _parts(answer) if answer[:1] == b"{" else {}
+    for output in outputs:
+        parts = _parts(output) if output[:1] == b"{" else {}
         if name not in parts:
-            has = f"only {', '.join(parts)[:200]}" if parts else "is one value"
-            raise ModelFailed(f"its answer has no part {name!r}, but {has}")
+            has = f"it has {', '.join(parts)[:200]}" if parts else "it is a single value"
+            raise ModelFailed(f"its output has no part {name!r}: {has}")
         found.append(bytes(parts[name]))
     return found
 
 
-def joined(answers: Mapping[str, Sequence[bytes]]) -> list[bytes]:
-    """For each row an object with the answers of all. Raises ModelFailed."""
-    if len(set(map(len, answers.values()))) > 1:
-        counts = ", ".join(f"{name} {len(rows)}" for name, rows in answers.items())
-        raise ModelFailed(f"its models have read different numbers of rows: {counts}")
-    keys = [msgspec.json.encode(name) + b":" for name in answers]
-    return [b"{%b}" % b",".join(map(bytes.__add__, keys, row)) for row in zip(*answers.values(), strict=True)]
+def joined(outputs: Mapping[str, Sequence[bytes]]) -> list[bytes]:
+    """For each row, an object with every model's output. Raises ModelFailed."""
+    if len(set(map(len, outputs.values()))) > 1:
+        counts = ", ".join(f"{name} {len(rows)}" for name, rows in outputs.items())
+        raise ModelFailed(f"its models read different numbers of rows: {counts}")
+    keys = [msgspec.json.encode(name) + b":" for name in outputs]
+    return [b"{%b}" % b",".join(map(bytes.__add__, keys, row)) for row in zip(*outputs.values(), strict=True)]
 
 
-def choice(answer: bytes, named: Collection[str]) -> str:
-    """The `when` that the answer chooses. Raises ModelFailed.
+def choice(output: bytes, named: Collection[str]) -> str:
+    """The `when` that the output selects. Raises ModelFailed.
 
-    A text counts without its quotes, 1 is 1.0, and true is True.
+    A string is compared without its quotes, 1 is 1.0, and true is True.
     """
-    if answer[:1] == b'"':
-        spellings = [msgspec.json.decode(answer, type=str)]
+    if output[:1] == b'"':
+        spellings = [msgspec.json.decode(output, type=str)]
     else:
-        text = answer.decode(errors="replace")
+        text = output.decode(errors="replace")
         spellings = [text, text.removesuffix(".0"), f"{text}.0", text.capitalize()]
     for when in spellings:
         if when in named:
             return when
-    said = spellings[0][:80]
-    if answer[:1] in (b"{", b"["):  # all rows would go to `else`, and nobody would notice
-        raise ModelFailed(f"the answer {said} is no single value: let the stage before name a part, as MODEL/label")
+    shown = spellings[0][:80]
+    if output[:1] in (b"{", b"["):  # all rows would go to `else`, and nobody would notice
+        raise ModelFailed(
+            f"the output {shown} is not a single value: name a part in the previous stage, as MODEL/label"
+        )
     if "" not in named:
-        raise ModelFailed(f"the answer {said} chooses no model: there are {', '.join(named)}")
+        raise ModelFailed(f"the output {shown} selects no model: the choices are {', '.join(named)}")
     return ""
 
 
@@ -142,7 +144,7 @@ def _as_rows(tensors: Sequence[Tensor]) -> list[bytes]:
 
 
 def difference(one: bytes, other: bytes) -> Literal["", "deviating", "different"]:
-    """ "": the answers are the same. Deviating: only floats differ."""
+    """ "": the outputs are equal. Deviating: only floats differ."""
     if one == other:
         return ""
     if len(one) + len(other) > READ_BYTES_MAX:

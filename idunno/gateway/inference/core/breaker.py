@@ -1,9 +1,9 @@
-# Refuses requests for a model that fails them all, so that nobody
-# waits for it, and tries it again now and then.
+# The circuit breaker: refuses requests for a model that fails them all, so that no client waits for
+# it, and retries the model periodically.
 #
-# Rule 1: only failures of the model count, in a row and whoever asked. Wrong input does not, nor
-#         does a request that gave the model little time. Nor does a quick failure of a model that
-#         has answered before: it held up nobody, and the rows of one client must not lock out all.
+# Rule 1: only consecutive failures of the model count, from any client. Bad input does not, nor a
+#         request with a short timeout. Nor does a quick failure of a model that has worked before:
+#         it delayed no one, and one client's rows must not lock out all others.
 # Rule 2: after each pause one request is let through. If it succeeds, all are; else the pause
 #         doubles. The longest one is short, because the input of one client may be what fails.
 from __future__ import annotations
@@ -16,7 +16,7 @@ FAILURES: Final = 10
 PAUSE_S: Final = 1.0
 PAUSE_MAX_S: Final = 15.0
 SLOW_S: Final = 5.0
-"""Whoever gives a model less time than this learns nothing of its health."""
+"""A shorter timeout shows nothing about the model's health."""
 QUICK_S: Final = 0.5
 
 
@@ -30,12 +30,12 @@ class Breaker:
         self._has_worked = False
 
     def check(self, model: str, now: float) -> None:
-        """Raises NotReady while the model is not asked."""
+        """Raises NotReady while the breaker is open."""
         if self._count < FAILURES:
             return
         if now < self._until:
             raise NotReady(
-                f"model {model} failed the last {self._count} requests to this node, so it is asked again only in "
+                f"model {model} failed the last {self._count} requests to this node, so it is not tried again for "
                 f"{self._until - now:.1f} s: {self._why}"
             )
         self._until = now + self._pause_s  # for all but this one
@@ -46,12 +46,12 @@ class Breaker:
             self._count, self._pause_s = 0, PAUSE_S
 
     def failed(self, error: IdunnoError, took_s: float, now: float) -> bool:
-        """Whether the model is not asked from now on."""
+        """Record a failure. Returns whether the breaker is open."""
         if isinstance(error, ModelFailed) and not (self._has_worked and took_s < QUICK_S):
-            # Its text may hold data of the one who asked.
-            self._why = "it cannot answer what it is asked; admins see the errors in the dashboard, under Requests"
+            # The error's text may contain the client's data.
+            self._why = "it fails on its inputs; admins see the errors in the dashboard, under Requests"
         elif isinstance(error, DeadlineExceeded) and took_s >= SLOW_S:
-            self._why = f"it did not answer within {took_s:.0f} s"
+            self._why = f"it did not respond within {took_s:.0f} s"
         else:
             return False
         self._count += 1

@@ -1,9 +1,9 @@
-# Answers that are kept for those who ask for old ones.
+# The response cache.
 #
-# Rule 1: a request says how old its answer may be. Only such requests are answered from here, and
-#         only their answers are kept.
-# Rule 2: equal requests at the same time are one. It ends when the last client has left.
-# Rule 3: an answer belongs to one version of a model: a new version answers everything anew.
+# Rule 1: a request specifies how old its response may be. Only such requests are served from the
+#         cache, and only their responses are cached.
+# Rule 2: concurrent equal requests are merged into one, which ends when the last client has left.
+# Rule 3: an entry belongs to one version of a model: a new version starts with an empty cache.
 from __future__ import annotations
 
 import re
@@ -15,26 +15,26 @@ from idunno.base.errors import DeadlineExceeded, IdunnoError
 from idunno.gateway.inference.core.request import Backend, InferenceRequest, Outputs, digest
 
 BYTES_MAX: Final = 64 * 1024 * 1024
-ANSWER_BYTES_MAX: Final = BYTES_MAX // 16
+ENTRY_BYTES_MAX: Final = BYTES_MAX // 16
 OVERHEAD_BYTES: Final = 500
-"""Of an answer, beside its values."""
+"""Per entry, beside its values."""
 _max_age: Final = re.compile(rb"(?:^|[,\s])max-age=(\d{1,9})(?:$|[,\s])", re.IGNORECASE).search
 
 
 def max_age(header: bytes) -> int:
-    """The seconds in a header `Cache-Control` of a request; 0 if no old answer is wanted."""
+    """The max-age of a request's Cache-Control header; 0 if it accepts no cached response."""
     found = _max_age(header)
     return 0 if found is None or b"no-" in header.lower() else int(found[1])
 
 
-class _Kept(NamedTuple):
+class _Entry(NamedTuple):
     outputs: Outputs
-    asked: float
+    started: float
     size: int
 
 
 class _Joined(InferenceRequest):
-    """Equal requests, asked as one."""
+    """Equal requests, sent as one."""
 
     __slots__ = ("_cache", "key", "members", "started")
 
@@ -49,8 +49,8 @@ class _Joined(InferenceRequest):
         )
         self._cache, self.key, self.members, self.started = cache, key, [first], now
 
-    def done(self, answer: Outputs) -> None:
-        self._cache.answered(self, answer)
+    def done(self, outputs: Outputs) -> None:
+        self._cache.completed(self, outputs)
 
     def failed(self, error: IdunnoError) -> None:
         self._cache.failed(self, error)
@@ -59,73 +59,73 @@ class _Joined(InferenceRequest):
 class Cache:
     """`clock`: the loop's time."""
 
-    def __init__(self, predictions: Backend, clock: Callable[[], float]) -> None:
-        self._predictions, self._clock = predictions, clock
-        self._kept: OrderedDict[bytes, _Kept] = OrderedDict()  # the one that was not used for longest comes first
+    def __init__(self, backend: Backend, clock: Callable[[], float]) -> None:
+        self._backend, self._clock = backend, clock
+        self._entries: OrderedDict[bytes, _Entry] = OrderedDict()  # least recently used first
         self._size = 0
-        self._asked: dict[bytes, _Joined] = {}
+        self._in_flight: dict[bytes, _Joined] = {}
 
-    def submit(self, prediction: InferenceRequest, version: int, max_age_s: float) -> None:
+    def submit(self, request: InferenceRequest, version: int, max_age_s: float) -> None:
         """`version`: the one that serves."""
-        key, now = digest(prediction, version), self._clock()
-        kept = self._kept.get(key)
-        if kept is not None and now - kept.asked <= max_age_s:
-            self._kept.move_to_end(key)
-            prediction.over = True
-            prediction.done(kept.outputs)
+        key, now = digest(request, version), self._clock()
+        entry = self._entries.get(key)
+        if entry is not None and now - entry.started <= max_age_s:
+            self._entries.move_to_end(key)
+            request.finished = True
+            request.done(entry.outputs)
             return
-        joined = self._asked.get(key)
-        if joined is not None and joined.deadline <= prediction.deadline:
-            joined.members.append(prediction)
+        joined = self._in_flight.get(key)
+        if joined is not None and joined.deadline <= request.deadline:
+            joined.members.append(request)
             return
-        joined = self._asked[key] = _Joined(self, key, prediction, now)
-        self._predictions.submit(joined)
+        joined = self._in_flight[key] = _Joined(self, key, request, now)
+        self._backend.submit(joined)
 
-    def cancel(self, prediction: InferenceRequest) -> None:
-        """The client left. Its request may have gone past this cache."""
-        self._predictions.cancel(prediction)
-        prediction.over = True
-        for joined in [one for one in self._asked.values() if prediction in one.members]:
-            if all(member.over for member in joined.members):
+    def cancel(self, request: InferenceRequest) -> None:
+        """The client left. Its request may have bypassed the cache."""
+        self._backend.cancel(request)
+        request.finished = True
+        for joined in [one for one in self._in_flight.values() if request in one.members]:
+            if all(member.finished for member in joined.members):
                 self._forget(joined)
-                self._predictions.cancel(joined)
+                self._backend.cancel(joined)
 
-    def answered(self, joined: _Joined, answer: Outputs) -> None:
+    def completed(self, joined: _Joined, outputs: Outputs) -> None:
         self._forget(joined)
-        self._keep(joined, answer)
+        self._keep(joined, outputs)
         for member in joined.members:
-            if not member.over:
-                member.over, member.trip = True, joined.trip
-                member.done(answer)
+            if not member.finished:
+                member.finished, member.trip = True, joined.trip
+                member.done(outputs)
 
     def failed(self, joined: _Joined, error: IdunnoError) -> None:
-        """Errors are not kept. Who has time left is asked for again."""
+        """Errors are not cached. A member that has time left is submitted again."""
         self._forget(joined)
         now = self._clock()
         for member in joined.members:
-            if member.over:
+            if member.finished:
                 continue
             if isinstance(error, DeadlineExceeded) and member.deadline > max(now, joined.deadline):
-                self._predictions.submit(member)
+                self._backend.submit(member)
             else:
-                member.over, member.trip = True, joined.trip
+                member.finished, member.trip = True, joined.trip
                 member.failed(error)
 
     # -- inside ------------------------------------------------------------------------------------
 
     def _forget(self, joined: _Joined) -> None:
-        if self._asked.get(joined.key) is joined:
-            del self._asked[joined.key]
+        if self._in_flight.get(joined.key) is joined:
+            del self._in_flight[joined.key]
 
-    def _keep(self, joined: _Joined, answer: Outputs) -> None:
-        size = OVERHEAD_BYTES + sum(map(len, answer.values)) + sum(len(one.data) for one in answer.tensors)
-        if size > ANSWER_BYTES_MAX:
+    def _keep(self, joined: _Joined, outputs: Outputs) -> None:
+        size = OVERHEAD_BYTES + sum(map(len, outputs.values)) + sum(len(one.data) for one in outputs.tensors)
+        if size > ENTRY_BYTES_MAX:
             return
-        # A new version may have answered.
-        key = digest(joined, answer.version)
-        before = self._kept.pop(key, None)
+        # A new version may have served it.
+        key = digest(joined, outputs.version)
+        before = self._entries.pop(key, None)
         self._size += size - (before.size if before is not None else 0)
-        self._kept[key] = _Kept(answer.without_wait(), joined.started, size)
+        self._entries[key] = _Entry(outputs.without_wait(), joined.started, size)
         while self._size > BYTES_MAX:
-            _, oldest = self._kept.popitem(last=False)
+            _, oldest = self._entries.popitem(last=False)
             self._size -= oldest.size

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 from idunno.scheduler.core.common.messages import Demand
 
 BITS: Final = 6
-"""Of a duration that are kept. So it is right to 3 %, and there are few different ones."""
+"""Significant bits of a duration. That is accurate to 3 %, and leaves few distinct values."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
 
@@ -23,25 +23,24 @@ class _Counts:
 
 
 class Meter:
-    """Call `take` once a second, until it returns nothing. Times are seconds of one steady
-    clock."""
+    """Call `take` once a second, until it returns nothing. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._counts: defaultdict[Key, _Counts] = defaultdict(_Counts)
 
     def computed(self, key: Key, rows: int, took_s: float) -> None:
-        """A process of this node has answered so many rows together."""
-        if rows > 0 and 0 <= took_s < 1e6:  # the process says both, and is not trusted
+        """A process of this node has run a batch of this many rows."""
+        if rows > 0 and 0 <= took_s < 1e6:  # the process reports both, and is not trusted
             each_us = round(took_s * 1e6 / rows)
             dropped = max(0, each_us.bit_length() - BITS)
             self._counts[key].computed[each_us >> dropped << dropped] += rows
 
     def passed(self, key: Key, rows: int) -> None:
-        """So many rows were given to another node."""
+        """This many rows were forwarded to another node."""
         self._counts[key].passed += rows
 
     def waiting(self, key: Key, rows: int, now: float) -> None:
-        """So many rows are in the queue from now on."""
+        """This many rows are in the queue from now on."""
         counts = self._counts[key]
         counts.waited_s += counts.waiting * (now - counts.since)
         counts.waiting, counts.since = rows, now

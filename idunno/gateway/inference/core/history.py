@@ -1,9 +1,8 @@
-# The last requests for models at this gateway, and where their time
-# went.
+# The most recent requests at this gateway, and where their time went.
 #
-# Rule 1: a request costs one tuple. Texts and stages are made when somebody looks.
+# Rule 1: a request costs one tuple. Strings and stages are built when the history is read.
 # Rule 2: requests that failed, and those that are part of a trace, are kept apart, because a busy
-#         gateway answers KEPT others within a few milliseconds.
+#         gateway serves KEPT others within a few milliseconds.
 # Rule 3: nothing of a request's content is kept here.
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from idunno.gateway.inference.core.request import Trip
+from idunno.gateway.inference.core.request import RoundTrip
 
 KEPT: Final = 1_000
 """Of each sort: successful, failed and traced."""
@@ -26,7 +25,7 @@ class Stages(msgspec.Struct, frozen=True):
     """Seconds, in this order. Together they are the time of the request."""
 
     read: float
-    """From its first byte until its rows were ready to be asked."""
+    """From its first byte until its rows were ready to be queued."""
     wait: float
     """In the queue."""
     way: float
@@ -34,12 +33,12 @@ class Stages(msgspec.Struct, frozen=True):
     compute: float
     """Of the whole batch."""
     answer: float
-    """From the answer of the process until that of this request was on its way."""
+    """From the process's response until the client's response was sent."""
 
 
 class PastRequest(msgspec.Struct, frozen=True, kw_only=True):
     request: str
-    """Its id, as the header X-Request-Id of its answer has it."""
+    """Its id, as in the response's X-Request-Id header."""
     number: int
     """It grows with each request that this gateway ends, also from one gateway to the next."""
     at: float
@@ -49,9 +48,9 @@ class PastRequest(msgspec.Struct, frozen=True, kw_only=True):
     client: str
     """The user of its key, or else its address."""
     node: str
-    """That was asked."""
+    """The node that received it."""
     worker: str
-    """The node whose process had it; "" if none had, as for an answer from the cache."""
+    """The node whose process had it; "" if none had, as for a cache hit."""
     status: int
     error: str
     rows: int
@@ -61,13 +60,13 @@ class PastRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The header of W3C Trace Context, if a valid one came."""
 
 
-Entry: TypeAlias = tuple[int, str, int, str, int, str, int, float, float, Trip | None, float, float, int]
+Entry: TypeAlias = tuple[int, str, int, str, int, str, int, float, float, RoundTrip | None, float, float, int]
 """Number, model, version, client, status, error, rows; when it began and was queued; its trip; when
 its outcome was known, and when that was written; the number in its id."""
 
 
 class History:
-    """`clock`: that of the entries. `salt` tells the ids of this gateway from those of others."""
+    """`clock`: that of the entries. `salt` makes this gateway's ids differ from those of others."""
 
     def __init__(self, clock: Callable[[], float], wall_time: Callable[[], float], salt: int) -> None:
         self._clock, self._wall_time = clock, wall_time
@@ -75,7 +74,7 @@ class History:
         self.number = int(wall_time() * 1e6)
         self._id = b"%08x%%x" % (salt & 0xFFFFFFFF)
         self.header = b"x-request-id: %b\r\n" % self._id  # with a place for the number
-        self.answered: deque[Entry] = deque(maxlen=KEPT)
+        self.succeeded: deque[Entry] = deque(maxlen=KEPT)
         self.failed: deque[Entry] = deque(maxlen=KEPT)
         self._traced: deque[tuple[Entry, str]] = deque(maxlen=KEPT)
 
@@ -87,7 +86,8 @@ class History:
         return (self._id % number).decode()
 
     def trace(self, entry: Entry, traceparent: bytes) -> None:
-        """The request came with this header. By the standard a wrong one is passed over."""
+        """The request came with this header. As the standard requires, an invalid one is
+        ignored."""
         if _traceparent(traceparent.strip()):
             self._traced.append((entry, traceparent.strip().decode()))
 
@@ -96,19 +96,19 @@ class History:
         parents = {entry[0]: parent for entry, parent in self._traced}
         entries = [entry for entry, _ in self._traced]
         if not only_traced:
-            entries += [*self.answered, *self.failed]
+            entries += [*self.succeeded, *self.failed]
         new = {entry[0]: entry for entry in entries if entry[0] > after}
         to_wall_s = self._wall_time() - self._clock()
         numbers = sorted(new, reverse=True)[:limit]
         return [self._past(new[number], node, to_wall_s, parents.get(number, "")) for number in numbers]
 
     def _past(self, entry: Entry, node: str, to_wall_s: float, traceparent: str) -> PastRequest:
-        number, model, version, client, status, error, rows, began, queued, trip, known, written, id_number = entry
-        left = back = known
+        number, model, version, client, status, error, rows, began, queued, trip, finished, written, id_number = entry
+        sent = returned = finished
         if trip is not None:
-            left = max(trip.left, queued)  # it may have joined an equal request
-            back = min(trip.back or known, known)
-        compute_s = min(trip.compute_s, back - left) if trip is not None else 0.0
+            sent = max(trip.sent, queued)  # it may have joined an equal request
+            returned = min(trip.returned or finished, finished)
+        compute_s = min(trip.compute_s, returned - sent) if trip is not None else 0.0
         return PastRequest(
             request=self.request_id(id_number),
             number=number,
@@ -122,6 +122,6 @@ class History:
             error=error,
             rows=rows,
             seconds=written - began,
-            stages=Stages(queued - began, left - queued, back - left - compute_s, compute_s, written - back),
+            stages=Stages(queued - began, sent - queued, returned - sent - compute_s, compute_s, written - returned),
             traceparent=traceparent,
         )

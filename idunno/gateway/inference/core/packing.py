@@ -1,7 +1,7 @@
-# JSON numbers as rows for a model, without its process.
+# Packs JSON numbers into binary rows for a model, without involving its process.
 #
 # Rule 1: only what is plainly one row or a list of rows is packed, and it becomes exactly what the
-#         readers of jobs make of it (worker/inputs, worker/tensors). They read everything else,
+#         readers of jobs make of it (idunno/inputs). They read everything else,
 #         errors included.
 from __future__ import annotations
 
@@ -98,5 +98,5 @@ def packer(route: ModelRoute) -> Packer | None:
 
 
 def is_packable(signature: Signature) -> bool:
-    """Whether each input has a row of a fixed number of numbers for each query."""
+    """Whether each input has numeric rows of a fixed size."""
     return all(spec.type in CODES and spec.batch_axis is not None and row_size(spec) for spec in signature.inputs)

@@ -1,5 +1,4 @@
-# Answers a request of many rows in parts, so that others are answered
-# in between.
+# Splits a request of many rows into parts, so that other requests are served in between.
 from __future__ import annotations
 
 import re
@@ -7,21 +6,21 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError, ModelFailed, TooLarge
-from idunno.gateway.inference.core.request import ANSWER_BYTES_MAX, InferenceRequest, Outputs, PackedRows, Tensor
+from idunno.gateway.inference.core.request import RESPONSE_BYTES_MAX, InferenceRequest, Outputs, PackedRows, Tensor
 
-FEWER: Final = "send fewer rows, or use `idunno infer`, which is made for many"
+FEWER: Final = "send fewer rows, or run a batch job with `idunno infer`"
 _row: Final = re.compile(r"row (\d+): ").match
 """How a process names a row of a request that has several (runner/requests.py)."""
 
 
-class Part(InferenceRequest):
-    """Some rows of another prediction."""
+class RequestPart(InferenceRequest):
+    """Some rows of a larger request."""
 
     __slots__ = ("_first", "_place", "_rows", "_whole")
 
-    def __init__(self, whole: Whole, place: int, first: int, content: PackedRows) -> None:
+    def __init__(self, whole: SplitRequest, place: int, first: int, content: PackedRows) -> None:
         """`place`: among the parts. `first`: the number of its first row."""
-        of = whole.prediction
+        of = whole.request
         super().__init__(
             of.model, content, client=of.client, deadline=of.deadline, version=of.version, values=of.values
         )
@@ -29,7 +28,7 @@ class Part(InferenceRequest):
 
     @property
     def of(self) -> InferenceRequest:
-        return self._whole.prediction
+        return self._whole.request
 
     @property
     def sees_output(self) -> bool:  # type: ignore[override]
@@ -37,11 +36,11 @@ class Part(InferenceRequest):
 
     @property
     def is_wanted(self) -> bool:
-        return not self.of.over
+        return not self.of.finished
 
-    def done(self, answer: Outputs) -> None:
+    def done(self, outputs: Outputs) -> None:
         self.of.trip = self.trip
-        self._whole.answered(self._place, answer)
+        self._whole.completed(self._place, outputs)
 
     def failed(self, error: IdunnoError) -> None:
         self.of.trip = self.trip
@@ -54,37 +53,37 @@ class Part(InferenceRequest):
         self._whole.fail(error)
 
 
-class Whole:
-    """A prediction whose parts are on their way."""
+class SplitRequest:
+    """A request whose parts are in flight."""
 
-    def __init__(self, prediction: InferenceRequest, content: PackedRows, rows: int) -> None:
-        self.prediction = prediction
-        self.parts = [Part(self, at, at * rows, part) for at, part in enumerate(_cut(content, rows))]
-        self._answers: list[Outputs | None] = [None] * len(self.parts)
+    def __init__(self, request: InferenceRequest, content: PackedRows, rows: int) -> None:
+        self.request = request
+        self.parts = [RequestPart(self, at, at * rows, part) for at, part in enumerate(_cut(content, rows))]
+        self._results: list[Outputs | None] = [None] * len(self.parts)
         self._size = 0
 
-    def answered(self, place: int, answer: Outputs) -> None:
-        self._size += sum(map(len, answer.values)) + sum(len(tensor.data) for tensor in answer.tensors)
-        if self._size > ANSWER_BYTES_MAX:
-            self._answers = []
-            self.fail(TooLarge(f"the answer is larger than {ANSWER_BYTES_MAX >> 20} MiB: {FEWER}"))
-        if self.prediction.over:
+    def completed(self, place: int, outputs: Outputs) -> None:
+        self._size += sum(map(len, outputs.values)) + sum(len(tensor.data) for tensor in outputs.tensors)
+        if self._size > RESPONSE_BYTES_MAX:
+            self._results = []
+            self.fail(TooLarge(f"the response is larger than {RESPONSE_BYTES_MAX >> 20} MiB: {FEWER}"))
+        if self.request.finished:
             return
-        self._answers[place] = answer
-        answers = [one for one in self._answers if one is not None]
-        if len({one.version for one in answers}) > 1:
+        self._results[place] = outputs
+        results = [one for one in self._results if one is not None]
+        if len({one.version for one in results}) > 1:
             self.fail(Conflict("the model was replaced by a new version between two rows: send the request again"))
-        elif len(answers) == len(self._answers) and not self.prediction.over:
-            self.prediction.over = True
-            self.prediction.done(_joined(answers))
+        elif len(results) == len(self._results) and not self.request.finished:
+            self.request.finished = True
+            self.request.done(_merged(results))
 
     def fail(self, error: IdunnoError) -> None:
-        """One part without an answer is enough: the others are not asked any more."""
+        """One failed part fails the request, and cancels the other parts."""
         for part in self.parts:
-            part.over = True
-        if not self.prediction.over:
-            self.prediction.over = True
-            self.prediction.failed(error)
+            part.finished = True
+        if not self.request.finished:
+            self.request.finished = True
+            self.request.failed(error)
 
 
 def _cut(content: PackedRows, rows: int) -> Iterator[PackedRows]:
@@ -95,14 +94,14 @@ def _cut(content: PackedRows, rows: int) -> Iterator[PackedRows]:
         yield PackedRows(parts, last - first, content.digest)
 
 
-def _joined(answers: Sequence[Outputs]) -> Outputs:
-    values = tuple(value for answer in answers for value in answer.values)
-    tensors = tuple(map(_one, zip(*(answer.tensors for answer in answers), strict=True)))
-    note = next((answer.note for answer in answers if answer.note), "")
-    return Outputs(answers[0].version, values, tensors, note)
+def _merged(results: Sequence[Outputs]) -> Outputs:
+    values = tuple(value for outputs in results for value in outputs.values)
+    tensors = tuple(map(_concatenated, zip(*(outputs.tensors for outputs in results), strict=True)))
+    note = next((outputs.note for outputs in results if outputs.note), "")
+    return Outputs(results[0].version, values, tensors, note)
 
 
-def _one(parts: Sequence[Tensor]) -> Tensor:
+def _concatenated(parts: Sequence[Tensor]) -> Tensor:
     """An output for the rows of all parts."""
     first = parts[0]
     if first.type in ("text", "json"):

@@ -1,11 +1,11 @@
-# The interface in the middle of the gateway. Routes (http/,
-# api/) make a Prediction of each request, and Predictions (predictions.py) has it answered.
+# The request type, and the interface between the inference service (service.py) and its backend
+# (dispatcher.py).
 #
 # Rule 1: exactly one of `done` and `failed` is called, once and on the loop, maybe already within
 #         `submit`. After `cancel` neither is.
-# Rule 2: only what is plainly rows of numbers by the contract is packed by a route. Everything else
-#         goes as a Body, errors included, and is read as jobs read it.
-# Rule 3: whoever submits a Prediction counts its bytes, until it is answered.
+# Rule 2: only what is plainly rows of numbers for the signature is packed by a protocol. Everything
+#         else goes as a Body, errors included, and is read as jobs read it.
+# Rule 3: whoever submits a request counts its bytes until it is finished.
 from __future__ import annotations
 
 import hashlib
@@ -23,8 +23,8 @@ from idunno.models.timeouts import TIMEOUT_MAX_S
 ROWS_MAX: Final = 4_096
 """In one request. `idunno infer` is made for more."""
 BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of one request, unpacked."""
-ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Of one request, decompressed."""
+RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
 DEADLINE_S: Final = 30.0
 """For a request that names none, unless its model has a timeout: see `deadline_s`."""
 DEADLINE_MAX_S: Final = DEADLINE_S + TIMEOUT_MAX_S
@@ -52,20 +52,19 @@ class StreamStep(Body, frozen=True, gc=False, kw_only=True):
 
 
 class PackedRows(msgspec.Struct, frozen=True, gc=False):
-    """Rows by a contract: for each of its inputs the values of all rows, row-major and
+    """Rows packed by a signature: for each of its inputs the values of all rows, row-major and
     little-endian in the input's type."""
 
     inputs: tuple[bytes | memoryview, ...]
     rows: int
     digest: str
-    """`Route.digest` of the contract that they were packed by."""
+    """`ModelRoute.digest` of the signature that they were packed by."""
 
 
 class Relayed(msgspec.Struct, frozen=True, gc=False):
-    """What another node asks of this one: a question for a process, which may hold many
-    requests."""
+    """A batch that another node forwarded to a process here. It may hold many requests."""
 
-    question: BatchRequest
+    batch: BatchRequest
     data: bytes
 
 
@@ -74,15 +73,15 @@ class Tensor(msgspec.Struct, frozen=True, gc=False):
 
     name: str
     type: str
-    """One of numpy's names; or "text", or "json" for what is no tensor."""
+    """One of numpy's names; or "text", or "json" for non-tensor values."""
     shape: tuple[int, ...]
-    """Axis 0 is the rows, unless the model gives one answer for all."""
+    """Axis 0 is the rows, unless the model returns one value for all."""
     data: bytes
     """Row-major and little-endian; a JSON list of its items for "text" and "json"."""
 
 
 class Outputs(msgspec.Struct, frozen=True, gc=False):
-    """The answer to a Prediction."""
+    """The result of an InferenceRequest."""
 
     version: int
     values: tuple[bytes, ...] = ()
@@ -93,7 +92,7 @@ class Outputs(msgspec.Struct, frozen=True, gc=False):
     """What the client must know of how its input was read, and of a wait for the model."""
 
     def without_wait(self) -> Outputs:
-        """As it is true of a later request."""
+        """For the cache: without the note about waiting for a load."""
         return msgspec.structs.replace(self, note=_WAITED.sub("", self.note))
 
 
@@ -109,11 +108,11 @@ class Pin(NamedTuple):
     process: int
 
 
-class Trip(msgspec.Struct, gc=False):
+class RoundTrip(msgspec.Struct, gc=False):
     """Of a batch to a process and back."""
 
-    left: float
-    back: float = 0.0
+    sent: float
+    returned: float = 0.0
     compute_s: float = 0.0
     worker: str | None = None
     """The node of the process. None: this one."""
@@ -122,9 +121,9 @@ class Trip(msgspec.Struct, gc=False):
 
 
 class InferenceRequest:
-    """One request. A route makes a subclass that knows where the answer goes."""
+    """One request. Its sender subclasses this to receive the outcome."""
 
-    __slots__ = ("client", "content", "deadline", "deaths", "model", "over", "trip", "values", "version")
+    __slots__ = ("client", "content", "deadline", "deaths", "finished", "model", "trip", "values", "version")
 
     pin: Pin | None = None
     """Only this process can serve the request."""
@@ -142,16 +141,16 @@ class InferenceRequest:
         values: bool = True,
     ) -> None:
         self.model, self.content = model, content
-        self.client = client  # the queue goes round by it: a connection
+        self.client = client  # the unit of round robin in the queue: a connection
         self.deadline = deadline  # by the loop's clock
         self.version = version  # 0: the one that serves
         self.values = values  # JSON values, or else tensors
-        # What follows belongs to the inner half.
+        # The backend owns the rest.
         self.deaths = 0  # of processes that had it; one in which it was stuck counts, too
-        self.over = False  # answered, failed or cancelled
-        self.trip: Trip | None = None  # its last one
+        self.finished = False  # done, failed or cancelled
+        self.trip: RoundTrip | None = None  # its last one
 
-    def done(self, answer: Outputs) -> None:
+    def done(self, outputs: Outputs) -> None:
         raise NotImplementedError
 
     def failed(self, error: IdunnoError) -> None:
@@ -171,35 +170,35 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     loading: bool = False
     """Workers are loading it; `state` is "undeployed" until they finish."""
     is_unloaded: bool = False
-    """It answers nothing, although processes may hold it for jobs."""
+    """It serves no requests, although processes may hold it for jobs."""
     signature: Signature | None = msgspec.field(default=None, name="contract")
     """Without its labels. None: not known here; each request goes as a Body."""
     digest: str = ""
-    """Of the contract's inputs, for Packed."""
-    signature_comes: bool = msgspec.field(default=False, name="contract_comes")
+    """Of the signature's inputs, for PackedRows."""
+    signature_pending: bool = msgspec.field(default=False, name="contract_comes")
     """The node is reading it. This route is replaced within seconds, with it or without."""
     holders: tuple[str, ...] = ()
-    """The other nodes that have a process for it, or start one when they are asked."""
+    """The other nodes that have a process for it, or start one on demand."""
     others: tuple[ModelRoute, ...] = ()
-    """The other versions that answer, because applications name them or they are on trial."""
-    trial: tuple[int, int] | None = None
-    """The version on trial, and the percent of the requests that it answers."""
+    """The other versions that are served, because an application or a rollout names them."""
+    rollout: tuple[int, int] | None = msgspec.field(default=None, name="trial")
+    """The canary or shadow version, and its percentage of the requests."""
 
     def of(self, version: int) -> ModelRoute | None:
-        """None: that version does not answer. 0 is the one that serves."""
+        """None: that version is not served. 0 is the one that serves."""
         if version in (0, self.version):
             return self
         return next((other for other in self.others if other.version == version), None)
 
     @property
     def timeout_s(self) -> float:
-        """The longest that the model.toml of a version allows for a call; 0: none says it."""
+        """The longest that the model.toml of a version allows for a call; 0: none specifies it."""
         return max(one.signature.timeout_s if one.signature is not None else 0.0 for one in (self, *self.others))
 
 
 def deadline_s(routes: Iterable[ModelRoute | None]) -> float:
-    """For a request to these models that names none: it may wait as long as any other, and then
-    have each call that model.toml allows."""
+    """The default timeout of a request to these models: the usual wait, plus each call timeout that
+    a model.toml sets."""
     return min(DEADLINE_S + sum(route.timeout_s for route in routes if route is not None), DEADLINE_MAX_S)
 
 
@@ -207,16 +206,16 @@ def parts_of(content: PackedRows | Body) -> tuple[bytes | memoryview, ...]:
     return content.inputs if isinstance(content, PackedRows) else (content.content,)
 
 
-def digest(prediction: InferenceRequest, version: int) -> bytes:
-    """Equal for equal questions to one version of a model."""
-    content, parts = prediction.content, tuple[bytes | memoryview, ...]()
+def digest(request: InferenceRequest, version: int) -> bytes:
+    """Equal for equal requests to one version of a model."""
+    content, parts = request.content, tuple[bytes | memoryview, ...]()
     if isinstance(content, PackedRows):
         kind, parts = content.digest, content.inputs
     elif isinstance(content, Body):
         kind, parts = f"file {content.kind}", (content.content,)
     else:
         kind, parts = "relayed", (content.data,)
-    head = f"{prediction.model}\0{version}\0{prediction.values}\0{kind}\0{list(map(len, parts))}"
+    head = f"{request.model}\0{version}\0{request.values}\0{kind}\0{list(map(len, parts))}"
     made = hashlib.blake2b(head.encode(), digest_size=16)
     for part in parts:
         made.update(part)
@@ -227,13 +226,13 @@ class Load(NamedTuple):
     """Of one model at this node's gateway."""
 
     batches: int
-    """Questions to processes since the gateway began."""
+    """Sent to processes since the gateway started."""
     waiting: int
     """Requests that no process has yet."""
 
 
 class Backend(Protocol):
-    """What the routes use of the inner half."""
+    """What the inference service needs of the dispatcher."""
 
     @property
     def routes(self) -> Mapping[str, ModelRoute]:
@@ -252,8 +251,8 @@ class Backend(Protocol):
 
     def load(self, model: str) -> Load: ...
 
-    def submit(self, prediction: InferenceRequest) -> None: ...
+    def submit(self, request: InferenceRequest) -> None: ...
 
-    def cancel(self, prediction: InferenceRequest) -> None:
-        """The client left: forget the prediction. It may be answered already."""
+    def cancel(self, request: InferenceRequest) -> None:
+        """The client left: drop the request. It may be finished already."""
         ...

@@ -37,7 +37,7 @@ class StreamedRequest(InferenceRequest):
 
 
 class Streams:
-    """The open streams of a gateway. `later` calls back after so many seconds."""
+    """The open streams of a gateway. `later(seconds, call)` sets a timer."""
 
     def __init__(
         self,
@@ -75,19 +75,19 @@ class Stream:
 
     def resume(self) -> None:
         """The client has room again."""
-        if self._pending is None and not self.request.over:
+        if self._pending is None and not self.request.finished:
             self._send("next")
 
     def cancel(self) -> None:
         """Close the model's generator. A step that is running cannot be interrupted."""
         self._end()
         if self._pending is not None and self._pending.trip is None:  # it is still queued
-            self._pending.over, self._pending = True, None
+            self._pending.finished, self._pending = True, None
         if self._pending is None and self._pin is not None:
             self._send("close")
 
     def fail(self, error: IdunnoError) -> None:
-        if not self.request.over:
+        if not self.request.finished:
             self.cancel()
             self.request.failed(error)
 
@@ -97,7 +97,7 @@ class Stream:
         is_open = isinstance(outputs, Chunk) and bool(outputs.values)
         self._pin, self._version = Pin(step.trip.worker, step.trip.process) if is_open else None, outputs.version
         request.trip = request.trip or step.trip
-        if request.over:
+        if request.finished:
             self.cancel()
         elif not is_open:
             self._end()
@@ -106,7 +106,7 @@ class Stream:
             self.chunks += 1
             if request.chunk(outputs.values[0]):
                 self.resume()
-            elif not request.over:
+            elif not request.finished:
                 self._fail_after(PAUSE_S, f"the client has not read the stream for {PAUSE_S:g} s")
 
     def step_failed(self, error: IdunnoError) -> None:
@@ -130,7 +130,7 @@ class Stream:
         self._timer = self._streams.later(seconds, lambda: self.fail(DeadlineExceeded(why)))
 
     def _end(self) -> None:
-        self.request.over = True
+        self.request.finished = True
         self._streams.open.pop(self._id, None)
         if self._timer is not None:
             self._timer.cancel()
@@ -145,8 +145,8 @@ class _Step(InferenceRequest):
         super().__init__(request.model, content, client=request.client, deadline=deadline, version=version)
         self._stream, self.pin, self.sees_output = stream, pin, request.sees_output
 
-    def done(self, answer: Outputs) -> None:
-        self._stream.received(self, answer)
+    def done(self, outputs: Outputs) -> None:
+        self._stream.received(self, outputs)
 
     def failed(self, error: IdunnoError) -> None:
         self._stream.step_failed(error)

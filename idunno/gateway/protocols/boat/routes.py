@@ -1,4 +1,4 @@
-# Answers as Boat does (docs/guides/migrate/boat.md).
+# Boat's HTTP API (docs/guides/migrate/boat.md).
 #
 # Rule 1: every prediction is a durable request.
 from __future__ import annotations
@@ -42,55 +42,55 @@ class _Control(msgspec.Struct):
     cmd: str
 
 
-def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]:
+def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
     for method in ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"):
         yield HttpRoute(
-            method, "/", lambda request: request.answer(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
+            method, "/", lambda request: request.respond(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
         )
-    yield HttpRoute("GET", "/status", people.action(partial(_status, people=people)), early=True)
-    yield HttpRoute("POST", "/predict", partial(_predict, models=models), Role.USER)
-    yield HttpRoute("POST", "/control", people.action(partial(_control, people=people)), Role.ADMIN, early=True)
+    yield HttpRoute("GET", "/status", clients.action(partial(_status, clients=clients)), early=True)
+    yield HttpRoute("POST", "/predict", partial(_predict, service=service), Role.USER)
+    yield HttpRoute("POST", "/control", clients.action(partial(_control, clients=clients)), Role.ADMIN, early=True)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     return (400, b"", TEXT) if isinstance(error, (Refused, NoRoute, MethodNotAllowed)) else requests.refusal(error)
 
 
-async def _status(request: Request, people: UserClients) -> None:
-    async with people.onlooker() as cluster:
+async def _status(request: Request, clients: UserClients) -> None:
+    async with clients.as_reader() as cluster:
         status = await cluster.status()
-    request.answer(msgspec.json.encode({"is_leader": status.scheduler == status.node}))
+    request.respond(msgspec.json.encode({"is_leader": status.scheduler == status.node}))
 
 
-async def _control(request: Request, people: UserClients) -> None:
+async def _control(request: Request, clients: UserClients) -> None:
     try:
         command = msgspec.json.decode(request.body, type=_Control).cmd
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Refused(str(error)) from None
     if command != "exit":
         raise Refused("the only command is exit")
-    async with people.cluster(request) as cluster:
+    async with clients.cluster(request) as cluster:
         await cluster.session.call(STOP_NODE, Empty(), timeout_s=STOP_S)
-        request.answer(b"", kind=TEXT)
+        request.respond(b"", kind=TEXT)
 
 
-def _predict(request: Request, models: InferenceService) -> None:
+def _predict(request: Request, service: InferenceService) -> None:
     if not request.body:
         raise Refused("the request has no body")
-    _Prediction(models, request, _asked(models), _row(request.body)).submit()
+    _Prediction(service, request, _default_endpoint(service), _row(request.body)).submit()
 
 
-def _asked(models: InferenceService) -> ModelEndpoint:
-    models.check_alias(DEFAULT, ECHO)
+def _default_endpoint(service: InferenceService) -> ModelEndpoint:
+    service.check_alias(DEFAULT, ECHO)
     for name in (DEFAULT, ECHO):
-        if name in models.applications.plans or name in models.backend.routes:
-            return models.resolve(name)
-    models.check_knows()
+        if name in service.applications.plans or name in service.backend.routes:
+            return service.resolve(name)
+    service.check_caught_up()
     raise NotReady("no application or model is called default or echo: try `idunno deploy echo example:echo`")
 
 
 def _row(body: bytes) -> Body:
-    """What `input` has; or else the body as a text, or as a file if it is no text."""
+    """The value of `input`; otherwise the body as a string, or as a file if it is binary."""
     try:
         try:
             return Body(b"[%b]" % bytes(msgspec.json.decode(body, type=_Query).input), "json")
@@ -106,11 +106,11 @@ class _Prediction(HttpPrediction):
     def is_durable(self) -> bool:
         return True
 
-    def write(self, answer: Outputs) -> None:
-        assert isinstance(answer, ApplicationResponse)
-        output = answer.values[0] if len(answer.values) == 1 else b"[%b]" % b",".join(answer.values)
-        said = {"query_id": answer.number, "output": msgspec.Raw(output), "default": bool(answer.default)}
-        body = msgspec.json.encode(said)
-        # Boat logs the answer. Here every user may search the log, so it only names the job.
-        log.info("query answered", extra={"query_id": answer.number, "job": answer.job})
-        self.request.answer(body, headers=b"content-" + location(answer.job))
+    def write(self, outputs: Outputs) -> None:
+        assert isinstance(outputs, ApplicationResponse)
+        output = outputs.values[0] if len(outputs.values) == 1 else b"[%b]" % b",".join(outputs.values)
+        fields = {"query_id": outputs.number, "output": msgspec.Raw(output), "default": bool(outputs.default)}
+        body = msgspec.json.encode(fields)
+        # Boat logs the output. Here every user may search the log, so it only names the job.
+        log.info("query answered", extra={"query_id": outputs.number, "job": outputs.job})
+        self.request.respond(body, headers=b"content-" + location(outputs.job))

@@ -1,16 +1,15 @@
-# Answers as Clipper's management frontend does, and has three
-# more routes for the ContainerManager in examples/clipper.
+# Clipper's management API, plus three routes for the ContainerManager in examples/clipper.
 #
 # Rule 1: all that Clipper keeps is an application. One of Clipper's has the label DEFAULT. A
 #         version of a model is one called MODEL.VERSION, whose stage names idunno's version and so
 #         keeps it loaded; without a stage it has no container.
-# Rule 2: a linked application asks whichever version serves, and the current version is made to
+# Rule 2: a linked application calls whichever version serves, and the current version is made to
 #         serve. While the current one has no container, the application has no stage.
 # Rule 3: the versions of a model are one user's. Applications of others that are linked to it
 #         always have their stage, because that user cannot change them.
 # Rule 4: clients compare the texts of Clipper's errors, so those are kept to the letter.
-# Rule 5: anybody may give labels by hand. They count only in the form that is written here, and
-#         those of others never stand in the way of a model's owner.
+# Rule 5: anyone may set labels by hand. They count only in the form written here, and other users'
+#         labels never block a model's owner.
 from __future__ import annotations
 
 import asyncio
@@ -40,7 +39,7 @@ T = TypeVar("T")
 # The labels of an application: its default as the client wrote it, and its model.
 DEFAULT, LINK = "clipper-default", "clipper-link"
 # The labels of a version. It is registered once it has CONTAINER. NUMBER is idunno's version, and
-# UPLOADED says that a ContainerManager has brought it.
+# UPLOADED marks one that a ContainerManager uploaded.
 MODEL, VERSION, CONTAINER, LABELS = "clipper-model", "clipper-version", "clipper-container", "clipper-labels"
 CURRENT, NUMBER, UPLOADED = "clipper-current", "clipper-number", "clipper-uploaded"
 
@@ -59,18 +58,18 @@ INPUT_TYPES: Final = {
     for alias in names
 }
 CACHE_S: Final = 86_400
-"""Clipper keeps every answer until there is no room."""
+"""Clipper caches every output until there is no room."""
 JSON_BYTES_MAX: Final = 1024 * 1024
 LABEL_MAX: Final = 256
 """Characters, as the cluster takes them."""
 
 
 class Refused(InvalidArgument):
-    """Its text is the whole body of the answer."""
+    """Its text is the whole body of the response."""
 
 
 def version_name(model: str, version: str) -> str:
-    """Of the application that stands for it."""
+    """The name of the application that represents this version."""
     with suppress(InvalidArgument):
         return check_label("version", f"{model}.{version}")
     return "clipper." + hashlib.blake2b(f"{model}:{version}".encode(), digest_size=16).hexdigest()
@@ -88,7 +87,7 @@ def is_version(application: Application) -> bool:
 
 
 def parsed(text: str) -> Any:
-    """The JSON value that a text is, or else the text."""
+    """Parse `text` as JSON; return it unchanged if that fails."""
     try:
         return msgspec.json.decode(text)
     except (msgspec.MsgspecError, RecursionError):
@@ -96,11 +95,11 @@ def parsed(text: str) -> Any:
 
 
 class Admin:
-    def __init__(self, people: UserClients) -> None:
-        self._people = people
+    def __init__(self, clients: UserClients) -> None:
+        self._clients = clients
 
     def routes(self) -> Iterator[HttpRoute]:
-        yield liveness("/admin/ping", lambda request: request.answer(b"PONG"))
+        yield liveness("/admin/ping", lambda request: request.respond(b"PONG"))
         for work in (
             *(_Call.add_app, _Call.delete_app, _Call.add_model_links, _Call.delete_model_links, _Call.add_model),
             *(_Call.set_model_version, _Call.delete_versioned_model, _Call.deploy_model, _Call.set_num_replicas),
@@ -114,21 +113,21 @@ class Admin:
             yield self._route(work, Role.READER)
 
     def _route(self, work: Callable[[_Call], Awaitable[Any]], role: Role) -> HttpRoute:
-        async def answer(request: Request) -> None:
-            people = self._people
-            async with people.onlooker() if role is Role.READER else people.cluster(request) as cluster:
+        async def serve(request: Request) -> None:
+            clients = self._clients
+            async with clients.as_reader() if role is Role.READER else clients.cluster(request) as cluster:
                 try:
                     found = await work(await _Call.of(request, cluster))
                 except (InvalidArgument, DecodeError, NotFound, Conflict, ModelFailed) as error:
                     raise Refused(str(error)) from error
             if not request.is_over:
-                request.answer(found.encode() if isinstance(found, str) else msgspec.json.encode(found))
+                request.respond(found.encode() if isinstance(found, str) else msgspec.json.encode(found))
 
-        return HttpRoute("POST", f"/admin/{work.__name__}", self._people.action(answer), role)
+        return HttpRoute("POST", f"/admin/{work.__name__}", self._clients.action(serve), role)
 
 
 class _Call:
-    """One request. A method that is a route has its name, and returns a text or JSON."""
+    """One request. A method that is a route has its name, and returns a string or JSON."""
 
     def __init__(self, cluster: Cluster, given: dict[str, Any], files: dict[str, bytes]) -> None:
         self._cluster, self._given, self._files = cluster, given, files
@@ -272,7 +271,7 @@ class _Call:
         return f"Successfully set model with name '{model}' to version '{version}'"
 
     async def delete_versioned_model(self) -> str:
-        """A model that a ContainerManager has brought goes with its last version."""
+        """A model that a ContainerManager uploaded is removed with its last version."""
         found = self._existing_version()
         model, version = found.labels[MODEL], found.labels[VERSION]
         await self._cluster.remove_application(self._all.pop(found.name).name)
@@ -387,7 +386,7 @@ class _Call:
                 )
 
     async def _unnamed_version(self, model: str) -> int:
-        """The version that `idunno deploy` has brought since the last one was registered; or 0."""
+        """The version that `idunno deploy` created since the last one was registered; or 0."""
         try:
             number = (await self._cluster.model(model)).version
         except NotFound:
@@ -433,7 +432,7 @@ def _stages(model: str, version: int = 0) -> list[Stage]:
 
 
 def _has_only(application: Application, model: str, version: int = 0) -> bool:
-    """Whether it asks this model, or none."""
+    """Whether it calls only this model, or none."""
     return application.stages in ([], _stages(model, version))
 
 

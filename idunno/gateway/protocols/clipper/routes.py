@@ -1,5 +1,5 @@
-# Answers as Clipper's query frontend does (docs/guides/migrate/clipper.md).
-# Its management frontend is in clipper_admin.py; every address has both.
+# Clipper's query API (docs/guides/migrate/clipper.md). Every address also has the management API
+# (admin.py).
 #
 # Rule 1: clients compare the texts of Clipper's errors, so those are kept to the letter.
 from __future__ import annotations
@@ -25,7 +25,7 @@ from idunno.gateway.protocols.common.predictions import HttpPrediction
 from idunno.wire.calls import Role
 
 LATE: Final = "Failed to retrieve a prediction response within the specified latency SLO"
-AWAY: Final = "No connected models found for query"
+UNAVAILABLE: Final = "No connected models found for query"
 SCHEMA: Final = (
     '{"input" := [double] | [int] | [string] | [byte] | [float], "input_batch" := [input], "version" := string}'
 )
@@ -58,9 +58,9 @@ class _Feedback(msgspec.Struct):
     label: float
 
 
-def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]:
-    queries = Queries(models)
-    yield from Admin(people).routes()
+def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
+    queries = Queries(service)
+    yield from Admin(clients).routes()
     yield HttpRoute("GET", "/metrics", queries.metrics, early=True)
     yield HttpRoute("POST", "/{name}/predict", queries.predict, Role.USER)
     yield HttpRoute("POST", "/{name}/update", queries.update, Role.USER)
@@ -74,19 +74,21 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 
 
 class Queries:
-    def __init__(self, models: InferenceService) -> None:
-        self._models, self._ids, self._began = models, itertools.count(), models.clock()
+    def __init__(self, service: InferenceService) -> None:
+        self._service, self._ids, self._began = service, itertools.count(), service.clock()
         self._total, self._meters = Meter(self._began), dict[str, Meter]()
 
     def predict(self, request: Request, name: str) -> None:
-        known, plan = self._application(name)
+        endpoint, plan = self._application(name)
         query = _read(request.body, _Query)
         inputs = [query.input] if len(query.input) else query.input_batch
         if not inputs:
             raise JsonError("JSON object does not have required keys input or input_batch")
         if query.version is not None:
-            known = ModelEndpoint(known.route, known.stats, known.breaker, self._of_version(plan, query.version))
-        prediction = _Prediction(self._models, request, known, _body(inputs, plan.application.input_type))
+            endpoint = ModelEndpoint(
+                endpoint.route, endpoint.stats, endpoint.breaker, self._of_version(plan, query.version)
+            )
+        prediction = _Prediction(self._service, request, endpoint, _body(inputs, plan.application.input_type))
         if query.version is not None and plan.application.labels.get(LINK) and prediction.is_durable():
             prediction.model = self._version_for_job(plan, query.version)
         prediction.ids = [next(self._ids) for _ in inputs]
@@ -97,14 +99,14 @@ class Queries:
         """Clipper takes feedback and learns nothing from it, and so does this."""
         _, plan = self._application(name)
         _body([_read(request.body, _Feedback).input], plan.application.input_type)
-        request.answer(b"Feedback received? 1")
+        request.respond(b"Feedback received? 1")
 
     def metrics(self, request: Request) -> None:
-        """Of the queries that came to this address. Every value is a text."""
-        now, unit = self._models.clock(), {"unit": "events per second"}
-        plans, unasked = self._models.applications.plans, Meter(self._began)
+        """Of the queries that came to this address. Every value is a string."""
+        now, unit = self._service.clock(), {"unit": "events per second"}
+        plans, unused = self._service.applications.plans, Meter(self._began)
         names = sorted(name for name, plan in plans.items() if not is_version(plan.application))
-        meters = {f"app:{name}": self._meters.get(name, unasked) for name in names}
+        meters = {f"app:{name}": self._meters.get(name, unused) for name in names}
         groups: dict[str, Any] = {
             "counters": {"internal:aggregate_num_predictions": {"count": self._total.count}}
             | {f"{name}:num_predictions": {"count": one.count} for name, one in meters.items()},
@@ -122,26 +124,26 @@ class Queries:
             group: [{name: {key: str(value) for key, value in values.items()}} for name, values in found.items()]
             for group, found in groups.items()
         }
-        request.answer(msgspec.json.encode(listed))
+        request.respond(msgspec.json.encode(listed))
 
     def _meter(self, name: str) -> Meter:
         if name not in self._meters:
-            for gone in self._meters.keys() - self._models.applications.plans.keys():
+            for gone in self._meters.keys() - self._service.applications.plans.keys():
                 del self._meters[gone]
             self._meters[name] = Meter(self._began)
         return self._meters[name]
 
     def _application(self, name: str) -> tuple[ModelEndpoint, Plan]:
-        plan = self._models.applications.plans.get(name)
+        plan = self._service.applications.plans.get(name)
         if plan is None:
-            self._models.check_knows()
+            self._service.check_caught_up()
             raise NotFound(f"No application with name '{name[:80]}' exists.")
-        return self._models.resolve(name), plan
+        return self._service.resolve(name), plan
 
     def _version_for_job(self, plan: Plan, version: str) -> str:
-        """The name of the version, because a job keeps only a name. Anybody may have made a version
+        """The name of the version, because a job keeps only a name. Anyone may have made a version
         without a container, and could give it a stage while the job waits."""
-        found = self._models.applications.plans[version_name(plan.application.labels[LINK], version)].application
+        found = self._service.applications.plans[version_name(plan.application.labels[LINK], version)].application
         if not found.stages and found.owner != plan.application.owner:
             raise InvalidArgument(f"Requested version: {version[:80]} has no container, and belongs to {found.owner}")
         return found.name
@@ -149,13 +151,13 @@ class Queries:
     def _of_version(self, plan: Plan, version: str) -> Plan:
         """The application, with that version in place of the current one."""
         model = plan.application.labels.get(LINK, "")
-        found = self._models.applications.plans.get(version_name(model, version))
+        found = self._service.applications.plans.get(version_name(model, version))
         if model and (found is None or not is_version(found.application) or found.application.labels[MODEL] != model):
             raise InvalidArgument(f"Requested version: {version[:80]} does not exist for model: {model}")
         if found is None:
             return plan
         changed = Plan(msgspec.structs.replace(plan.application, stages=found.application.stages))
-        changed.figures = plan.figures
+        changed.stats = plan.stats
         return changed
 
 
@@ -164,26 +166,26 @@ class _Prediction(HttpPrediction):
     ids: list[int]
     meters: tuple[Meter, ...]
 
-    def write(self, answer: Outputs) -> None:
-        assert isinstance(answer, ApplicationResponse)
+    def write(self, outputs: Outputs) -> None:
+        assert isinstance(outputs, ApplicationResponse)
         found: list[dict[str, Any]]
-        if answer.default:
-            why = {"default_explanation": LATE if answer.is_late else AWAY}
-            found = [{"output": msgspec.Raw(answer.values[0]), "default": True, **why}] * len(self.ids)
-        elif len(answer.values) == len(self.ids):
-            found = [{"output": _output(value), "default": False} for value in answer.values]
+        if outputs.default:
+            why = {"default_explanation": LATE if outputs.is_late else UNAVAILABLE}
+            found = [{"output": msgspec.Raw(outputs.values[0]), "default": True, **why}] * len(self.ids)
+        elif len(outputs.values) == len(self.ids):
+            found = [{"output": _output(value), "default": False} for value in outputs.values]
         else:
-            self.request.refuse(InvalidArgument(f"the model has read {len(self.ids)} inputs as {len(answer.values)}"))
+            self.request.refuse(InvalidArgument(f"the model has read {len(self.ids)} inputs as {len(outputs.values)}"))
             return
         now = self.service.clock()
         for meter in self.meters:
-            meter.add(len(found), now - self.started, now, is_default=bool(answer.default))
+            meter.add(len(found), now - self.started, now, is_default=bool(outputs.default))
         found = [{"query_id": number, **one} for number, one in zip(self.ids, found, strict=True)]
-        self.request.answer(msgspec.json.encode(found[0] if len(found) == 1 else {"batch_predictions": found}))
+        self.request.respond(msgspec.json.encode(found[0] if len(found) == 1 else {"batch_predictions": found}))
 
 
 def _output(value: bytes) -> Any:
-    """Clipper's models answer texts, which count as JSON where they can."""
+    """Clipper's models return strings, which are parsed as JSON where possible."""
     return parsed(msgspec.json.decode(value, type=str)) if value[:1] == b'"' else msgspec.Raw(value)
 
 
@@ -197,7 +199,7 @@ def _read(body: bytes | msgspec.Raw, kind: Any) -> Any:
 
 
 def _body(inputs: Iterable[msgspec.Raw], input_type: str) -> Body:
-    """The inputs as rows for a model. A single file goes as it is, so that it may be a picture."""
+    """The inputs as rows for a model. A single file goes as it is, so that it may be an image."""
     values = [_read(one, TYPES[input_type]) for one in inputs]
     if input_type == "bytes" and len(values) == 1:
         return Body(values[0])

@@ -1,10 +1,10 @@
 # The content of a request, for the model's process to read.
 #
-# Rule 1: its first bytes say what it is. Names and types are hints for the rest: curl calls all a
-#         form (application/x-www-form-urlencoded) that it is not told otherwise.
-# Rule 2: for a model of texts a field of a form is one text, whatever it looks like.
-# Rule 3: so is a body as people type it, in one line without an end, unless it is JSON. For a model
-#         of any values that holds only if no cell of the line is a number: else it is a row.
+# Rule 1: the first bytes decide the format. Names and types are only hints: by default, curl labels
+#         every body as a form (application/x-www-form-urlencoded).
+# Rule 2: for a model of strings, a form field is one string, whatever it looks like.
+# Rule 3: so is a body of one line without a newline, unless it is JSON. For a model that takes any
+#         values, a line with a numeric cell is a row instead.
 from __future__ import annotations
 
 import json
@@ -21,9 +21,9 @@ from idunno.inputs.common.detection import HEAD_BYTES, SUFFIXES, is_text
 from idunno.models.signature import TEXT, Signature, row_size
 
 FORM: Final = b"application/x-www-form-urlencoded"
-WHAT_TO_SEND: Final = "send a row or a list of rows as JSON, a CSV, or a picture"
-CELLS_SEEN: Final = 100
-"""Of a line that may be a row. All other requests wait while they are looked at."""
+WHAT_TO_SEND: Final = "send a row or a list of rows as JSON, a CSV, or an image"
+CELLS_CHECKED: Final = 100
+"""Of a line that may be a row. All other requests wait while they are checked."""
 _file_name: Final = re.compile(
     rb"[^\n,;]{1,300}(?:%b)" % "|".join(map(re.escape, SUFFIXES)).encode(), re.IGNORECASE
 ).fullmatch
@@ -45,33 +45,33 @@ def body_of(request: Request, signature: Signature | None) -> Body:
             raise InvalidArgument(f"the form has {len(files)} files: send one with each request")
         if not files and len(found) > 1:
             return _record(found)
-        if not files and _takes_a_text(signature):
-            with suppress(UnicodeDecodeError):  # the reader of files says what to do
+        if not files and _takes_a_string(signature):
+            with suppress(UnicodeDecodeError):  # the file reader reports the error
                 return Body(json.dumps(found[0].content.decode()).encode(), "json")
         content, kind = (files or found)[0].content, (files or found)[0].type
-    elif not _hint(content, kind.lower()) and (text := _typed_text(content, signature)) is not None:
+    elif not _hint(content, kind.lower()) and (text := _plain_string(content, signature)) is not None:
         return Body(json.dumps(text).encode(), "json")
     if not content.strip():
         raise InvalidArgument(f"the request has no body: {WHAT_TO_SEND}")
     return Body(content, _hint(content, kind.lower()))
 
 
-def _takes_a_text(signature: Signature | None) -> bool:
+def _takes_a_string(signature: Signature | None) -> bool:
     return signature is not None and [(spec.type, row_size(spec)) for spec in signature.inputs] == [(TEXT, 1)]
 
 
-def _typed_text(content: bytes, signature: Signature | None) -> str | None:
+def _plain_string(content: bytes, signature: Signature | None) -> str | None:
     """None: the body is something else."""
     takes_any = signature is not None and signature.inputs[0].meaning in ("values", "arguments")
-    if not (takes_any or _takes_a_text(signature)) or len(content) > PLAIN_BYTES_MAX:
+    if not (takes_any or _takes_a_string(signature)) or len(content) > PLAIN_BYTES_MAX:
         return None
-    line = content.decode(errors="surrogateescape")  # what is no UTF-8 is not printable
+    line = content.decode(errors="surrogateescape")  # invalid UTF-8 is not printable
     if line.lstrip()[:1] in ("", "[", "{") or not line.isprintable():
         return None
     if line.startswith('"'):
         with suppress(ValueError):
             return str(json.loads(line))
-    is_row = takes_any and any(number(cell) is not None for cell in re.split("[,;|]", line, maxsplit=CELLS_SEEN))
+    is_row = takes_any and any(number(cell) is not None for cell in re.split("[,;|]", line, maxsplit=CELLS_CHECKED))
     return None if is_row else line
 
 
@@ -79,7 +79,7 @@ def _record(found: list[Field]) -> Body:
     """The fields of a form as a row with names. Raises InvalidArgument."""
     names = [field.name for field in found]
     if len(set(names)) < len(names):
-        raise InvalidArgument(f"the form has several fields of one name: {WHAT_TO_SEND}")
+        raise InvalidArgument(f"the form has several fields with the same name: {WHAT_TO_SEND}")
     return Body(json.dumps({field.name: field.content.decode(errors="replace") for field in found}).encode(), "json")
 
 
@@ -87,19 +87,19 @@ def _hint(content: bytes, kind: bytes) -> str:
     if content.lstrip()[:1] in (b"[", b"{"):
         return ""
     if kind.startswith(b"application/json"):
-        return "json"  # a number or a text alone
+        return "json"  # a lone number or string
     return "image" if kind.startswith(b"image/") else ""
 
 
 def likely_mistake(request: Request, content: bytes) -> str:
     """What the user may have done wrong in sending a request whose `content` was refused."""
     if _file_name(content):
-        return " (this is the name of a file: curl sends the file if @ stands before it)"
+        return " (this is a file name: put @ before it to make curl send the file)"
     if content[:2] in (b'"[', b'"{'):
-        return " (this is a JSON text that holds JSON: it was encoded twice)"
+        return " (this is a JSON string that contains JSON: it was encoded twice)"
     body, kind = request.body, request.headers.get(b"content-type", b"")
     if kind != FORM or body[:1] in (b"[", b"{") or b"\n" in body or b"\0" in body:
         return ""
     if not is_text(body[:HEAD_BYTES]):
-        return " (curl -d leaves out bytes of a file: use --data-binary)"
+        return " (curl -d drops bytes from a file: use --data-binary)"
     return " (curl -d joins the lines of a file: use --data-binary)" if b"," in body or b";" in body else ""

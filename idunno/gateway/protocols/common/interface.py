@@ -1,9 +1,8 @@
-# What a module has that answers as another system.
+# The interface of a compatibility protocol: a module that imitates another system's HTTP API.
 #
-# Rule 1: such a module keeps no state: it turns requests into predictions and calls of the client
-#         (people.py), and answers back.
-# Rule 2: it is loaded only where an address speaks it. All routes there are its own, and its
-#         errors, too.
+# Rule 1: it keeps no state. It translates requests into predictions and client calls
+#         (access/clients.py), and translates the results back.
+# Rule 2: it is imported only if an address uses it, and defines all routes and errors there.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -18,14 +17,14 @@ from idunno.gateway.protocols.registry import PROTOCOLS, check_protocol
 
 
 class HttpProtocol(Protocol):
-    def routes(self, models: InferenceService, people: UserClients) -> Iterable[HttpRoute]: ...
+    def routes(self, service: InferenceService, clients: UserClients) -> Iterable[HttpRoute]: ...
 
     def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
-        """Status, body and type of the answer to a refused request."""
+        """Status, body and type of the response to a refused request."""
         ...
 
 
-def dialect(name: str) -> HttpProtocol:
+def load_protocol(name: str) -> HttpProtocol:
     """Raises InvalidArgument."""
     check_protocol(name)
     return cast(HttpProtocol, import_module(PROTOCOLS[name]))

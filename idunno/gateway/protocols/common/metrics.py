@@ -1,9 +1,8 @@
-# The figures of a gateway as Prometheus reads them, in its text
-# format 0.0.4.
+# A gateway's metrics in the Prometheus text format 0.0.4.
 #
-# Rule 1: a label has one of a few values: a model that is deployed, a code of an error. Whoever
-#         asks for what does not exist makes no new one.
-# Rule 2: Triton's names stand beside ours, so that its dashboards work. Its times are in
+# Rule 1: a label has few values: a deployed model, an error code. A request for something that does
+#         not exist creates no new one.
+# Rule 2: Triton's names are exported beside ours, so that its dashboards work. Its times are in
 #         microseconds.
 # Rule 3: the number of series has a bound, however many models there are.
 from __future__ import annotations
@@ -21,10 +20,10 @@ SHOWN_BOUNDS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 30.0)
 """Each is a series for each model."""
 
 
-class Served(NamedTuple):
+class ModelMetrics(NamedTuple):
     model: str
     version: int
-    figures: RequestStats
+    stats: RequestStats
     load: Load
 
 
@@ -40,46 +39,48 @@ class _Family:
         self.lines.append(f"{self._name}{suffix}{inside and f'{{{inside}}}'} {value}")
 
 
-def written(models: Iterable[Served], of_node: Iterable[Metric] = ()) -> bytes:
-    requests = _Family("idunno_requests_total", "counter", "Requests by the outcome: ok, or the code of the error.")
-    seconds = _Family("idunno_request_seconds", "histogram", "From the whole request to its answer, if it has one.")
-    rows = _Family("idunno_rows_total", "counter", "Rows that were answered.")
-    batches = _Family("idunno_batches_total", "counter", "Questions to processes of the model.")
+def render(models: Iterable[ModelMetrics], of_node: Iterable[Metric] = ()) -> bytes:
+    requests = _Family("idunno_requests_total", "counter", "Requests by outcome: ok, or the error code.")
+    seconds = _Family(
+        "idunno_request_seconds", "histogram", "Latency of successful requests, from the last byte received."
+    )
+    rows = _Family("idunno_rows_total", "counter", "Rows predicted.")
+    batches = _Family("idunno_batches_total", "counter", "Batches sent to the model's processes.")
     waiting = _Family("idunno_queue_requests", "gauge", "Requests that wait for a process of the model.")
-    success = _Family("nv_inference_request_success", "counter", "Requests that were answered.")
+    success = _Family("nv_inference_request_success", "counter", "Requests that succeeded.")
     failure = _Family("nv_inference_request_failure", "counter", "Requests that failed.")
-    count = _Family("nv_inference_count", "counter", "Rows that were answered.")
-    executions = _Family("nv_inference_exec_count", "counter", "Questions to processes of the model.")
+    count = _Family("nv_inference_count", "counter", "Rows predicted.")
+    executions = _Family("nv_inference_exec_count", "counter", "Batches sent to the model's processes.")
     pending = _Family("nv_inference_pending_request_count", "gauge", "Requests that wait.")
-    duration = _Family("nv_inference_request_duration_us", "counter", "Time of all answered requests.")
-    queued = _Family("nv_inference_queue_duration_us", "counter", "Time that answered requests have waited.")
-    busiest = sorted(models, key=lambda one: -one.figures.answered - one.figures.failed)
+    duration = _Family("nv_inference_request_duration_us", "counter", "Total time of successful requests.")
+    queued = _Family("nv_inference_queue_duration_us", "counter", "Total queue time of successful requests.")
+    busiest = sorted(models, key=lambda one: -one.stats.answered - one.stats.failed)
     left_out = _Family(
         "idunno_models_left_out", "gauge", "Models that have no series here, because there are too many."
     )
     left_out.add(max(0, len(busiest) - METRICS_MODELS_MAX), {})
-    for model, version, figures, load in busiest[:METRICS_MODELS_MAX]:
+    for model, version, stats, load in busiest[:METRICS_MODELS_MAX]:
         ours, tritons = {"model": model}, {"model": model, "version": str(version)}
-        requests.add(figures.answered, {**ours, "code": "ok"})
-        for code, failed in sorted(figures.failures.items()):
+        requests.add(stats.answered, {**ours, "code": "ok"})
+        for code, failed in sorted(stats.failures.items()):
             requests.add(failed, {**ours, "code": code})
-        for bound, number in zip(BOUNDS_S, accumulate(figures.classes), strict=False):
+        for bound, number in zip(BOUNDS_S, accumulate(stats.classes), strict=False):
             if bound in SHOWN_BOUNDS_S:
                 seconds.add(number, {**ours, "le": str(bound)}, "_bucket")
-        seconds.add(figures.answered, {**ours, "le": "+Inf"}, "_bucket")
-        seconds.add(figures.answered_s, ours, "_sum")
-        seconds.add(figures.answered, ours, "_count")
+        seconds.add(stats.answered, {**ours, "le": "+Inf"}, "_bucket")
+        seconds.add(stats.answered_s, ours, "_sum")
+        seconds.add(stats.answered, ours, "_count")
         for family, labels, value in (
-            (rows, ours, figures.rows),
+            (rows, ours, stats.rows),
             (batches, ours, load.batches),
             (waiting, ours, load.waiting),
-            (success, tritons, figures.answered),
-            (failure, tritons, figures.failed),
-            (count, tritons, figures.rows),
+            (success, tritons, stats.answered),
+            (failure, tritons, stats.failed),
+            (count, tritons, stats.rows),
             (executions, tritons, load.batches),
             (pending, tritons, load.waiting),
-            (duration, tritons, round(figures.answered_s * 1e6)),
-            (queued, tritons, round(figures.waited_s * 1e6)),
+            (duration, tritons, round(stats.answered_s * 1e6)),
+            (queued, tritons, round(stats.waited_s * 1e6)),
         ):
             family.add(value, labels)
     families = (

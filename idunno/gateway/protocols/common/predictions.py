@@ -40,16 +40,16 @@ class HttpPrediction(ClientRequest):
 
     def submit(self, streaming: Streaming = "no") -> None:
         request = self.request
-        if type(self.content) is Body and self.is_durable() and (store := request.connection.site.durably):
+        if type(self.content) is Body and self.is_durable() and (store := request.connection.site.store_durable):
             store(self)
             return
-        request.left = self.cancel
+        request.on_disconnect = self.cancel
         self.service.submit(self, max_age(request.headers[_CACHE]) if _CACHE in request.headers else 0, streaming)
 
     def is_durable(self) -> bool:
         """Whether the request is stored before it is served."""
         plan, request = self.endpoint.plan, self.request
-        is_wanted = KEY in request.headers or wants_no_wait(request) or (plan is not None and plan.application.durable)
+        is_wanted = KEY in request.headers or prefers_async(request) or (plan is not None and plan.application.durable)
         return is_wanted and self.values and not self.version
 
     def respond(self, outputs: Outputs) -> None:
@@ -66,11 +66,11 @@ class HttpPrediction(ClientRequest):
         raise NotImplementedError
 
 
-def wants_no_wait(request: Request) -> bool:
+def prefers_async(request: Request) -> bool:
     return b"respond-async" in request.headers.get(PREFER, b"").lower()
 
 
-def when_signature_is_here(request: Request, again: Handler) -> None:
+def wait_for_signature(request: Request, again: Handler) -> None:
     """Handle the request again soon, because the node is still reading the model's signature."""
 
     def retry() -> None:
@@ -82,9 +82,9 @@ def when_signature_is_here(request: Request, again: Handler) -> None:
 
 def check_ready(service: InferenceService, request: Request) -> None:
     """Raises NotReady."""
-    if request.server_ends:
+    if request.server_is_stopping:
         raise NotReady("this node is stopping: use another one")
-    service.check_knows()
+    service.check_caught_up()
 
 
 def check_serves(route: ModelRoute) -> None:

@@ -1,8 +1,8 @@
-# What an address answers before its node has caught up
+# What an address serves before its node has caught up
 # (docs/internals/decisions/0021-a-started-node-waits-for-the-cluster.md).
 #
-# Rule 1: only routes that are marked `early` answer: liveness, and what an operator needs to see
-#         why the node waits. Every other request is refused at once, before its body is read.
+# Rule 1: only routes marked `early` are served: liveness, and what an operator needs to see why the
+#         node waits. Every other request is refused at once, before its body is read.
 from __future__ import annotations
 
 from typing import Final
@@ -13,18 +13,18 @@ from idunno.gateway.http.request import Handler, Request, Router
 from idunno.gateway.inference.core.request import Backend
 
 BODY_BYTES_MAX: Final = 1024
-"""No early route needs more, and anybody may have sent it."""
+"""No early route needs more, and anyone may have sent it."""
 
 
-def until_caught_up(predictions: Backend, early: Router, usual: Router) -> Router:
-    """`early` has the routes until the node has told all models, and `usual` from then on."""
+def until_caught_up(backend: Backend, early: Router, usual: Router) -> Router:
+    """`early` has the routes until the node has reported all models, and `usual` from then on."""
 
     def handle(request: Request) -> None:
-        # Connections remember the handler of a head, so it must choose again each time.
-        (usual if predictions.knows_all else early)(request)(request)
+        # Connections cache the handler with the headers, so it must choose again each time.
+        (usual if backend.knows_all else early)(request)(request)
 
     def route(request: Request) -> Handler:
-        if predictions.knows_all:
+        if backend.knows_all:
             return usual(request)
         if _is_large(request):
             raise NotReady(CATCHING_UP)

@@ -1,5 +1,5 @@
-# gRPC on one connection of HTTP/2, for calls with one message
-# each way. To the routes it looks like a connection of HTTP/1.1 (http/connection.py).
+# Unary gRPC calls on one HTTP/2 connection. To the routes it looks like an HTTP/1.1 connection
+# (http/connection.py).
 #
 # Rule 1: the limits are those of http/config.py, and all that is kept for a client is counted.
 # Rule 2: host and key are checked before a message is read.
@@ -19,16 +19,16 @@ import h2.settings
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, TooLarge
 from idunno.gateway.http import config
 from idunno.gateway.http.connection import Connection, Site
-from idunno.gateway.http.errors import NotImplementedYet, TooSlow
+from idunno.gateway.http.errors import TooSlow, Unsupported
 from idunno.gateway.http.request import Request
 from idunno.gateway.protocols.grpc.messages import CALLS, SERVICE
 
 STATUSES: Final = {400: 3, 401: 16, 403: 7, 404: 5, 408: 4, 409: 10, 413: 8, 429: 8, 501: 12, 503: 14, 504: 4}
-"""Of gRPC, by those of HTTP. Every other one is INTERNAL."""
+"""gRPC status by HTTP status. Any other is INTERNAL."""
 INTERNAL: Final = 13
 WINDOW_BYTES: Final = 1024 * 1024
-"""That a client may send ahead. With the 64 KB of HTTP/2 a picture would take ten round trips."""
-NOT_PASSED: Final = (b":", b"content-", b"accept-encoding")
+"""The flow-control window. With HTTP/2's default of 64 KB, an image would take ten round trips."""
+DROPPED_HEADERS: Final = (b":", b"content-", b"accept-encoding")
 """Prefixes of headers that gRPC uses otherwise than the shared HTTP code would."""
 _PREFIX: Final = struct.Struct(">?I")
 """Whether the message is compressed, and its length."""
@@ -56,7 +56,7 @@ class GrpcConnection(asyncio.Protocol):
         self._since = site.now  # it is idle, or its client reads nothing
         self._is_paused = False
 
-    # -- the transport's calls ---------------------------------------------------------------------
+    # -- called by the transport -------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -64,7 +64,7 @@ class GrpcConnection(asyncio.Protocol):
         if len(self.site.connections) > self.site.connections_max:
             self.abort()
             return
-        self.client, codes = self.ends[0][0], h2.settings.SettingCodes
+        self.client, codes = self.addresses[0][0], h2.settings.SettingCodes
         self._h2.initiate_connection()
         self._h2.update_settings({codes.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
         self._h2.increment_flow_control_window(WINDOW_BYTES)
@@ -72,7 +72,7 @@ class GrpcConnection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self.site.connections.discard(cast(Connection, self))
-        if self.site.is_ending and not self.site.connections:
+        if self.site.is_stopping and not self.site.connections:
             self.site.emptied.set()
         for stream in list(self._streams.values()):
             self._forget(stream)
@@ -84,7 +84,7 @@ class GrpcConnection(asyncio.Protocol):
             self._write()
             self._transport.close()
             return
-        # h2 has read them all, and takes no answer for a call that has ended meanwhile.
+        # h2 has read them all, and accepts no response for a call that has ended meanwhile.
         if any(isinstance(event, h2.events.ConnectionTerminated) for event in events):
             self._transport.close()
             return
@@ -110,11 +110,11 @@ class GrpcConnection(asyncio.Protocol):
     # -- what requests and the server use ----------------------------------------------------------
 
     @property
-    def server_ends(self) -> bool:
-        return self.site.is_ending
+    def server_is_stopping(self) -> bool:
+        return self.site.is_stopping
 
     @property
-    def ends(self) -> tuple[tuple[str, int], tuple[str, int]]:
+    def addresses(self) -> tuple[tuple[str, int], tuple[str, int]]:
         client, server = (self._transport.get_extra_info(name) or ("", 0) for name in ("peername", "sockname"))
         return client[:2], server[:2]
 
@@ -125,7 +125,7 @@ class GrpcConnection(asyncio.Protocol):
         request.size += size
         self.site.memory.add(size)
 
-    def answer(self, request: Request, status: int, body: bytes, kind: bytes, headers: bytes) -> None:
+    def respond(self, request: Request, status: int, body: bytes, kind: bytes, headers: bytes) -> None:
         stream = cast(_Stream, request)
         if stream.is_over or self._transport.is_closing():
             return
@@ -133,7 +133,7 @@ class GrpcConnection(asyncio.Protocol):
         message = body if status == 200 else None
         if status in (404, 503) and stream.target.endswith(b"Ready"):
             message = b""  # "not ready" is an ordinary response here
-        stream.answered, stream.left, stream.parts = b"", None, None
+        stream.response, stream.on_disconnect, stream.parts = b"", None, None
         if message is None:
             refusal = [(b"grpc-status", b"%d" % STATUSES.get(status, INTERNAL)), (b"grpc-message", body)]
             self._h2.send_headers(stream.number, head + refusal, end_stream=True)
@@ -145,14 +145,14 @@ class GrpcConnection(asyncio.Protocol):
             self._send(stream)
         self._write()
 
-    def end_soon(self) -> None:
+    def shut_down(self) -> None:
         self._write()
 
     def abort(self) -> None:
         self._transport.abort()
 
-    def look(self) -> None:
-        """End what lets others wait. It is called now and then."""
+    def check_timeouts(self) -> None:
+        """Time out slow and idle clients. Called periodically."""
         now = self.site.now
         for stream in list(self._streams.values()):
             allowed = config.SLOW_S + stream.size / config.BODY_BYTES_PER_S
@@ -181,18 +181,18 @@ class GrpcConnection(asyncio.Protocol):
                 stream.parts.append(event.data)
                 self._count(stream, len(event.data))
             elif isinstance(event, h2.events.StreamEnded):
-                self._ask(stream, b"".join(stream.parts))
+                self._dispatch(stream, b"".join(stream.parts))
         except IdunnoError as error:
             stream.parts = None
             stream.refuse(error)
 
     def _begin(self, stream: _Stream, headers: dict[bytes, bytes]) -> None:
-        stream.headers = {name: value for name, value in headers.items() if not name.startswith(NOT_PASSED)}
+        stream.headers = {name: value for name, value in headers.items() if not name.startswith(DROPPED_HEADERS)}
         stream.headers[b"host"] = headers.get(b":authority") or headers.get(b"host", b"")
         stream.method, stream.target = b"POST", headers.get(b":path", b"")
         call = stream.target.decode(errors="replace").removeprefix(SERVICE)
         if call not in CALLS:
-            raise NotImplementedYet(f"unknown call {call[:80]!r}; supported: {', '.join(CALLS)}")
+            raise Unsupported(f"unknown call {call[:80]!r}; supported: {', '.join(CALLS)}")
         stream.handler = self.site.router(stream)
 
     def _count(self, stream: _Stream, size: int) -> None:
@@ -200,15 +200,15 @@ class GrpcConnection(asyncio.Protocol):
         if stream.size > config.BODY_BYTES_MAX:
             raise TooLarge(f"the message has more than {config.BODY_BYTES_MAX >> 20} MiB: use `idunno infer`")
         if self.site.memory.is_full:
-            raise Exhausted("too many bytes of requests are under way: try again later")
+            raise Exhausted("too many request bytes are in flight: try again later")
 
-    def _ask(self, stream: _Stream, data: bytes) -> None:
+    def _dispatch(self, stream: _Stream, data: bytes) -> None:
         stream.parts = None
         is_compressed, size = _PREFIX.unpack_from(data) if len(data) >= _PREFIX.size else (False, -1)
         if is_compressed:
-            raise NotImplementedYet("compressed messages are not read: send them as they are")
+            raise Unsupported("compressed messages are not supported: send them uncompressed")
         if size < 0 or size != len(data) - _PREFIX.size:
-            raise DecodeError(f"these {len(data)} bytes are not one message of gRPC")
+            raise DecodeError(f"these {len(data)} bytes are not one gRPC message")
         assert stream.handler is not None
         stream.body = data[_PREFIX.size :]
         stream.handle(stream.handler)
@@ -219,7 +219,7 @@ class GrpcConnection(asyncio.Protocol):
         self._write()
 
     def _send(self, stream: _Stream) -> None:
-        """As much of the answer as the client has room for."""
+        """Send as much of the response as the client has room for."""
         while stream.unsent and not self._is_paused:
             room = min(self._h2.local_flow_control_window(stream.number), self._h2.max_outbound_frame_size)
             if room <= 0:
@@ -236,14 +236,14 @@ class GrpcConnection(asyncio.Protocol):
         del self._streams[stream.number]
         self.site.memory.free(stream.size)
         self._since = self.site.now
-        if stream.left is not None and not stream.is_over:
-            stream.left()
-        stream.left, stream.answered = None, b""
+        if stream.on_disconnect is not None and not stream.is_over:
+            stream.on_disconnect()
+        stream.on_disconnect, stream.response = None, b""
 
     def _write(self) -> None:
         if self._transport.is_closing():
             return
         if data := self._h2.data_to_send():
             self._transport.write(data)
-        if self.site.is_ending and not self._streams:
+        if self.site.is_stopping and not self._streams:
             self._transport.close()

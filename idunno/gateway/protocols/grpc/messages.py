@@ -28,8 +28,8 @@ FIELDS: Final = {
     "Ready": "1 ready bool",
     "Model": "1 name string, 2 version string",
     "Server": "1 name string, 2 version string, 3 extensions string*",
-    "Port": "1 name string, 2 datatype string, 3 shape int64*",
-    "Metadata": "1 name string, 2 versions string*, 3 platform string, 4 inputs Port*, 5 outputs Port*",
+    "TensorSpec": "1 name string, 2 datatype string, 3 shape int64*",
+    "Metadata": "1 name string, 2 versions string*, 3 platform string, 4 inputs TensorSpec*, 5 outputs TensorSpec*",
     "Value": "2 int64_param int64, 3 string_param string, 5 uint64_param uint64",
     "Parameter": "1 key string, 2 value Value",  # on the wire a map is a list of these
     "Contents": "1 bool_contents bool*, 2 int_contents int32*, 3 int64_contents int64*, 4 uint_contents uint32*, "
@@ -39,7 +39,7 @@ FIELDS: Final = {
     "Infer": "1 model_name string, 2 model_version string, 3 id string, 4 parameters Parameter*, 5 inputs Tensor*, "
     "6 outputs Wanted*, 7 raw_input_contents bytes*",
     "Inferred": "1 model_name string, 2 model_version string, 3 id string, 4 parameters Parameter*, "
-    "5 outputs Port*, 6 raw_output_contents bytes*",
+    "5 outputs TensorSpec*, 6 raw_output_contents bytes*",
     "Index": "2 ready bool",
     "Listed": "1 name string, 2 version string, 3 state string, 4 reason string",
     "Listing": "1 models Listed*",

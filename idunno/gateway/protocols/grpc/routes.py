@@ -31,7 +31,7 @@ from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, TensorPred
 from idunno.wire.calls import Role
 
 VALUES_MAX: Final = 1_000_000
-"""Of a request that are not raw. All other requests wait while they are packed."""
+"""Non-raw values per request. All other requests wait while they are packed."""
 CONTENTS: Final = {
     "BOOL": "bool",
     "INT64": "int64",
@@ -63,7 +63,7 @@ class GrpcRoutes(OipRoutes):
     def reply(self, request: Request, document: Any) -> None:
         _, response = CALLS[request.target.decode().removeprefix(SERVICE)]
         message = json_format.ParseDict(msgspec.json.decode(msgspec.json.encode(document)), MESSAGES[response](), True)
-        request.answer(message.SerializeToString())
+        request.respond(message.SerializeToString())
 
     def _infer(self, request: Request, message: Any) -> None:
         request.body, json_size = _as_binary_request(message)
@@ -74,13 +74,13 @@ class _Prediction(TensorPrediction):
     __slots__ = ()
 
     def send(self, writer: Writer, outputs: Outputs) -> None:
-        message = MESSAGES["Inferred"](model_name=self.model, model_version=str(outputs.version), id=self._asked.id)
-        for tensor, _ in writer.tensors(self._asked, outputs):
+        message = MESSAGES["Inferred"](model_name=self.model, model_version=str(outputs.version), id=self._parsed.id)
+        for tensor, _ in writer.tensors(self._parsed, outputs):
             message.outputs.add(name=tensor.name, datatype=datatype(tensor.type), shape=tensor.shape)
             message.raw_output_contents.append(raw_bytes(tensor))
-        if warning := writer.warning(self._asked):
+        if warning := writer.warning(self._parsed):
             message.parameters.add(key="warning", value={"string_param": warning})
-        self.request.answer(message.SerializeToString())
+        self.request.respond(message.SerializeToString())
 
 
 def _route(
@@ -115,7 +115,7 @@ def _as_binary_request(message: Any) -> tuple[bytes, int]:
     if message.raw_input_contents and len(message.raw_input_contents) != len(inputs):
         raise InvalidArgument(f"{len(inputs)} inputs have {len(message.raw_input_contents)} raw_input_contents")
     if sum(len(values) for tensor in inputs for _, values in tensor.contents.ListFields()) > VALUES_MAX:
-        raise TooLarge(f"more than {VALUES_MAX} values are not read one by one: send them as raw_input_contents")
+        raise TooLarge(f"more than {VALUES_MAX} values must be sent raw: use raw_input_contents")
     parts = list(message.raw_input_contents) or list(map(_raw, inputs))
     numbers = {one.key: one.value.int64_param or one.value.uint64_param for one in message.parameters}
     head = msgspec.json.encode(
@@ -141,7 +141,7 @@ def _as_binary_request(message: Any) -> tuple[bytes, int]:
 
 
 def _raw(tensor: Any) -> bytes:
-    """The values as they lie in memory. Raises InvalidArgument."""
+    """The values as raw bytes. Raises InvalidArgument."""
     if tensor.datatype not in CONTENTS:
         raise InvalidArgument(f"{tensor.name[:80]}: send values of {tensor.datatype[:20]!r} as raw_input_contents")
     values = getattr(tensor.contents, f"{CONTENTS[tensor.datatype]}_contents")
@@ -150,4 +150,6 @@ def _raw(tensor: Any) -> bytes:
     try:
         return struct.pack(f"<{len(values)}{ITEM_CODES[TYPES[tensor.datatype]]}", *values)
     except struct.error as error:
-        raise InvalidArgument(f"{tensor.name[:80]} has a value that is no {tensor.datatype}: {error}") from error
+        raise InvalidArgument(
+            f"{tensor.name[:80]} has a value that is not a valid {tensor.datatype}: {error}"
+        ) from error

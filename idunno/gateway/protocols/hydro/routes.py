@@ -1,11 +1,11 @@
-# Answers as Hydro-serving does: manager and gateway of 2017 (/api/v1),
-# and the gateway of 3.0 (docs/guides/migrate/hydro-serving.md).
+# Hydro-serving's APIs: the manager and gateway of 2017 (/api/v1), and the gateway of 3.0
+# (docs/guides/migrate/hydro-serving.md).
 #
 # Rule 1: pipelines, weighted services, services and endpoints are applications with the label KIND.
 #         The last two have their kind before their name, because they often share it with a model
 #         or a pipeline. Every model is a service, too.
-# Rule 2: an id is a hash of the name, so all nodes agree on it without keeping it. An id goes
-#         before a name, because anybody may call a model by the digits of another one's id.
+# Rule 2: an id is a hash of the name, so all nodes agree on it without storing it. An id takes
+#         precedence over a name, because anyone may name a model after another one's id.
 # Rule 3: a pipeline takes the stages of its services as they are when it is made.
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFail
 from idunno.base.ids import ENDPOINT
 from idunno.base.version import VERSION
 from idunno.gateway.access.clients import UserClients
-from idunno.gateway.http.errors import NotImplementedYet
+from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Outputs
@@ -42,11 +42,11 @@ KIND, PIPELINE, TRANSPORT = "hydro", "hydro-pipeline", "hydro-transport"
 TEXT: Final = b"text/plain; charset=utf-8"
 JSON_BYTES_MAX: Final = 4 * 1024 * 1024
 """Of a body that is read here, while all other requests wait."""
-ERRORS_OF_3: Final = {400: "BadRequest", 404: "NotFound"}
+V3_ERRORS: Final = {400: "BadRequest", 404: "NotFound"}
 _first_input: Final = re.compile(rb'\s*\{\s*"([^"]{1,256})"\s*:([\s\[]{0,256})').match
 
 
-class _Of3(IdunnoError):
+class _V3Error(IdunnoError):
     """An error of the gateway of 3.0, which has another form."""
 
     def __init__(self, error: IdunnoError) -> None:
@@ -59,13 +59,13 @@ class _Serve(msgspec.Struct):
     data: msgspec.Raw
 
 
-def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]:
-    serving = Serving(models)
-    yield liveness("/health", lambda request: request.answer(b"OK", kind=TEXT))
+def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
+    serving = Serving(service)
+    yield liveness("/health", lambda request: request.respond(b"OK", kind=TEXT))
     yield HttpRoute(
         "GET",
         "/gateway/buildinfo",
-        lambda request: _answer(request, {"name": "idunno", "version": VERSION}),
+        lambda request: _respond(request, {"name": "idunno", "version": VERSION}),
         early=True,
     )
     yield HttpRoute("POST", "/gateway/application/{name}", serving.by_signature, Role.USER)
@@ -78,12 +78,12 @@ def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]
     yield HttpRoute("POST", "/api/v1/modelService/serve/{model}/{version}", serving.model, Role.USER)
     for methods, path, work, role in MANAGER:
         for method in methods.split():
-            yield HttpRoute(method, f"/api/v1/{path}", people.action(_managed(models, people, work, role)), role)
+            yield HttpRoute(method, f"/api/v1/{path}", clients.action(_managed(service, clients, work, role)), role)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
-    if isinstance(error, _Of3):
-        what = ERRORS_OF_3.get(error.http_status, "InternalServerError")
+    if isinstance(error, _V3Error):
+        what = V3_ERRORS.get(error.http_status, "InternalServerError")
         return error.http_status, msgspec.json.encode({"error": what, "information": str(error)}), JSON
     return 400 if isinstance(error, Conflict) else error.http_status, str(error).encode(), TEXT
 
@@ -94,55 +94,55 @@ def id_of(name: str) -> int:
 
 
 class Serving:
-    def __init__(self, models: InferenceService) -> None:
-        self._models = models
+    def __init__(self, service: InferenceService) -> None:
+        self._service = service
 
     def endpoint(self, request: Request, name: str) -> None:
-        plans = self._models.applications.plans
+        plans = self._service.applications.plans
         if (endpoint := plans.get(ENDPOINT + name)) is not None:
-            self._models.check_alias(ENDPOINT + name, name)
+            self._service.check_alias(ENDPOINT + name, name)
             name = endpoint.application.labels.get(PIPELINE, "")
-        if name not in plans and name not in self._models.backend.routes:
-            self._models.check_knows()
+        if name not in plans and name not in self._service.backend.routes:
+            self._service.check_caught_up()
             raise NotFound("Wrong Endpoint name")
-        self._ask(request, self._models.resolve(name), request.body)
+        self._submit(request, self._service.resolve(name), request.body)
 
     def pipeline(self, request: Request, key: str) -> None:
-        self._ask(request, self._with_id(key), request.body)
+        self._submit(request, self._with_id(key), request.body)
 
     def by_id(self, request: Request) -> None:
         serve = _read(request.body, _Serve)
-        self._ask(request, self._with_id(str(serve.id)), bytes(serve.data))
+        self._submit(request, self._with_id(str(serve.id)), bytes(serve.data))
 
     def model(self, request: Request, model: str, version: str = "") -> None:
         number = version.removeprefix("0.0.")
         if version and not (number.isascii() and number.isdigit() and len(number) < 10):
             raise NotFound(f"model {model[:80]} has no version {version[:80]}: versions are 0.0.1, 0.0.2 and so on")
-        self._ask(request, self._models.endpoint(model, int(number or 0)), request.body, int(number or 0))
+        self._submit(request, self._service.endpoint(model, int(number or 0)), request.body, int(number or 0))
 
     def by_signature(self, request: Request, name: str) -> None:
         try:
             if request.body.lstrip()[:1] != b"{":
                 raise InvalidArgument("send a JSON object with the inputs of the model by their names")
-            _Object(self._models, request, self._models.resolve(name), Body(request.body, "json")).submit()
+            _Object(self._service, request, self._service.resolve(name), Body(request.body, "json")).submit()
         except IdunnoError as error:
-            raise _Of3(error) from error
+            raise _V3Error(error) from error
 
     def _with_id(self, key: str) -> ModelEndpoint:
-        names = (*self._models.applications.plans, *self._models.backend.routes)
-        return self._models.resolve(_named(key, names, "service"))
+        names = (*self._service.applications.plans, *self._service.backend.routes)
+        return self._service.resolve(_named(key, names, "service"))
 
-    def _ask(self, request: Request, known: ModelEndpoint, rows: bytes, version: int = 0) -> None:
+    def _submit(self, request: Request, endpoint: ModelEndpoint, rows: bytes, version: int = 0) -> None:
         if rows.lstrip()[:1] != b"[":
             raise InvalidArgument("send the rows as a JSON list")
-        _List(self._models, request, known, Body(rows, "json"), version=version).submit()
+        _List(self._service, request, endpoint, Body(rows, "json"), version=version).submit()
 
 
 class _List(HttpPrediction):
     __slots__ = ()
 
-    def write(self, answer: Outputs) -> None:
-        self.request.answer(b"[%b]" % b",".join(answer.values))
+    def write(self, outputs: Outputs) -> None:
+        self.request.respond(b"[%b]" % b",".join(outputs.values))
 
 
 class _Object(HttpPrediction):
@@ -150,19 +150,19 @@ class _Object(HttpPrediction):
 
     __slots__ = ()
 
-    def write(self, answer: Outputs) -> None:
+    def write(self, outputs: Outputs) -> None:
         signature, part = self._of_stage(-1)
         only = part or (signature.outputs[0].name if signature is not None and signature.outputs else "result")
         rows = [
             msgspec.json.decode(value, type=dict[str, msgspec.Raw]) if value[:1] == b"{" else {only: msgspec.Raw(value)}
-            for value in answer.values
+            for value in outputs.values
         ]
         names = dict.fromkeys(name for row in rows for name in row)
         is_one = len(rows) == 1 and not self._is_batch()
-        _answer(self.request, rows[0] if is_one else {name: [row.get(name) for row in rows] for name in names})
+        _respond(self.request, rows[0] if is_one else {name: [row.get(name) for row in rows] for name in names})
 
     def _of_stage(self, place: int) -> tuple[signatures.Signature | None, str]:
-        """The contract of its first model, which stands for all, and the part that goes on."""
+        """The signature of the stage's first model, and the output part that is passed on."""
         plan = self.endpoint.plan
         if plan is None or not plan.stages:
             return self.endpoint.route.signature, ""
@@ -175,25 +175,25 @@ class _Object(HttpPrediction):
         (signature, _), first = self._of_stage(0), _first_input(self.request.body)
         if signature is None or first is None:
             return False
-        ports = (one for one in signature.inputs if one.batch_axis == 0 and one.type != signatures.JSON)
-        return any(one.name.encode() == first[1] and len(one.shape) == first[2].count(b"[") for one in ports)
+        specs = (one for one in signature.inputs if one.batch_axis == 0 and one.type != signatures.JSON)
+        return any(one.name.encode() == first[1] and len(one.shape) == first[2].count(b"[") for one in specs)
 
     def failed(self, error: IdunnoError) -> None:
-        super().failed(_Of3(error))
+        super().failed(_V3Error(error))
 
 
 def _managed(
-    served: InferenceService, people: UserClients, work: Callable[..., Awaitable[Any]], role: Role
+    service: InferenceService, clients: UserClients, work: Callable[..., Awaitable[Any]], role: Role
 ) -> Callable[..., Any]:
-    async def answer(request: Request, **names: str) -> None:
-        async with people.onlooker() if role is Role.READER else people.cluster(request) as cluster:
+    async def serve(request: Request, **names: str) -> None:
+        async with clients.as_reader() if role is Role.READER else clients.cluster(request) as cluster:
             applications = {one.name: one for one in await cluster.applications() if not one.trial}
             models = {one.model: one for one in await cluster.models()}
-            found = await work(_Manager(cluster, request, applications, models, served.check_alias), **names)
+            found = await work(_Manager(cluster, request, applications, models, service.check_alias), **names)
         if not request.is_over:
-            _answer(request, found)
+            _respond(request, found)
 
-    return answer
+    return serve
 
 
 class _Manager:
@@ -236,7 +236,7 @@ class _Manager:
         ]
 
     async def build(self) -> Any:
-        """A deploy has built the model, so this answers with the version that serves."""
+        """A deploy has built the model, so this returns the version that serves."""
         key = self._get("modelName", str, "") or str(self._get("modelId", int))
         info = self._models[_named(key, self._models, "model")]
         if info.state != "deployed":
@@ -244,7 +244,7 @@ class _Manager:
         return _runtime(info, info.version)
 
     async def by_deploy(self) -> Any:
-        raise NotImplementedYet("idunno needs no runtimes and no images: `idunno deploy NAME PATH` brings a model")
+        raise Unsupported("idunno needs no runtimes and no images: `idunno deploy NAME PATH` deploys a model")
 
     # -- services ----------------------------------------------------------------------------------
 
@@ -436,7 +436,7 @@ MANAGER: Final[tuple[tuple[str, str, Callable[..., Awaitable[Any]], Role], ...]]
     ("POST", "endpoints", _Manager.put_endpoint, Role.USER),
     ("DELETE", "endpoints/{key}", _removal("endpoint"), Role.USER),
 )
-"""Methods, path below /api/v1, who answers, and the least role."""
+"""Methods, path below /api/v1, handler, and minimum role."""
 
 
 def _named(key: str, names: Collection[str], what: str) -> str:
@@ -454,7 +454,7 @@ def _with_id(key: str, names: Iterable[str]) -> set[str]:
 
 
 def _kind(application: Application) -> str:
-    """Anybody may give the label by hand. It counts only on what has the form of that kind."""
+    """Anyone may set the label by hand. It counts only on what has the form of that kind."""
     kind, variants = application.labels.get(KIND, ""), application.variants()
     is_wrong = {
         "service": len(variants) != 1 or not variants[0].version,
@@ -526,5 +526,5 @@ def _read(body: bytes, kind: type[T]) -> T:
         raise InvalidArgument(f"the body is not the JSON that this route takes: {error}") from None
 
 
-def _answer(request: Request, value: object) -> None:
-    request.answer(msgspec.json.encode(value))
+def _respond(request: Request, value: object) -> None:
+    request.respond(msgspec.json.encode(value))

@@ -1,6 +1,6 @@
-# Answers as MLBuffet 1 does (docs/guides/migrate/mlbuffet.md).
+# MLBuffet 1's HTTP API (docs/guides/migrate/mlbuffet.md).
 #
-# Rule 1: MLBuffet's texts are kept to the letter. The status of an answer is the code in its body.
+# Rule 1: MLBuffet's texts are kept to the letter. The status of a response is the code in its body.
 # Rule 2: a model that is uploaded here gets pixels of 0 to 255, as it did there.
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Load, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
-from idunno.gateway.protocols.common.predictions import SIGNATURE_S, HttpPrediction, check_ready, when_signature_is_here
+from idunno.gateway.protocols.common.predictions import SIGNATURE_S, HttpPrediction, check_ready, wait_for_signature
 from idunno.runtimes.onnx.files import first_shape
 from idunno.wire.calls import Role
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 GREETING: Final = (
     "Greetings from MLBuffet - Inferrer, the Machine Learning model server. For more information, visit /help"
 )
-HELP: Final = b"""idunno answers here as MLBuffet does.
+HELP: Final = b"""idunno serves MLBuffet's API here.
 
 GET    /api/v1/models                   the names of all models
 GET    /api/v1/models/information       all models with their descriptions
@@ -44,13 +44,13 @@ GET    /api/v1/models/NAME              input, output and description
 PUT    /api/v1/models/NAME              upload a model: -F path=@FILE
 POST   /api/v1/models/NAME              describe it: {"model_description": "..."}
 DELETE /api/v1/models/NAME
-POST   /api/v1/models/NAME/prediction   {"values": [...]}, or a picture: -F path=@FILE
+POST   /api/v1/models/NAME/prediction   {"values": [...]}, or an image: -F path=@FILE
 POST   /api/v1/train/NAME               -F dataset=@FILE -F script=@FILE -F requirements=@FILE
 GET    /api/test, /metrics
 """
 EXTENSIONS: Final = [".onnx", ".pb"]
-HEARD_S: Final = 2.0
-WHOLE_PIXELS: Final = b"[picture]\nscale = 1\n"
+ROUTE_WAIT_S: Final = 2.0
+UNSCALED_PIXELS: Final = b"[picture]\nscale = 1\n"
 """With the old name of [image], which workers of earlier releases require during an upgrade."""
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 """All other requests wait while it is read."""
@@ -60,9 +60,9 @@ TRAINING_FILES: Final = {
     "dataset": "No data provided with name 'dataset'",
 }
 COUNTERS: Final = {
-    "model_request_operations_total": "Predictions that were asked at this address.",
-    "test_request_operations_total": "Tests that were asked at this address.",
-    "model_training_operations_total": "Trainings that were begun at this address.",
+    "model_request_operations_total": "Predictions requested at this address.",
+    "test_request_operations_total": "Tests requested at this address.",
+    "model_training_operations_total": "Trainings started at this address.",
 }
 
 
@@ -78,20 +78,20 @@ class WrongInput(InvalidArgument):
     http_status = 404
 
 
-def routes(models: InferenceService, people: UserClients) -> Iterator[HttpRoute]:
-    inferrer, waits = Inferrer(models, people), people.action
-    yield liveness("/", lambda request: _answer(request, GREETING))
-    yield HttpRoute("GET", "/help", lambda request: request.answer(HELP, kind=TEXT), early=True)
+def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
+    inferrer, action = Inferrer(service, clients), clients.action
+    yield liveness("/", lambda request: _respond(request, GREETING))
+    yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), early=True)
     yield HttpRoute("GET", "/api/test", inferrer.test)
     yield HttpRoute("POST", "/api/test/sendtomodelhost", inferrer.test_with_data)
-    yield HttpRoute("GET", "/api/v1/updatemodels", _answer)  # every node follows all changes by itself
+    yield HttpRoute("GET", "/api/v1/updatemodels", _respond)  # every node follows all changes by itself
     yield HttpRoute("GET", "/api/v1/models", inferrer.names)
-    yield HttpRoute("GET", "/api/v1/models/information", waits(inferrer.descriptions))
+    yield HttpRoute("GET", "/api/v1/models/information", action(inferrer.descriptions))
     yield HttpRoute("GET", "/api/v1/models/{name}", inferrer.show)
-    yield HttpRoute("PUT", "/api/v1/models/{name}", waits(inferrer.upload), Role.USER)
-    yield HttpRoute("POST", "/api/v1/models/{name}", waits(inferrer.describe), Role.USER)
-    yield HttpRoute("DELETE", "/api/v1/models/{name}", waits(inferrer.delete), Role.USER)
-    yield HttpRoute("POST", "/api/v1/train/{name}", waits(inferrer.train), Role.USER)
+    yield HttpRoute("PUT", "/api/v1/models/{name}", action(inferrer.upload), Role.USER)
+    yield HttpRoute("POST", "/api/v1/models/{name}", action(inferrer.describe), Role.USER)
+    yield HttpRoute("DELETE", "/api/v1/models/{name}", action(inferrer.delete), Role.USER)
+    yield HttpRoute("POST", "/api/v1/train/{name}", action(inferrer.train), Role.USER)
     for method in ("GET", "POST"):
         yield HttpRoute(method, "/api/v1/models/{name}/prediction", inferrer.predict, Role.USER)
         yield HttpRoute(method, "/metrics", inferrer.metrics, early=True)
@@ -104,13 +104,13 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 
 
 class Inferrer:
-    def __init__(self, models: InferenceService, people: UserClients) -> None:
-        self._models, self._people, self._counts = models, people, Counter[str]()
+    def __init__(self, service: InferenceService, clients: UserClients) -> None:
+        self._service, self._clients, self._counts = service, clients, Counter[str]()
 
     def test(self, request: Request) -> None:
         self._counts["test_request_operations_total"] += 1
-        check_ready(self._models, request)
-        _answer(request)
+        check_ready(self._service, request)
+        _respond(request)
 
     def test_with_data(self, request: Request) -> None:
         data = _value(request, "data", "No json data provided {data:list}", "No test data provided (data:[...])")
@@ -122,41 +122,43 @@ class Inferrer:
         own = [Metric(name, "counter", text, [({}, self._counts[name])]) for name, text in COUNTERS.items()]
         percent = min(100.0, 100 * os.getloadavg()[0] / (os.cpu_count() or 1))
         own.append(Metric("cpu_usage", "gauge", "The last minute's load, in percent of all cores.", [({}, percent)]))
-        counts = self._models.counts()
-        served = [metrics.Served(one.model, one.version, one.figures, Load(one.batches, one.waiting)) for one in counts]
-        request.answer(metrics.written(served, own), kind=metrics.KIND)
+        counts = self._service.counts()
+        models = [
+            metrics.ModelMetrics(one.model, one.version, one.stats, Load(one.batches, one.waiting)) for one in counts
+        ]
+        request.respond(metrics.render(models, own), kind=metrics.KIND)
 
     def predict(self, request: Request, name: str) -> None:
-        known = self._models.resolve(self._found(name, applications=True))
-        if known.route.signature_comes:
-            return when_signature_is_here(request, lambda request: self.predict(request, name))
+        endpoint = self._service.resolve(self._found(name, applications=True))
+        if endpoint.route.signature_pending:
+            return wait_for_signature(request, lambda request: self.predict(request, name))
         self._counts["model_request_operations_total"] += 1
-        return _Prediction(self._models, request, known, _input(request)).submit()
+        return _Prediction(self._service, request, endpoint, _input(request)).submit()
 
     def names(self, request: Request) -> None:
-        self._models.check_knows()
-        _answer(request, model_list=sorted(self._models.backend.routes))
+        self._service.check_caught_up()
+        _respond(request, model_list=sorted(self._service.backend.routes))
 
     async def descriptions(self, request: Request) -> None:
-        self._models.check_knows()
-        async with self._people.onlooker() as cluster:
+        self._service.check_caught_up()
+        async with self._clients.as_reader() as cluster:
             names = [info.model for info in await cluster.models()]
             found = [{"description": await _description(cluster, name), "model": name} for name in sorted(names)]
-        _answer(request, model_list=found)
+        _respond(request, model_list=found)
 
     def show(self, request: Request, name: str) -> None:
-        self._people.action(self._show)(request, model=self._found(name))
+        self._clients.action(self._show)(request, model=self._found(name))
 
     async def _show(self, request: Request, model: str) -> None:
-        async with self._people.onlooker() as cluster:
-            signature, said = await cluster.signature(model), await _description(cluster, model)
-        takes, gives = signature.inputs[0], signature.outputs
-        _answer(
+        async with self._clients.as_reader() as cluster:
+            signature, summary = await cluster.signature(model), await _description(cluster, model)
+        first_input, outputs = signature.inputs[0], signature.outputs
+        _respond(
             request,
-            input_name=takes.name,
-            num_inputs=takes.row_shape[0] if takes.row_shape else 1,
-            output_name=gives[0].name if gives else "",
-            description=said,
+            input_name=first_input.name,
+            num_inputs=first_input.row_shape[0] if first_input.row_shape else 1,
+            output_name=outputs[0].name if outputs else "",
+            description=summary,
             model_type=signature.kind,
         )
 
@@ -169,30 +171,30 @@ class Inferrer:
         files = {check_label("model", name): file.content}
         shape = await asyncio.to_thread(first_shape, memoryview(file.content))
         if len(shape) == 4 and ({shape[1], shape[3]} & {1, 3} or not any(shape[1:])):
-            files[f"{PurePosixPath(name).stem}.toml"] = WHOLE_PIXELS
-        async with self._people.cluster(request) as cluster, folder_of(files) as folder:
+            files[f"{PurePosixPath(name).stem}.toml"] = UNSCALED_PIXELS
+        async with self._clients.cluster(request) as cluster, folder_of(files) as folder:
             info = await cluster.deploy(name, folder / name)
-        await self._known_here(name, info.version)
-        _answer(request, status=201)
+        await self._wait_for_route(name, info.version)
+        _respond(request, status=201)
 
     async def describe(self, request: Request, name: str) -> None:
         no_json, no_key = "No json data provided {model_description:string}", "No model_description provided"
         text = _value(request, "model_description", no_json, no_key)
         try:
-            said = msgspec.json.decode(text, type=str)
+            summary = msgspec.json.decode(text, type=str)
         except (msgspec.MsgspecError, UnicodeDecodeError):
             raise Refused("model_description must be a string") from None
-        async with self._people.cluster(request) as cluster:
-            await describe(cluster, self._found(name), said)
-        _answer(request)
+        async with self._clients.cluster(request) as cluster:
+            await describe(cluster, self._found(name), summary)
+        _respond(request)
 
     async def delete(self, request: Request, name: str) -> None:
-        if name not in self._models.backend.routes:  # a name without its extension is another model
+        if name not in self._service.backend.routes:  # a name without its extension is another model
             raise self._missing(name)
-        async with self._people.cluster(request) as cluster:
+        async with self._clients.cluster(request) as cluster:
             await cluster.undeploy(name)
-        await self._known_here(name, None)
-        request.answer(b"", kind=TEXT)
+        await self._wait_for_route(name, None)
+        request.respond(b"", kind=TEXT)
 
     async def train(self, request: Request, name: str) -> None:
         files = _files(request)
@@ -201,37 +203,37 @@ class Inferrer:
                 raise Refused(missing)
         paths = {field: f"{field}/{_file_name(files[field])}" for field in TRAINING_FILES}
         uploads = {path: files[field].content for field, path in paths.items()}
-        async with self._people.cluster(request) as cluster, folder_of(uploads) as folder:
+        async with self._clients.cluster(request) as cluster, folder_of(uploads) as folder:
             script, requirements, dataset = (folder / path for path in paths.values())
             info = await cluster.train(name, script, requirements=requirements, data=dataset, wait=False)
         self._counts["model_training_operations_total"] += 1
-        _answer(request, "Training container created and running!", training=info.training)
+        _respond(request, "Training container created and running!", training=info.training)
 
-    async def _known_here(self, model: str, version: int | None) -> None:
-        """A script's next line counts on the change, of which this gateway hears a moment later."""
-        routes, ends = self._models.backend.routes, self._models.clock() + HEARD_S
-        while (routes[model].version if model in routes else None) != version and self._models.clock() < ends:  # noqa: ASYNC110
+    async def _wait_for_route(self, model: str, version: int | None) -> None:
+        """Wait until this gateway has the change, because a script's next request relies on it."""
+        routes, ends = self._service.backend.routes, self._service.clock() + ROUTE_WAIT_S
+        while (routes[model].version if model in routes else None) != version and self._service.clock() < ends:  # noqa: ASYNC110
             await asyncio.sleep(SIGNATURE_S)
 
     def _found(self, name: str, *, applications: bool = False) -> str:
         """iris.onnx may have been deployed as iris. Raises NotFound, Conflict."""
-        self._models.check_alias(name, name.removesuffix(ONNX))
+        self._service.check_alias(name, name.removesuffix(ONNX))
         for one in (name, name.removesuffix(ONNX)):
-            if one in self._models.backend.routes or (applications and one in self._models.applications.plans):
+            if one in self._service.backend.routes or (applications and one in self._service.applications.plans):
                 return one
         raise self._missing(name)
 
     def _missing(self, name: str) -> NotFound:
-        self._models.check_knows()
+        self._service.check_caught_up()
         return NotFound(f"{name[:80]} does not exist. Visit GET /api/v1/models for a list of available models")
 
 
 class _Prediction(HttpPrediction):
     __slots__ = ()
 
-    def write(self, answer: Outputs) -> None:
-        values = [_first_output(value, self.endpoint) for value in answer.values]
-        _answer(self.request, "Prediction successful", values=values)
+    def write(self, outputs: Outputs) -> None:
+        values = [_first_output(value, self.endpoint) for value in outputs.values]
+        _respond(self.request, "Prediction successful", values=values)
 
     def failed(self, error: IdunnoError) -> None:
         if isinstance(error, (InvalidArgument, DecodeError)):
@@ -239,18 +241,18 @@ class _Prediction(HttpPrediction):
         super().failed(error)
 
 
-def _first_output(value: bytes, known: ModelEndpoint) -> msgspec.Raw:
-    """MLBuffet answers no other one."""
-    signature = known.route.signature
+def _first_output(value: bytes, endpoint: ModelEndpoint) -> msgspec.Raw:
+    """MLBuffet returns only the first output."""
+    signature = endpoint.route.signature
     if signature is None or len(signature.outputs) < 2 or not value.startswith(b"{"):
         return msgspec.Raw(value)
     return msgspec.json.decode(value, type=dict[str, msgspec.Raw]).get(signature.outputs[0].name, msgspec.Raw(value))
 
 
 async def _description(cluster: Cluster, model: str) -> str:
-    said = await description(cluster, model)
+    summary = await description(cluster, model)
     try:
-        return said if said is not None else (await cluster.signature(model)).description
+        return summary if summary is not None else (await cluster.signature(model)).description
     except NotFound:  # no worker has loaded it yet
         return ""
 
@@ -294,7 +296,7 @@ def _files(request: Request) -> dict[str, Field]:
     found = [field for field in fields(request.body, kind) if field.is_file]
     files = {field.name: field for field in found}
     if len(files) < len(found):
-        raise Refused("The form has several files of one name: send one of each")
+        raise Refused("The form has several files with the same name: send one of each")
     return files
 
 
@@ -303,8 +305,8 @@ def _file_name(file: Field) -> str:
     return file.file_name.replace("\\", "/").rpartition("/")[2] or file.name
 
 
-def _answer(request: Request, text: str = "", /, status: int = 200, **more: Any) -> None:
-    request.answer(_envelope(status, text, **more), status)
+def _respond(request: Request, text: str = "", /, status: int = 200, **more: Any) -> None:
+    request.respond(_envelope(status, text, **more), status)
 
 
 def _envelope(status: int, text: str, /, **more: Any) -> bytes:

@@ -1,7 +1,7 @@
-# /openapi.json, which says what all routes take and give.
+# /openapi.json, which describes all routes.
 #
 # Rule 1: each route has a summary here (a test compares). Bodies are described as far as they are
-#         the same for all models: GET /models/NAME says what a model takes.
+#         the same for all models: GET /models/NAME returns a model's signature.
 from __future__ import annotations
 
 import re
@@ -15,28 +15,28 @@ from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute
 
 SUMMARIES: Final = {
-    "GET /": "This server: its node and models",
-    "GET /healthz": "Whether the process answers",
-    "GET /readyz": "Whether the node serves",
-    "GET /metrics": "Figures of all models for Prometheus",
+    "GET /": "Server information: node, models and applications",
+    "GET /healthz": "Liveness check",
+    "GET /readyz": "Readiness check",
+    "GET /metrics": "Prometheus metrics",
     "GET /openapi.json": "This document",
-    "GET /models": "All models and their states",
-    "GET /models/{model}": "What a model takes and gives",
-    "POST /models/{model}": "Answer a row, a list of rows, a CSV or a picture",
-    "GET /jobs/{job}": "State and answer of a durable request",
+    "GET /models": "List models and their states",
+    "GET /models/{model}": "A model's state and signature",
+    "POST /models/{model}": "Predict on a row, a list of rows, a CSV or an image",
+    "GET /jobs/{job}": "State and result of a durable request",
     "GET /v2": "Name, version and extensions of the server",
-    "GET /v2/health/live": "Whether the server lives",
-    "GET /v2/health/ready": "Whether the server is ready",
-    "GET /v2/models": "The names of all models",
+    "GET /v2/health/live": "Server liveness",
+    "GET /v2/health/ready": "Server readiness",
+    "GET /v2/models": "List model names",
     "GET /v2/models/stats": "Statistics of all models",
     "GET /v2/models/{model}": "Inputs and outputs of a model",
-    "GET /v2/models/{model}/ready": "Whether a model is ready",
+    "GET /v2/models/{model}/ready": "Model readiness",
     "GET /v2/models/{model}/stats": "Statistics of a model",
     "GET /v2/models/{model}/config": "Not available: see the metadata",
-    "POST /v2/models/{model}/infer": "Answer tensors",
-    "POST /v2/repository/index": "All models and their states",
-    "POST /v2/repository/models/{model}/load": "Have an unloaded model answer again, or deploy files",
-    "POST /v2/repository/models/{model}/unload": "Let a model answer nothing until it is loaded",
+    "POST /v2/models/{model}/infer": "Run inference on tensors",
+    "POST /v2/repository/index": "List models and their states",
+    "POST /v2/repository/models/{model}/load": "Load an unloaded model, or deploy the files in the request",
+    "POST /v2/repository/models/{model}/unload": "Stop serving a model until it is loaded again",
 }
 ERROR: Final = {
     "type": "object",
@@ -51,14 +51,14 @@ ROWS: Final[dict[str, Any]] = {
         "schema": {"type": "object", "properties": {"file": {"type": "string", "format": "binary"}}}
     },
 }
-ANSWERS: Final[dict[str, Any]] = {
+OUTPUTS: Final[dict[str, Any]] = {
     "type": "object",
     "required": ["model", "version", "outputs"],
     "properties": {
         "model": {"type": "string"},
         "version": {"type": "integer"},
         "outputs": {"type": "array", "description": "One for each row", "items": {}},
-        "note": {"type": "string", "description": "What had to be guessed, if anything had"},
+        "note": {"type": "string", "description": "Assumptions made when reading the input, if any"},
     },
 }
 EVENTS: Final[dict[str, Any]] = {
@@ -95,10 +95,10 @@ def with_document(routes: Iterable[HttpRoute]) -> list[HttpRoute]:
     found = list(routes)
     document = b""
 
-    def answer(request: Request) -> None:
-        request.answer(document)
+    def serve(request: Request) -> None:
+        request.respond(document)
 
-    found.append(HttpRoute("GET", "/openapi.json", answer))
+    found.append(HttpRoute("GET", "/openapi.json", serve))
     document = msgspec.json.encode(describe(found))
     return found
 
@@ -116,12 +116,12 @@ def describe(routes: Iterable[HttpRoute]) -> dict[str, Any]:
 
 def _operation(method: str, path: str) -> dict[str, Any]:
     key = f"{method} {path.replace('/versions/{version}', '')}"
-    body, answer = None, {}
+    body, schema = None, {}
     if key == "POST /models/{model}":
-        body, answer = ROWS, ANSWERS
+        body, schema = ROWS, OUTPUTS
     elif key.endswith("/infer"):
-        body, answer = {"application/json": {"schema": INFER}}, INFERRED
-    content = {"application/json": {"schema": answer}}
+        body, schema = {"application/json": {"schema": INFER}}, INFERRED
+    content = {"application/json": {"schema": schema}}
     if key == "POST /models/{model}":
         content["text/event-stream"] = {"schema": EVENTS}
     return {
@@ -130,7 +130,7 @@ def _operation(method: str, path: str) -> dict[str, Any]:
         **({"parameters": [_parameter(name) for name in _names(path)]} if "{" in path else {}),
         **({"requestBody": {"required": True, "content": body}} if body else {}),
         "responses": {
-            "200": {"description": "Done", "content": content},
+            "200": {"description": "Success", "content": content},
             "default": {"description": "An error", "content": {"application/json": {"schema": ERROR}}},
         },
     }

@@ -12,12 +12,11 @@ from idunno.base.version import VERSION
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute, liveness
-from idunno.gateway.inference.core import request as prediction
-from idunno.gateway.inference.core.request import Body, Chunk, Outputs, PackedRows
+from idunno.gateway.inference.core.request import Body, Chunk, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
 from idunno.gateway.protocols.common.bodies import body_of, likely_mistake
-from idunno.gateway.protocols.common.predictions import KEY, PREFER, HttpPrediction, check_ready, when_signature_is_here
+from idunno.gateway.protocols.common.predictions import KEY, PREFER, HttpPrediction, check_ready, wait_for_signature
 from idunno.models.signature import batching_reason, call_timeout_s
 from idunno.wire.calls import Role
 
@@ -28,8 +27,8 @@ _VERSION: Final = re.compile(rb"[?&]version=")
 
 
 class NativeRoutes:
-    def __init__(self, models: InferenceService) -> None:
-        self._models = models
+    def __init__(self, service: InferenceService) -> None:
+        self._service = service
 
     def routes(self) -> Iterator[HttpRoute]:
         yield HttpRoute("GET", "/", self.index)
@@ -41,31 +40,31 @@ class NativeRoutes:
         yield HttpRoute("GET", "/readyz", self.readyz)
 
     def index(self, request: Request) -> None:
-        _answer(
+        _respond(
             request,
             {
                 "name": "idunno",
                 "version": VERSION,
-                "node": self._models.backend.node,
-                "models": sorted(self._models.backend.routes),
-                "applications": sorted(self._models.applications.plans),
+                "node": self._service.backend.node,
+                "models": sorted(self._service.backend.routes),
+                "applications": sorted(self._service.applications.plans),
                 "api": "/openapi.json",
             },
         )
 
     def list(self, request: Request) -> None:
-        _answer(request, [_summary(route) for _, route in sorted(self._models.backend.routes.items())])
+        _respond(request, [_summary(route) for _, route in sorted(self._service.backend.routes.items())])
 
     def model(self, request: Request, model: str) -> None:
-        if (plan := self._models.applications.plans.get(model)) is not None:
-            return _answer(request, {"model": model, "kind": "application", "application": plan.application})
-        route = self._models.route(model)
-        if route.signature_comes:
-            return when_signature_is_here(request, lambda request: self.model(request, model))
+        if (plan := self._service.applications.plans.get(model)) is not None:
+            return _respond(request, {"model": model, "kind": "application", "application": plan.application})
+        route = self._service.route(model)
+        if route.signature_pending:
+            return wait_for_signature(request, lambda request: self.model(request, model))
         signature = route.signature
-        said: dict[str, Any] = {}
+        details: dict[str, Any] = {}
         if signature is not None:
-            said = {
+            details = {
                 "kind": signature.kind,
                 "inputs": [msgspec.structs.asdict(spec) for spec in signature.inputs],
                 "outputs": [msgspec.structs.asdict(spec) for spec in signature.outputs],
@@ -75,54 +74,54 @@ class NativeRoutes:
                 "streams": signature.streams,
                 "timeout_s": call_timeout_s(signature),
             }
-        return _answer(request, _summary(route) | said)
+        return _respond(request, _summary(route) | details)
 
     def predict(self, request: Request, model: str) -> None:
         body, headers = request.body, request.headers
-        known = self._models.resolve(model)
+        endpoint = self._service.resolve(model)
         if _VERSION.search(request.target):
-            raise InvalidArgument(f"this route takes no version: ask /v2/models/{model}/versions/N/infer for one")
-        if EVENT_STREAM in headers.get(b"accept", b"") and known.may_stream:
-            if known.route.signature_comes:
-                return when_signature_is_here(request, lambda request: self.predict(request, model))
-            return _Events(self._models, request, known, body_of(request, known.route.signature)).begin()
-        packed = known.pack(body) if KEY not in headers and PREFER not in headers else None
-        return _Values(self._models, request, known, packed or body_of(request, known.route.signature)).submit()
+            raise InvalidArgument(f"this route takes no version: use /v2/models/{model}/versions/N/infer")
+        if EVENT_STREAM in headers.get(b"accept", b"") and endpoint.may_stream:
+            if endpoint.route.signature_pending:
+                return wait_for_signature(request, lambda request: self.predict(request, model))
+            return _Events(self._service, request, endpoint, body_of(request, endpoint.route.signature)).begin()
+        packed = endpoint.pack(body) if KEY not in headers and PREFER not in headers else None
+        return _Values(self._service, request, endpoint, packed or body_of(request, endpoint.route.signature)).submit()
 
     def metrics(self, request: Request) -> None:
-        predictions = self._models.backend
+        backend = self._service.backend
         found = [
-            metrics.Served(model, route.version, self._models.endpoint(model).stats, predictions.load(model))
-            for model, route in sorted(predictions.routes.items())
+            metrics.ModelMetrics(model, route.version, self._service.endpoint(model).stats, backend.load(model))
+            for model, route in sorted(backend.routes.items())
         ]
-        request.answer(metrics.written(found), kind=metrics.KIND)
+        request.respond(metrics.render(found), kind=metrics.KIND)
 
     def healthz(self, request: Request) -> None:
-        """The process answers."""
-        _answer(request, {"status": "ok"})
+        """The process is alive."""
+        _respond(request, {"status": "ok"})
 
     def readyz(self, request: Request) -> None:
         """Raises NotReady while the node stops, and until it knows all models."""
-        check_ready(self._models, request)
-        _answer(request, {"status": "ok", "node": self._models.backend.node})
+        check_ready(self._service, request)
+        _respond(request, {"status": "ok", "node": self._service.backend.node})
 
 
 class _Values(HttpPrediction):
     __slots__ = ()
 
-    def write(self, answer: Outputs) -> None:
-        note = b',"note":%b' % msgspec.json.encode(answer.note) if answer.note else b""
-        if type(answer) is ApplicationResponse:
-            note += b',"variants":%b' % msgspec.json.encode(answer.variants)
-            note += b',"default":true,"why":%b' % msgspec.json.encode(answer.default) if answer.default else b""
-            note += b',"job":"%b"' % answer.job.encode() if answer.job else b""
-        self.request.answer(
+    def write(self, outputs: Outputs) -> None:
+        note = b',"note":%b' % msgspec.json.encode(outputs.note) if outputs.note else b""
+        if type(outputs) is ApplicationResponse:
+            note += b',"variants":%b' % msgspec.json.encode(outputs.variants)
+            note += b',"default":true,"why":%b' % msgspec.json.encode(outputs.default) if outputs.default else b""
+            note += b',"job":"%b"' % outputs.job.encode() if outputs.job else b""
+        self.request.respond(
             b'{"model":%b,"version":%d,"outputs":[%b]%b}'
-            % (self.endpoint.name, answer.version, b",".join(answer.values), note)
+            % (self.endpoint.name, outputs.version, b",".join(outputs.values), note)
         )
 
-    def repack(self, known: ModelEndpoint) -> PackedRows | Body:
-        return body_of(self.request, known.route.signature)
+    def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
+        return body_of(self.request, endpoint.route.signature)
 
     def failed(self, error: IdunnoError) -> None:
         content = self.content.content if isinstance(self.content, Body) else b""
@@ -142,7 +141,7 @@ class _Events(_Values):
         signature, self._chunks = self.endpoint.route.signature, 0
         is_known = signature is not None and signature.streams
         if not self.is_durable():
-            self.request.drained = self.resume
+            self.request.on_drain = self.resume
             self.submit("required" if is_known and self.endpoint.plan is None else "preferred")
         elif is_known:
             raise InvalidArgument(
@@ -158,12 +157,12 @@ class _Events(_Values):
         self._chunks += 1
         return self.request.stream(b"data: %b\n\n" % value)
 
-    def write(self, answer: Outputs) -> None:
-        if not isinstance(answer, Chunk):
-            super().write(answer)
+    def write(self, outputs: Outputs) -> None:
+        if not isinstance(outputs, Chunk):
+            super().write(outputs)
         elif self._chunks or self._send_headers():
-            summary = {"model": self.model, "version": answer.version, "chunks": self._chunks}
-            self._end(b"done", summary | ({"note": answer.note} if answer.note else {}))
+            summary = {"model": self.model, "version": outputs.version, "chunks": self._chunks}
+            self._end(b"done", summary | ({"note": outputs.note} if outputs.note else {}))
 
     def refuse(self, error: IdunnoError) -> None:
         if self._chunks:
@@ -185,7 +184,7 @@ class _Events(_Values):
         self.request.end_stream()
 
 
-def _summary(route: prediction.ModelRoute) -> dict[str, Any]:
+def _summary(route: ModelRoute) -> dict[str, Any]:
     return {
         "model": route.model,
         "version": route.version,
@@ -195,5 +194,5 @@ def _summary(route: prediction.ModelRoute) -> dict[str, Any]:
     }
 
 
-def _answer(request: Request, value: object) -> None:
-    request.answer(msgspec.json.encode(value))
+def _respond(request: Request, value: object) -> None:
+    request.respond(msgspec.json.encode(value))

@@ -1,7 +1,7 @@
-# /metrics, with the node's figures beside the gateway's own.
+# /metrics, with the node's metrics beside the gateway's own.
 #
-# Rule 1: a node that does not answer costs the scrape only its part, and `idunno_node_answers`
-#         says so.
+# Rule 1: if the node does not respond, only its metrics are missing, and `idunno_node_answers` is
+#         0.
 from __future__ import annotations
 
 from typing import Final
@@ -15,18 +15,20 @@ from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common import metrics
 from idunno.wire.calls import Empty
 
-ANSWER_S: Final = 2.0
+NODE_TIMEOUT_S: Final = 2.0
 
 
-async def scrape(request: Request, models: InferenceService, people: UserClients) -> None:
+async def scrape(request: Request, service: InferenceService, clients: UserClients) -> None:
     try:
-        async with people.onlooker() as cluster:
-            told = (await cluster.session.call(METRICS, Empty(), timeout_s=ANSWER_S)).metrics
+        async with clients.as_reader() as cluster:
+            of_node = (await cluster.session.call(METRICS, Empty(), timeout_s=NODE_TIMEOUT_S)).metrics
     except IdunnoError:
-        told = []
-    answers = Metric("idunno_node_answers", "gauge", "1 if the node has told its figures.", [({}, float(bool(told)))])
-    served = [
-        metrics.Served(one.model, one.version, one.figures, Load(one.batches, one.waiting))
-        for one in models.all_counts()
+        of_node = []
+    responded = Metric(
+        "idunno_node_answers", "gauge", "1 if the node reported its metrics.", [({}, float(bool(of_node)))]
+    )
+    models = [
+        metrics.ModelMetrics(one.model, one.version, one.stats, Load(one.batches, one.waiting))
+        for one in service.all_counts()
     ]
-    request.answer(metrics.written(served, [answers, *told]), kind=metrics.KIND)
+    request.respond(metrics.render(models, [responded, *of_node]), kind=metrics.KIND)

@@ -33,7 +33,7 @@ class Repository:
         yield HttpRoute("POST", "/v2/repository/models/{model}/unload", self.unload, Role.USER)
 
     async def _load(self, request: Request, model: str) -> None:
-        await self._clients.access.person(request)  # first, because files take long to read
+        await self._clients.access.authenticate(request)  # first, because files take long to read
         if files := await asyncio.to_thread(load_files, request.body):
             await self._wait(request, model, self._clients.deploy(request, model, files))
         else:

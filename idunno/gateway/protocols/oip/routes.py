@@ -1,7 +1,7 @@
 # The Open Inference Protocol, version 2, over HTTP.
 #
-# Rule 1: what clients send decides, not what they say of it: some call all bodies octet-stream, and
-#         others name no type. Only Inference-Header-Content-Length tells JSON from tensors.
+# Rule 1: Content-Type is ignored: some clients label every body octet-stream, and others send no
+#         type. Only Inference-Header-Content-Length separates JSON from tensors.
 # Rule 2: each success is 200 with a body of JSON. Some clients cannot read an empty one, others
 #         take 204 for a failure.
 from __future__ import annotations
@@ -16,7 +16,7 @@ from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, TooLarge
 from idunno.base.tasks import Tasks
 from idunno.base.version import VERSION
 from idunno.gateway.http import encodings
-from idunno.gateway.http.errors import NotImplementedYet
+from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, Body, ModelRoute, Outputs, PackedRows, parts_of
@@ -25,7 +25,7 @@ from idunno.gateway.protocols.common.predictions import (
     HttpPrediction,
     check_ready,
     check_serves,
-    when_signature_is_here,
+    wait_for_signature,
 )
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.protocols.oip.core.responses import Writer
@@ -39,22 +39,24 @@ _NS: Final = 1_000_000_000
 _UNREAD: Final = Body(b"")
 
 
-ReadLarge: TypeAlias = Callable[[ModelRoute, bytes, int | None], Awaitable[tuple[oip.Asked, PackedRows | Body]]]
+ReadLarge: TypeAlias = Callable[[ModelRoute, bytes, int | None], Awaitable[tuple[oip.ParsedRequest, PackedRows | Body]]]
 """Reads a large request without blocking the others (reader_process.py)."""
 
 
-async def read_here(route: ModelRoute, body: bytes, json_size: int | None) -> tuple[oip.Asked, PackedRows | Body]:
+async def read_here(
+    route: ModelRoute, body: bytes, json_size: int | None
+) -> tuple[oip.ParsedRequest, PackedRows | Body]:
     return oip.Reader(route).read(body, json_size)
 
 
 class OipRoutes:
     """gRPC has the same calls in another encoding, and subclasses this."""
 
-    def __init__(self, models: InferenceService, read_large: ReadLarge) -> None:
-        self._models, self._read_large, self._tasks = models, read_large, Tasks()
+    def __init__(self, service: InferenceService, read_large: ReadLarge) -> None:
+        self._service, self._read_large, self._tasks = service, read_large, Tasks()
 
     def reply(self, request: Request, document: object) -> None:
-        request.answer(msgspec.json.encode(document))
+        request.respond(msgspec.json.encode(document))
 
     def routes(self) -> Iterator[HttpRoute]:
         yield HttpRoute("GET", "/v2", self.server, early=True)
@@ -79,18 +81,18 @@ class OipRoutes:
         self.reply(request, {"live": True})
 
     def ready(self, request: Request) -> None:
-        check_ready(self._models, request)
+        check_ready(self._service, request)
         self.reply(request, {"ready": True, "live": True})
 
     def models(self, request: Request) -> None:
-        self.reply(request, {"models": sorted(self._models.backend.routes)})
+        self.reply(request, {"models": sorted(self._service.backend.routes)})
 
     # -- a model -----------------------------------------------------------------------------------
 
     def model(self, request: Request, model: str, version: str = "") -> None:
         route = self._serving(model, version)
-        if route.signature_comes:
-            return when_signature_is_here(request, lambda request: self.model(request, model, version))
+        if route.signature_pending:
+            return wait_for_signature(request, lambda request: self.model(request, model, version))
         return self.reply(request, oip.metadata(route))
 
     def model_ready(self, request: Request, model: str, version: str = "") -> None:
@@ -98,7 +100,7 @@ class OipRoutes:
         self.reply(request, {"name": model, "ready": True})
 
     def config(self, request: Request, model: str, version: str = "") -> None:
-        raise NotImplementedYet("there is no configuration of Triton's form: see the model's metadata, without /config")
+        raise Unsupported("Triton's model configuration is not supported: see the model's metadata, without /config")
 
     def infer(self, request: Request, model: str, version: str = "") -> None:
         json_size = _size(request.headers[_JSON_SIZE]) if _JSON_SIZE in request.headers else None
@@ -109,24 +111,26 @@ class OipRoutes:
     ) -> None:
         """`json_size`: where the binary tensors begin in the body."""
         number = _version(model, version) if version else 0
-        known = self._models.endpoint(model, number)
-        if known.route.signature_comes:
-            return when_signature_is_here(request, lambda _: self.submit(kind, request, model, version, json_size))
-        tensors = kind(self._models, request, known, _UNREAD, version=number, values=False)
+        endpoint = self._service.endpoint(model, number)
+        if endpoint.route.signature_pending:
+            return wait_for_signature(request, lambda _: self.submit(kind, request, model, version, json_size))
+        tensors = kind(self._service, request, endpoint, _UNREAD, version=number, values=False)
         tensors.json_size = json_size
         try:
-            content = tensors.repack(known)
+            content = tensors.repack(endpoint)
         except IdunnoError as error:
             return tensors.failed(error)
         if content is None:
-            request.left = self._tasks.begin(tensors.submit_when_read(self._read_large), "large request").cancel
+            request.on_disconnect = self._tasks.begin(
+                tensors.submit_when_read(self._read_large), "large request"
+            ).cancel
             return None
         tensors.content = content
         return tensors.submit()
 
     def _serving(self, model: str, version: str) -> ModelRoute:
         """Raises NotFound for a version that does not serve."""
-        return self._models.endpoint(model, _version(model, version) if version else 0).route
+        return self._service.endpoint(model, _version(model, version) if version else 0).route
 
     # -- statistics and repository -----------------------------------------------------------------
 
@@ -134,17 +138,17 @@ class OipRoutes:
         self.reply(request, {"model_stats": [self._statistics(self._serving(model, version))]})
 
     def all_statistics(self, request: Request) -> None:
-        routes = self._models.backend.routes.values()
+        routes = self._service.backend.routes.values()
         self.reply(request, {"model_stats": [self._statistics(route) for route in routes]})
 
     def _statistics(self, route: ModelRoute) -> dict[str, Any]:
-        found = self._models.endpoint(route.model).stats
+        found = self._service.endpoint(route.model).stats
         return {
             "name": route.model,
             "version": str(route.version),
-            "last_inference": int((time.time() - self._models.clock() + found.last) * 1000) if found.answered else 0,
+            "last_inference": int((time.time() - self._service.clock() + found.last) * 1000) if found.answered else 0,
             "inference_count": found.rows,
-            "execution_count": self._models.backend.load(route.model).batches,
+            "execution_count": self._service.backend.load(route.model).batches,
             "inference_stats": {
                 "success": {"count": found.answered, "ns": int(found.answered_s * _NS)},
                 "fail": {"count": found.failed, "ns": int(found.failed_s * _NS)},
@@ -157,50 +161,50 @@ class OipRoutes:
         only_ready = False
         if request.body.strip():
             try:
-                only_ready = msgspec.json.decode(request.body, type=_Wanted).ready is True
+                only_ready = msgspec.json.decode(request.body, type=_IndexRequest).ready is True
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-                raise InvalidArgument(f"the body is no JSON object: {error}") from error
+                raise InvalidArgument(f"the body is not a JSON object: {error}") from error
         self.reply(request, self.listing(only_ready))
 
     def listing(self, only_ready: bool) -> list[dict[str, str]]:
-        routes = sorted(self._models.backend.routes.items())
+        routes = sorted(self._service.backend.routes.items())
         return [_listed(route) for _, route in routes if route.state == "deployed" or not only_ready]
 
 
-class _Wanted(msgspec.Struct):
-    """The models that an index should have. What else a client says is passed over."""
+class _IndexRequest(msgspec.Struct):
+    """Which models the index should list. Other fields are ignored."""
 
     ready: object = False
 
 
 class TensorPrediction(HttpPrediction):
-    __slots__ = ("_asked", "json_size")
+    __slots__ = ("_parsed", "json_size")
     json_size: int | None
 
-    def repack(self, known: ModelEndpoint) -> PackedRows | Body | None:
+    def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body | None:
         """None: the request is too large to be read while others wait."""
         body, json_size = self.request.body, self.json_size
-        reader: oip.Reader = known.codecs[oip.Reader]
+        reader: oip.Reader = endpoint.codecs[oip.Reader]
         if len(body) > oip.QUICK_BYTES:
             if (len(body) if json_size is None else json_size) > JSON_BYTES_MAX:
                 raise TooLarge(
-                    f"more than {JSON_BYTES_MAX >> 20} MiB of JSON are not read at once: send tensors as binary data"
+                    f"the request has more than {JSON_BYTES_MAX >> 20} MiB of JSON: send tensors as binary data"
                 )
             if not reader.is_quick(body, json_size):
-                return None if self.content is _UNREAD else super().repack(known)
-        self._asked, content = reader.read(body, json_size)
-        if self._asked.parameters is not None:
-            self._take_timeout(self._asked.parameters)
+                return None if self.content is _UNREAD else super().repack(endpoint)
+        self._parsed, content = reader.read(body, json_size)
+        if self._parsed.parameters is not None:
+            self._take_timeout(self._parsed.parameters)
         return content
 
     async def submit_when_read(self, read_large: ReadLarge) -> None:
         request = self.request
         try:
-            self._asked, self.content = await read_large(self.endpoint.route, request.body, self.json_size)
+            self._parsed, self.content = await read_large(self.endpoint.route, request.body, self.json_size)
         except IdunnoError as error:
             return self.failed(error)
         request.connection.hold(request, sum(map(len, parts_of(self.content))))
-        self._take_timeout(self._asked.parameters or {})
+        self._take_timeout(self._parsed.parameters or {})
         return request.handle(lambda _: self.submit())
 
     def _take_timeout(self, parameters: dict[str, Any]) -> None:
@@ -208,25 +212,25 @@ class TensorPrediction(HttpPrediction):
         if isinstance(timeout_us, int) and timeout_us > 0:
             self.deadline = self.started + min(timeout_us, DEADLINE_MAX_S * 1e6) / 1e6
 
-    def write(self, answer: Outputs) -> None:
+    def write(self, outputs: Outputs) -> None:
         try:
-            known = self.endpoint
-            if answer.version != known.route.version:  # it was replaced meanwhile, or is a canary
+            endpoint = self.endpoint
+            if outputs.version != endpoint.route.version:  # it was replaced meanwhile, or is a canary
                 serving = self.service.endpoint(self.model)
-                known = serving.others.get(answer.version, serving)
-            self.send(known.codecs[Writer], answer)
+                endpoint = serving.others.get(outputs.version, serving)
+            self.send(endpoint.codecs[Writer], outputs)
         except IdunnoError as error:
             self.request.refuse(error)
 
     def send(self, writer: Writer, outputs: Outputs) -> None:
         """Raises IdunnoError."""
-        body, json_size = writer.write(self._asked, outputs)
+        body, json_size = writer.write(self._parsed, outputs)
         if json_size is None:
-            if len(body) < encodings.PACKED_BYTES_MIN:
-                return self.request.answer(body)
-            return encodings.answer(self.request, body, JSON)
+            if len(body) < encodings.COMPRESSED_BYTES_MIN:
+                return self.request.respond(body)
+            return encodings.respond(self.request, body, JSON)
         header = b"%b: %d\r\n" % (_JSON_SIZE, json_size)
-        return encodings.answer(self.request, body, b"application/octet-stream", header)
+        return encodings.respond(self.request, body, b"application/octet-stream", header)
 
 
 def _version(model: str, version: str) -> int:
@@ -238,7 +242,9 @@ def _version(model: str, version: str) -> int:
 
 def _size(header: bytes) -> int:
     if not header.isdigit() or len(header) > 12:
-        raise InvalidArgument(f"Inference-Header-Content-Length is no number: {header[:40].decode(errors='replace')!r}")
+        raise InvalidArgument(
+            f"Inference-Header-Content-Length is not a number: {header[:40].decode(errors='replace')!r}"
+        )
     return int(header)
 
 

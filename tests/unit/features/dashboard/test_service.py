@@ -26,7 +26,7 @@ class Others:
     def __init__(self):
         self.facts = seen(*(record(at) for at in range(1, 101)))
         self.members = members(self.facts.roster, self.facts.view, self.facts.me, self.facts.leader, 0)
-        self.calls, self.files, self.figures = [], {}, RequestStats()
+        self.calls, self.files, self.stats = [], {}, RequestStats()
 
     def to(self, node):
         async def call(method, request, **_):
@@ -51,7 +51,7 @@ class Others:
         self.files[path] = content
 
     async def counts(self):
-        return [Counts("digits", 1, self.figures, 0, 0)]
+        return [Counts("digits", 1, self.stats, 0, 0)]
 
     def history(self):
         loop = asyncio.get_running_loop()
@@ -68,7 +68,7 @@ async def test_the_history_asks_each_node_once_a_step_and_outlives_a_restart():
     history = others.history()
     running = asyncio.create_task(history.run())
     for _ in range(2 * STEP_S + 5):
-        others.figures.add(1, 0.0005, 0.0)
+        others.stats.add(1, 0.0005, 0.0)
         await asyncio.sleep(1)
     running.cancel()
     assert others.calls == ["node.traffic"] * 99 * 2
@@ -86,10 +86,10 @@ async def test_a_killed_node_loses_a_minute_at_most_and_one_that_was_away_tells_
     me, away = others.members[:2]
     others.members = [me, replace(away, state="failed"), others.members[-1]]
     running = asyncio.create_task(others.history().run())
-    others.figures.add(1, 0.0005, 0.0)
+    others.stats.add(1, 0.0005, 0.0)
     await asyncio.sleep(POLL_S + 1)
     running.cancel()  # without `save`
-    now_s, others.figures = others.now_s(), RequestStats()
+    now_s, others.stats = others.now_s(), RequestStats()
     history = others.history()
     running = asyncio.create_task(history.run())
     await asyncio.sleep(STEP_S + 1)
@@ -130,8 +130,8 @@ def test_the_series_of_a_node_are_bounded(models, most):
     world.planned(8, 4)
     per_model = len([sample for metric in of_models(world.machine, {}) for sample in metric.samples])
     figures = RequestStats(failures=dict.fromkeys("abcdefgh", 1))  # eight kinds of error, of each model
-    served = [metrics.Served(f"m{at}", 1, figures, Load(0, 0)) for at in range(models)]
-    text = metrics.written(served, of_cluster(status(seen(record(1), record(2))))).decode()
+    served = [metrics.ModelMetrics(f"m{at}", 1, figures, Load(0, 0)) for at in range(models)]
+    text = metrics.render(served, of_cluster(status(seen(record(1), record(2))))).decode()
     series = [line.rpartition(" ")[0] for line in text.splitlines() if not line.startswith("#")]
     assert len(series) == len(set(series))
     assert len(series) + per_model * min(models, 100) + 20 < most

@@ -10,7 +10,7 @@ import pytest
 
 from idunno.gateway.access.connection_user import own_user
 from idunno.gateway.access.core import keys as access
-from idunno.gateway.access.core.keys import Key, Keys, WrongKeys, shown_key
+from idunno.gateway.access.core.keys import Key, Keys, WrongKeys, presented_key
 from idunno.gateway.access.core.tcp_table import user_of
 from idunno.gateway.control.messages import Address
 from idunno.gateway.server import HttpServer
@@ -27,7 +27,7 @@ UNLOAD = "/v2/repository/models/digits/unload"
 
 
 class World:
-    def __init__(self, *, is_open: bool = False, owner: Actor | None = None, dialect: str = "") -> None:
+    def __init__(self, *, is_open: bool = False, owner: Actor | None = None, protocol: str = "") -> None:
         self.now = 100.0
         self.predictions, self.keys = FakePredictions(), Keys()
         self.node = FakeNode(self.predictions)
@@ -40,7 +40,7 @@ class World:
         self.server = HttpServer(
             self.predictions,
             lambda: self.now,
-            address=Address(dialect, is_open),
+            address=Address(protocol, is_open),
             keys=self.keys,
             connect=self.node.connect,
             own_user=lambda client, server: owner,
@@ -79,12 +79,12 @@ async def test_a_revoked_key_ends_at_once_though_its_requests_are_known_by_heart
         assert (await world.ask("POST", "/models/digits", ROW, authorization=f"Bearer {SHOP}"))[0] == 200
     world.keys.change([])
     status, answer = await world.ask("POST", "/models/digits", ROW, authorization=f"Bearer {SHOP}")
-    assert (status, "it was revoked" in answer["error"]) == (401, True)
+    assert (status, "revoked" in answer["error"]) == (401, True)
 
 
 @pytest.mark.parametrize("is_open", [False, True])
 @pytest.mark.parametrize(
-    ("dialect", "live", "refused"),
+    ("protocol", "live", "refused"),
     [
         ("", "/healthz", ["GET /readyz", "GET /", "GET /models", "GET /models/digits", "POST /models/digits"]),
         ("", "/v2/health/live", ["GET /v2/models", "POST /v2/repository/index", f"POST {UNLOAD}", "GET /jobs/1"]),
@@ -95,8 +95,8 @@ async def test_a_revoked_key_ends_at_once_though_its_requests_are_known_by_heart
         ("torchserve", None, ["POST /predictions/digits", "GET /ping"]),
     ],
 )
-async def test_a_node_that_has_not_caught_up_only_says_that_it_lives(dialect, live, refused, is_open) -> None:
-    world, key = World(is_open=is_open, dialect=dialect), f"Bearer {SHOP}"
+async def test_a_node_that_has_not_caught_up_only_says_that_it_lives(protocol, live, refused, is_open) -> None:
+    world, key = World(is_open=is_open, protocol=protocol), f"Bearer {SHOP}"
     world.predictions.knows_all = False
     for line in refused:
         assert (await world.ask(*line.split(), ROW, authorization=key))[0] == 503, line
@@ -149,11 +149,11 @@ async def test_wrong_keys_wait_and_are_logged_without_them(
     world = World(is_open=True)
     for _ in range(5):
         status, answer = await world.ask("GET", "/models", authorization="Bearer guessed-by-me")
-        assert (status, "not known here" in answer["error"]) == (401, True)
+        assert (status, "unknown" in answer["error"]) == (401, True)
     assert [vars(record)["count"] for record in caplog.records] == [1, 2, 4]
     assert "guessed" not in str([vars(record) for record in caplog.records])
     _, answer = await world.ask("GET", "/models", authorization="Bearer idunno-aebag")
-    assert "a token to join or log in is no key for HTTP" in answer["error"]
+    assert "login token" in answer["error"]
 
 
 async def test_on_this_machine_everybody_predicts_and_only_known_persons_change_anything() -> None:
@@ -163,18 +163,18 @@ async def test_on_this_machine_everybody_predicts_and_only_known_persons_change_
     assert (status, "only the user who runs this node" in answer["error"]) == (401, True)
     assert (await world.ask("POST", UNLOAD, authorization=f"Bearer {SHOP}")) == (200, {})
     assert (await world.ask("POST", "/models/digits", ROW))[0] == 200  # FakePredictions answers anyway
-    assert [(person, asked.loaded) for person, asked in world.node.asked] == [("shop", False)]
+    assert [(user, asked.loaded) for user, asked in world.node.asked] == [("shop", False)]
 
 
 async def test_the_nodes_user_needs_no_key_unless_others_may_stand_behind_the_request() -> None:
     world = World(owner=ME)
     assert (await world.ask("POST", UNLOAD)) == (200, {})
-    assert world.predictions.routes["digits"].state == "undeployed"  # here, too, when the answer has come
+    assert world.predictions.routes["digits"].state == "undeployed"  # here, too, when the response has come
     assert (await world.ask("POST", UNLOAD.replace("unload", "load"))) == (200, {})
-    assert [person for person, _ in world.node.asked] == [ME.name, ME.name]
+    assert [user for user, _ in world.node.asked] == [ME.name, ME.name]
     for name in ("via", "forwarded", "x-forwarded-for", "X_Forwarded_Proto", "x-real-ip", "sec-fetch-mode"):
         status, answer = await world.ask("POST", UNLOAD, **{name: "1.1 proxy"})
-        assert (status, "may come from anybody" in answer["error"]) == (401, True)
+        assert (status, "the header" in answer["error"]) == (401, True)
     assert (await world.ask("POST", UNLOAD, origin="http://127.0.0.1:8000"))[0] == 401  # its own page
     assert len(world.node.asked) == 2
 
@@ -228,9 +228,9 @@ def test_wrong_keys_wait_longer_each_time_and_are_forgiven() -> None:
     wrong = WrongKeys()
     assert [wrong.add("a", 0.0) for _ in range(8)][-1] == (8, access.DELAY_MAX_S)
     assert wrong.add("b", 0.0) == (1, access.DELAY_S)
-    assert wrong.add("a", access.FORGOTTEN_S + 1) == (1, access.DELAY_S)
+    assert wrong.add("a", access.RESET_S + 1) == (1, access.DELAY_S)
 
 
 @pytest.mark.parametrize("header", [b"", b"Bearer", b"Digest x", b"Basic !!!", b"Basic Og==", b"\xff\xfe"])
 def test_other_headers_show_no_key(header: bytes) -> None:
-    assert shown_key(header) == b""
+    assert presented_key(header) == b""

@@ -1,4 +1,4 @@
-# Routes reach the cluster with the Python client, as the person who asks.
+# Routes reach the cluster with the Python client, as the user who asks.
 from __future__ import annotations
 
 import socket
@@ -14,7 +14,7 @@ from idunno.wire.rpc import Server, connect_socket
 from tests.support.state_machine import SYSTEM, World, c, user
 
 
-async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_the_person() -> None:
+async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_the_user() -> None:
     world, server, heard = World.newest(), Server(lambda fingerprint: None, name="n1"), []
     world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
     calls = UserCalls(lambda: world.machine.roster, server.serve_socket)
@@ -23,20 +23,20 @@ async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_
         heard.append((call.actor.name, call.actor.role.value, call.peer.local))
         return Empty()
 
-    async def connect(person, timeout_s):
+    async def connect(user, timeout_s):
         here, there = socket.socketpair()
-        await calls.serve(there, person)
+        await calls.serve(there, user)
         return await connect_socket(here, "this node", timeout_s)
 
     server.register(UNDEPLOY, undeploy)
-    people = UserClients(None, connect)
-    async with people.cluster_of("ada") as cluster:
+    user_calls = UserClients(None, connect)
+    async with user_calls.cluster_of("ada") as cluster:
         await cluster.undeploy("digits")
     with pytest.raises(PermissionDenied):
-        async with people.onlooker() as cluster:
+        async with user_calls.as_reader() as cluster:
             await cluster.undeploy("digits")
     with pytest.raises(Unauthenticated, match="eve has no access"):
-        async with people.cluster_of("eve"):
+        async with user_calls.cluster_of("eve"):
             pass
     assert heard == [("ada", "user", False)]
     await server.close(0)

@@ -39,9 +39,9 @@ class Gateway:
         self.applications.change([Application("app", listed, **more)], [])
         self.plan = self.applications.plans["app"]
 
-    def second(self, state, trial=None):
+    def second(self, state, rollout=None):
         other = ModelRoute(model="total", version=2, state=state)
-        self.routes["total"] = msgspec.structs.replace(self.routes["total"], others=(other,), trial=trial)
+        self.routes["total"] = msgspec.structs.replace(self.routes["total"], others=(other,), rollout=rollout)
 
     def later(self, after_s, call):
         self.timers.append((after_s, call))
@@ -51,13 +51,13 @@ class Gateway:
         self.waiting.append(prediction)
 
     def cancel(self, prediction):
-        prediction.over = True
+        prediction.finished = True
 
     def work(self):
         prediction = self.waiting.pop(0)
-        if prediction.over:
+        if prediction.finished:
             return
-        prediction.over, version = True, prediction.version or 1
+        prediction.finished, version = True, prediction.version or 1
         self.asked.append((prediction.model, version))
         if prediction.model not in self.routes:
             prediction.failed(NotFound(f"there is no model {prediction.model}"))
@@ -99,17 +99,17 @@ class Client(InferenceRequest):
         self.outcome = error
 
 
-def test_an_answer_feeds_the_next_stage_or_is_joined_with_others() -> None:
+def test_a_response_feeds_the_next_stage_or_is_joined_with_others() -> None:
     assert Gateway("double", "double", "total").ask([[1, 2], [3, 4]]) == [12, 28]
     both = Stage([Variant("total", 2), Variant("first")], "join")
     assert Gateway("double", both).ask([[1, 2], [3, 4]]) == [{"total@2": 12, "first": 2}, {"total@2": 28, "first": 6}]
 
 
-def test_an_answer_chooses_the_model_for_its_row() -> None:
+def test_a_response_chooses_the_model_for_its_row() -> None:
     chooser = Stage([Variant("sign")], output="label")
     gateway = Gateway(chooser, Stage([Variant("total", when="plus"), Variant("first")], "choose"))
     assert gateway.ask([[1, 2], [-3, -4], [5, 6]]) == [3, -3, 11]
-    with pytest.raises(ModelFailed, match="stage 2 of application app: the answer minus chooses no model"):
+    with pytest.raises(ModelFailed, match=r"stage 2 of application app: .* minus "):
         Gateway(chooser, Stage([Variant("total", when="plus")], "choose")).ask([[-1]])
 
 
@@ -143,7 +143,7 @@ def test_arrays_and_lines_have_their_type_and_get_a_default_for_each_row() -> No
 def test_a_number_chooses_however_it_is_written_and_an_object_never_goes_to_else() -> None:
     chosen = Stage([Variant("total", when="1"), Variant("total", 2, when="2.0"), Variant("first")], "choose")
     assert Gateway("first", chosen).ask([[1.0, 5], [2, 5], [3, 5]]) == [6, 14, 3]
-    with pytest.raises(ModelFailed, match="no single value: let the stage before name a part"):
+    with pytest.raises(ModelFailed, match="MODEL/label"):
         Gateway("sign", chosen).ask([[1]])
 
 
@@ -157,7 +157,7 @@ def test_a_stage_that_fails_says_which_and_why_and_no_default_hides_it() -> None
         Gateway("total", "double", default=0).ask([[1]])
     with pytest.raises(InvalidArgument, match=r"stage 1 \(total\) of application app: a row is no list"):
         Gateway("total", default=0).ask([1])
-    with pytest.raises(ModelFailed, match="no part 'lable', but only label, sure"):
+    with pytest.raises(ModelFailed, match="no part 'lable': it has label, sure"):
         Gateway(Stage([Variant("sign")], output="lable")).ask([[1]])
     with pytest.raises(InvalidArgument, match="it takes integers"):
         Gateway("total", input_type="integers").ask([[1.5]])
@@ -171,14 +171,14 @@ def test_weights_are_kept_by_counting() -> None:
     assert Counter(gateway.asked[:10])["total", 2] == 1
 
 
-def test_a_variant_that_is_not_ready_is_passed_by_and_that_is_counted() -> None:
+def test_a_variant_that_is_not_ready_is_skipped_and_that_is_counted() -> None:
     gateway = Gateway(Stage([Variant("total", 1), Variant("total", 2)]))
     gateway.second("undeployed")
     assert [gateway.ask([[1]]) for _ in range(4)] == [[1]] * 4
-    assert [(one.answered, one.skipped) for one in gateway.plan.figures.variants] == [(4, 0), (0, 2)]
+    assert [(one.answered, one.skipped) for one in gateway.plan.stats.variants] == [(4, 0), (0, 2)]
 
 
-def test_a_shadow_is_asked_after_the_answer_and_only_while_few_are_under_way(monkeypatch) -> None:
+def test_a_shadow_is_asked_after_the_response_and_only_while_few_are_in_flight(monkeypatch) -> None:
     monkeypatch.setattr(runs, "SHADOWS_MAX", 1)
     gateway = Gateway(Stage([Variant("total"), Variant("total", 2, shadow=True)]))
     clients = [gateway.begin([[1], [0]]), gateway.begin([[1]])]
@@ -186,15 +186,15 @@ def test_a_shadow_is_asked_after_the_answer_and_only_while_few_are_under_way(mon
     gateway.work()
     assert ([client.outputs for client in clients], gateway.asked) == ([[1, 0], [1]], [("total", 1)] * 2)
     gateway.work()
-    shadow = gateway.plan.figures.variants[1]
+    shadow = gateway.plan.stats.variants[1]
     assert (shadow.compared, shadow.different, shadow.skipped, gateway.applications.shadow_bytes) == (2, 1, 1, 0)
 
 
 def test_a_canary_answers_its_share_also_within_an_application_and_is_compared() -> None:
     gateway = Gateway("double", "total")
-    gateway.second("deployed", trial=(2, 10))
+    gateway.second("deployed", rollout=(2, 10))
     assert Counter(gateway.ask([[1]])[0] for _ in range(100)) == {2: 90, 4: 10}
-    serving, canary = gateway.applications.trial("total").figures.variants
+    serving, canary = gateway.applications.rollout("total").stats.variants
     assert (serving.answered, canary.answered, canary.compared, canary.different) == (90, 10, 10, 10)
 
 
@@ -204,11 +204,11 @@ def test_the_default_leaves_before_the_bound_and_when_a_model_is_away() -> None:
     gateway.work()
     ((after_s, late),) = gateway.timers
     late()
-    assert (after_s, client.outputs, gateway.waiting[0].over) == (pytest.approx(0.017), [-1, -1], True)
+    assert (after_s, client.outputs, gateway.waiting[0].finished) == (pytest.approx(0.017), [-1, -1], True)
     assert client.outcome.default == "stage 2 (total) of application app: no answer came within the bound of 20 ms"
     del gateway.routes["double"]
     assert gateway.ask([[1], [2], [3]]) == [-1] * 3
-    assert gateway.plan.figures.defaults == 2
+    assert gateway.plan.stats.defaults == 2
 
 
 def test_a_late_answer_fills_the_cache_and_a_default_does_not() -> None:
@@ -219,7 +219,7 @@ def test_a_late_answer_fills_the_cache_and_a_default_does_not() -> None:
     assert (client.outputs, gateway.ask([[1, 2]]), len(gateway.asked), gateway.plan.late) == ([-1], [3], 1, 0)
 
 
-def test_a_client_that_leaves_takes_its_question_with_it() -> None:
+def test_a_client_that_leaves_takes_its_batch_with_it() -> None:
     gateway = Gateway("double", "total")
     client = gateway.begin([[1]])
     client.run.cancel()

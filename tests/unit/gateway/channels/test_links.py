@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from idunno.gateway.channels import outbound
-from idunno.gateway.channels.links import End
-from idunno.gateway.control.messages import Meet, Predict, encode, from_gateway
+from idunno.gateway.channels.links import LinkConnection
+from idunno.gateway.control.messages import GetInvitation, Predict, encode, from_gateway
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.ipc.inference import BatchResponse, RowsRequest
 from tests.support.worker import until
@@ -21,7 +21,7 @@ KEY = ("m", 1)
 
 
 def has_replica(w: World) -> bool:
-    return bool(w.dispatcher.neighbours.replicas(KEY, float("inf")))
+    return bool(w.dispatcher.outbound.replicas(KEY, float("inf")))
 
 
 @asynccontextmanager
@@ -36,8 +36,8 @@ async def linked() -> AsyncIterator[tuple[World, World, Process]]:
 
 
 async def invite(here: World, there: World, **wrong: Any) -> None:
-    invitation = await there.dispatcher.guests.invite("n1")
-    here.dispatcher.neighbours.invited("n2", msgspec.structs.replace(invitation, host="127.0.0.1", **wrong))
+    invitation = await there.dispatcher.inbound.invite("n1")
+    here.dispatcher.outbound.invited("n2", msgspec.structs.replace(invitation, host="127.0.0.1", **wrong))
 
 
 async def passed_to_node(w: World) -> bytes:
@@ -50,7 +50,7 @@ async def test_a_gateway_without_the_model_asks_for_a_link_and_does_not_wait_for
     async with world() as w:
         w.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", holders=("n2",))], [])
         w.submit(content=b"aaaa")
-        assert from_gateway((await next_of(w.node)).head) == Meet("n2")
+        assert from_gateway((await next_of(w.node)).head) == GetInvitation("n2")
         assert await passed_to_node(w) == b"aaaa"
 
 
@@ -64,9 +64,9 @@ async def test_small_and_large_requests_go_straight_to_the_other_gateway() -> No
         large, content = Request(), b"x" * 1_000_000
         large.content = Body(content)
         here.dispatcher.submit(large)
-        question, data = await process.question()
+        message, data = await process.next_batch()
         assert data == content
-        process.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [content + b"\n"])
+        process.packets.send(encode(BatchResponse(message.id, [1], 0.001)), [content + b"\n"])
         await large.ended()
         assert large.answer == Outputs(1, (content,))
 
@@ -75,7 +75,7 @@ async def test_the_process_here_answers_until_it_is_busy() -> None:
     async with linked() as (here, _, far):
         near = Process(here)
         here.submit(content=b"slow")
-        assert (await near.question())[1] == b"slow"
+        assert (await near.next_batch())[1] == b"slow"
         request = here.submit(content=b"next")
         await far.answer()
         await request.ended()
@@ -86,13 +86,13 @@ async def test_what_another_node_asks_waits_for_the_busy_process_here() -> None:
     async with linked() as (here, _, far):
         near = Process(here)
         here.submit(content=b"slow")
-        question, _ = await near.question()
+        message, _ = await near.next_batch()
         here.tell(Predict(3, "m", 1, encode(RowsRequest(5, "rules", [1], [4], False, 9.0))), b"from")
         await until(lambda: here.dispatcher.load("m").waiting == 1)
         here.submit(content=b"mine")
-        assert (await far.question())[1] == b"mine"
-        near.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b"1\n"])
-        assert (await near.question())[1] == b"from"
+        assert (await far.next_batch())[1] == b"mine"
+        near.packets.send(encode(BatchResponse(message.id, [1], 0.001)), [b"1\n"])
+        assert (await near.next_batch())[1] == b"from"
 
 
 @pytest.mark.parametrize("fault", ["process dies", "gateway ends", "node is removed", "silence"])
@@ -100,14 +100,14 @@ async def test_what_the_other_node_had_is_asked_again(fault: str, monkeypatch: p
     async with linked() as (here, there, process):
         if fault == "silence":
             monkeypatch.setattr(outbound, "SILENT_S", 0.01)
-            monkeypatch.setattr(End, "send", lambda *_: None)
+            monkeypatch.setattr(LinkConnection, "send", lambda *_: None)
         here.submit(content=b"aaaa")
         if fault != "silence":
-            await process.question()
+            await process.next_batch()
             {
                 "process dies": process.die,
-                "gateway ends": there.dispatcher.guests.close,
-                "node is removed": lambda: there.dispatcher.guests.keep(["n2"]),
+                "gateway ends": there.dispatcher.inbound.close,
+                "node is removed": lambda: there.dispatcher.inbound.keep(["n2"]),
             }[fault]()
         assert await passed_to_node(here) == b"aaaa"
 
@@ -115,7 +115,7 @@ async def test_what_the_other_node_had_is_asked_again(fault: str, monkeypatch: p
 async def test_what_is_stuck_at_another_node_is_asked_again_and_nothing_follows_it(monkeypatch) -> None:
     async with linked() as (here, _, far):
         stuck = here.submit(content=b"aaaa")
-        await far.question()
+        await far.next_batch()
         hang(here, monkeypatch)
         here.submit(content=b"bbbb")
         await asyncio.sleep(0)
@@ -127,7 +127,7 @@ async def test_what_is_stuck_at_another_node_is_asked_again_and_nothing_follows_
 
 async def test_other_gateways_hear_that_a_process_hangs_and_that_it_works_again(monkeypatch) -> None:
     async with linked() as (here, there, process):
-        (replica,) = here.dispatcher.neighbours.replicas(KEY, float("inf"))
+        (replica,) = here.dispatcher.outbound.replicas(KEY, float("inf"))
         there.submit()
         await until(lambda: there.dispatcher.load("m").batches == 1)
         hang(there, monkeypatch)
@@ -142,9 +142,9 @@ async def test_other_gateways_hear_that_a_process_hangs_and_that_it_works_again(
 async def test_a_slow_model_is_no_silence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outbound, "SILENT_S", 0.02)
     async with linked() as (here, _, process):
-        pings, send = [], End.send
+        pings, send = [], LinkConnection.send
         monkeypatch.setattr(
-            End, "send", lambda end, message, data=(): (pings.append(message), send(end, message, data))
+            LinkConnection, "send", lambda end, message, data=(): (pings.append(message), send(end, message, data))
         )
         request = here.submit()
         await until(lambda: len(pings) > 4 * outbound.PINGS)
@@ -157,7 +157,7 @@ async def test_a_gateway_that_stops_leaves_the_routes_and_answers_what_it_has() 
     async with linked() as (here, there, process):
         request = here.submit()
         await until(lambda: there.dispatcher.load("m").batches == 1)
-        there.dispatcher.guests.leave()
+        there.dispatcher.inbound.leave()
         await until(lambda: not has_replica(here))
         await process.answer()
         await request.ended()
@@ -169,7 +169,7 @@ async def test_there_is_no_link_without_the_right_ticket_and_certificate(wrong: 
     async with world() as here, world() as there:
         Process(there)
         await invite(here, there, **{wrong: bytes(32)})
-        (neighbour,) = here.dispatcher.neighbours._neighbours.values()
-        await until(lambda: neighbour.is_over)
+        (peer,) = here.dispatcher.outbound._peers.values()
+        await until(lambda: peer.is_over)
         await asyncio.sleep(0)
         assert not has_replica(here)

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from idunno.gateway.channels.node_link import NodeLink
-from idunno.gateway.control.messages import Listen, Look, ValidKeys, encode
+from idunno.gateway.control.messages import GetStats, Listen, ValidKeys, encode
 from idunno.ipc.packets import DESCRIPTORS_MAX, Packets, pair
 from idunno.node.directory.config import HTTP_ADDRESSES_MAX
 
@@ -42,11 +42,11 @@ def test_a_packet_that_is_cut_off_ends_the_gateway(ends) -> None:
 
 @pytest.mark.parametrize(
     ("head", "fails"),
-    [(b"junk", True), (encode(Listen("n1", [])), True), (encode(ValidKeys([])), True), (encode(Look(1)), False)],
+    [(b"junk", True), (encode(Listen("n1", [])), True), (encode(ValidKeys([])), True), (encode(GetStats(1)), False)],
 )
-def test_lost_state_ends_the_gateway_and_a_lost_question_does_not(ends, head, fails) -> None:
+def test_lost_state_ends_the_gateway_and_a_lost_batch_does_not(ends, head, fails) -> None:
     link, node = ends
-    for method in (link.gateway.listen, link.gateway.change_keys, link.gateway.look):
+    for method in (link.gateway.listen, link.gateway.change_keys, link.gateway.get_stats):
         method.side_effect = OSError()
     node.send(head)
     link.readable()

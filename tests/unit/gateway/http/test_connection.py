@@ -24,7 +24,7 @@ class App:
 
     def __init__(self) -> None:
         self.waiting: list[Request] = []
-        self.left: list[bytes] = []
+        self.disconnected: list[bytes] = []
 
     def route(self, request: Request) -> Handler:
         if request.target.startswith(b"/none"):
@@ -33,11 +33,11 @@ class App:
             return self._later
         if request.target == b"/wrong":
             return lambda request: 1 / 0  # type: ignore[return-value]
-        return lambda request: request.answer(b"%b %b" % (request.target, request.body), kind=b"text/plain")
+        return lambda request: request.respond(b"%b %b" % (request.target, request.body), kind=b"text/plain")
 
     def _later(self, request: Request) -> None:
         body = request.body
-        request.left = lambda: self.left.append(body)
+        request.on_disconnect = lambda: self.disconnected.append(body)
         self.waiting.append(request)
 
 
@@ -68,7 +68,7 @@ def chunked(target: str, *parts: bytes) -> bytes:
     return head + b"".join(b"%x\r\n%b\r\n" % (len(part), part) for part in parts) + b"0\r\n\r\n"
 
 
-def test_a_request_is_answered_and_the_connection_stays(site: Site) -> None:
+def test_a_request_is_served_and_the_connection_stays(site: Site) -> None:
     client = Client(site)
     client.send(post("/a", b"1"))
     client.send(b"GET /b?c=d HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -89,7 +89,7 @@ def test_answers_leave_in_the_order_of_their_requests(site: Site, app: App) -> N
     client.send(b"".join(post("/later", b"%d" % number) for number in range(5)))
     for request in reversed(app.waiting):
         assert not client.answers()
-        request.answer(request.body)
+        request.respond(request.body)
     assert [body for _, _, body in client.answers()] == [b"0", b"1", b"2", b"3", b"4"]
     assert not site.memory.used
 
@@ -103,7 +103,7 @@ def test_an_old_client_hears_whether_the_connection_stays(site: Site) -> None:
     assert client.transport.closed
 
 
-def test_the_answer_to_head_has_no_body(site: Site) -> None:
+def test_the_response_to_head_has_no_body(site: Site) -> None:
     client = Client(site)
     client.send(b"HEAD /abc HTTP/1.1\r\nHost: x\r\n\r\n")
     assert client.transport.written.endswith(b"content-length: 5\r\n\r\n")
@@ -116,11 +116,11 @@ def test_the_body_is_asked_for_when_the_client_waits_for_that(site: Site, app: A
     assert client.transport.written == b"HTTP/1.1 100 Continue\r\n\r\n"
     client.send(body)
     assert client.answers()[1][2] == b"/a 12"
-    # Not before the answer of an earlier request.
+    # Not before the response of an earlier request.
     client.transport.written.clear()
     client.send(post("/later", b"") + head + b"\r\n\r\n")
     assert not client.transport.written
-    app.waiting[0].answer(b"")
+    app.waiting[0].respond(b"")
     assert [status for status, _, _ in client.answers()] == [200, 100]
 
 
@@ -146,7 +146,7 @@ def test_a_mistake_in_the_server_is_one_answer(site: Site, caplog: pytest.LogCap
     assert "ZeroDivisionError" in caplog.text
 
 
-def test_an_offer_of_http_2_is_passed_by(site: Site) -> None:
+def test_an_offer_of_http_2_is_skipped(site: Site) -> None:
     client = Client(site)
     offer = ("Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAMA")
     client.send(post("/a", b"", *offer) + post("/b", b"1", *offer) + post("/c", b""))
@@ -174,7 +174,7 @@ def test_what_cannot_be_read_is_refused_and_ends_the_connection(site: Site, requ
     ((found, headers, body),) = client.answers()
     assert (found, headers["connection"]) == (status, "close")
     assert json.loads(body).keys() == {"error", "code"}
-    assert client.transport.ended  # and the rest is read, or the answer would be lost
+    assert client.transport.ended  # and the rest is read, or the response would be lost
     client.half_close()
     assert client.transport.closed
 
@@ -196,24 +196,24 @@ def test_a_body_of_unknown_length_has_a_limit(site: Site, monkeypatch: pytest.Mo
     assert not site.memory.used
 
 
-def test_more_requests_than_may_wait_end_the_connection_after_their_answers(site: Site, app: App) -> None:
+def test_more_requests_than_may_wait_end_the_connection_after_their_responses(site: Site, app: App) -> None:
     client = Client(site)
-    client.send(post("/later", b"") * (config.UNDER_WAY_MAX - 1))
+    client.send(post("/later", b"") * (config.IN_FLIGHT_MAX - 1))
     assert client.transport.is_reading
     client.send(post("/later", b"") * 3)
-    assert len(app.waiting) == config.UNDER_WAY_MAX
+    assert len(app.waiting) == config.IN_FLIGHT_MAX
     for request in app.waiting:
-        request.answer(b"")
-    assert len(client.answers()) == config.UNDER_WAY_MAX
+        request.respond(b"")
+    assert len(client.answers()) == config.IN_FLIGHT_MAX
     assert client.answers()[-1][1]["connection"] == "close"
     assert client.transport.ended
 
 
 def test_reading_goes_on_when_there_is_room_for_requests(site: Site, app: App) -> None:
     client = Client(site)
-    client.send(post("/later", b"") * config.UNDER_WAY_MAX)
+    client.send(post("/later", b"") * config.IN_FLIGHT_MAX)
     assert not client.transport.is_reading
-    app.waiting[0].answer(b"")
+    app.waiting[0].respond(b"")
     assert client.transport.is_reading
 
 
@@ -237,12 +237,12 @@ def test_who_reads_nothing_for_long_is_cut_off(site: Site) -> None:
     client.connection.pause_writing()
     site.set_time(1000 + config.UNSENT_S, DATE)
     client.transport.buffered = 60_000
-    client.connection.look()
+    client.connection.check_timeouts()
     site.set_time(1000 + 2 * config.UNSENT_S, DATE)
-    client.connection.look()
+    client.connection.check_timeouts()
     assert not client.transport.closed
     site.set_time(1001 + 2 * config.UNSENT_S, DATE)
-    client.connection.look()
+    client.connection.check_timeouts()
     assert client.transport.closed
     client.leave()
     assert not site.memory.used
@@ -253,13 +253,13 @@ def test_slow_senders_are_refused(site: Site, part: bytes) -> None:
     client = Client(site)
     client.send(part)
     site.set_time(1000 + config.SLOW_S, DATE)
-    client.connection.look()
+    client.connection.check_timeouts()
     assert not client.answers()
     site.set_time(1001 + config.SLOW_S, DATE)
-    client.connection.look()
+    client.connection.check_timeouts()
     assert [status for status, _, _ in client.answers()] == [408]
     site.set_time(1010 + config.SLOW_S, DATE)
-    client.connection.look()  # nor does it end its side
+    client.connection.check_timeouts()  # nor does it end its side
     assert client.transport.closed
     client.leave()
     assert not site.memory.used
@@ -269,7 +269,7 @@ def test_a_large_body_has_longer(site: Site) -> None:
     client = Client(site)
     client.send(post("/a", b"x" * config.BODY_BYTES_PER_S)[:-1])
     site.set_time(1000.5 + config.SLOW_S, DATE)
-    client.connection.look()
+    client.connection.check_timeouts()
     assert not client.answers()
 
 
@@ -277,16 +277,16 @@ def test_idle_connections_end(site: Site, app: App) -> None:
     idle, waits = Client(site), Client(site)
     waits.send(post("/later", b""))
     site.set_time(1001 + config.IDLE_S, DATE)
-    idle.connection.look()
-    waits.connection.look()
+    idle.connection.check_timeouts()
+    waits.connection.check_timeouts()
     assert (idle.transport.closed, waits.transport.closed) == (True, False)
 
 
-def test_a_client_that_ends_its_side_gets_its_answers(site: Site, app: App) -> None:
+def test_a_client_that_ends_its_side_gets_its_responses(site: Site, app: App) -> None:
     client = Client(site)
     client.send(post("/later", b"") + post("/a", b"cut")[:-1])
     client.half_close()
-    app.waiting[0].answer(b"1")
+    app.waiting[0].respond(b"1")
     (_, _, first), (status, _, second) = client.answers()
     assert (first, status) == (b"1", 400)
     assert b"cut off after 2 bytes" in second
@@ -297,10 +297,10 @@ def test_a_client_that_ends_its_side_gets_its_answers(site: Site, app: App) -> N
 def test_a_client_that_left_is_forgotten(site: Site, app: App) -> None:
     client = Client(site)
     client.send(post("/later", b"1") + post("/later", b"2") + post("/a", b"3")[:-1])
-    app.waiting[1].answer(b"")
+    app.waiting[1].respond(b"")
     client.leave()
-    assert app.left == [b"1"]  # the other one was answered
-    app.waiting[0].answer(b"")  # comes too late
+    assert app.disconnected == [b"1"]  # the other one was answered
+    app.waiting[0].respond(b"")  # comes too late
     assert not site.memory.used
     assert not site.connections
 
@@ -313,12 +313,12 @@ def test_bodies_wait_for_room_in_their_order(app: App) -> None:
     assert [client.transport.is_reading for client in clients] == [True, False, False, False]
     site.set_time(1001 + config.SLOW_S, DATE)
     for client in clients[1:]:
-        client.connection.look()  # it is not their fault
+        client.connection.check_timeouts()  # it is not their fault
         assert not client.answers()
     clients[1].leave()
     clients[0].send(b"x")
     assert not clients[2].transport.is_reading
-    app.waiting[0].answer(b"")
+    app.waiting[0].respond(b"")
     assert [client.transport.is_reading for client in clients[2:]] == [True, False]
     clients[2].leave()
     assert clients[3].transport.is_reading
@@ -343,12 +343,12 @@ def test_a_server_that_ends_answers_what_has_begun(site: Site, app: App) -> None
     idle, waits, sends = Client(site), Client(site), Client(site)
     waits.send(post("/later", b""))
     sends.send(post("/a", b"1")[:-1])
-    site.is_ending = True
+    site.is_stopping = True
     for client in (idle, waits, sends):
-        client.connection.end_soon()
+        client.connection.shut_down()
     assert [client.transport.closed for client in (idle, waits, sends)] == [True, False, False]
     sends.send(b"1")
-    app.waiting[0].answer(b"")
+    app.waiting[0].respond(b"")
     for client in (waits, sends):
         ((status, headers, _),) = client.answers()
         assert (status, headers["connection"]) == (200, "close")
@@ -387,7 +387,7 @@ def test_requests_may_arrive_in_any_pieces(requests: list[tuple[bytes, bytes]], 
 
 @given(REQUESTS, st.lists(st.tuples(st.integers(0, 5000), st.binary(max_size=3)), min_size=1, max_size=4), st.data())
 @settings(max_examples=examples(300), deadline=None)
-def test_damaged_requests_are_answered_or_refused(
+def test_damaged_requests_are_served_or_refused(
     requests: list[tuple[bytes, bytes]], damage: list[tuple[int, bytes]], data: st.DataObject
 ) -> None:
     site = new_site(App())
@@ -439,7 +439,7 @@ def test_a_known_head_is_not_read_again_and_nothing_else_changes(site: Site, app
     other.send(post("/later", b"") * 1)
     other.send(post("/later", b"") * 1)
     other.leave()
-    assert len(app.left) == 2
+    assert len(app.disconnected) == 2
     assert not site.memory.used
 
 

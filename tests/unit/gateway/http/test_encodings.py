@@ -7,16 +7,16 @@ import pytest
 
 from idunno.base.errors import DecodeError, TooLarge
 from idunno.gateway.http import config
-from idunno.gateway.http.encodings import unpack
+from idunno.gateway.http.encodings import decompress
 
 FIRST, SECOND = gzip.compress(b"1,2\n"), gzip.compress(b"3,4\n")
 
 
 def test_no_row_of_joined_gzip_files_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert unpack(FIRST + SECOND + bytes(3), b"gzip") == b"1,2\n3,4\n"
+    assert decompress(FIRST + SECOND + bytes(3), b"gzip") == b"1,2\n3,4\n"
     for damaged in (FIRST + SECOND[:-3], FIRST + b"3,4\n"):
         with pytest.raises(DecodeError):
-            unpack(damaged, b"gzip")
+            decompress(damaged, b"gzip")
     monkeypatch.setattr(config, "BODY_BYTES_MAX", 7)
     with pytest.raises(TooLarge):
-        unpack(FIRST + SECOND, b"gzip")
+        decompress(FIRST + SECOND, b"gzip")

@@ -16,8 +16,8 @@ GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
 def route(request: Request) -> Handler:
     if request.target == b"/later":
-        return lambda request: asyncio.get_running_loop().call_later(0.05, request.answer, b"late")  # type: ignore
-    return lambda request: request.answer(b"x" * int(request.headers.get(b"size", 2)))
+        return lambda request: asyncio.get_running_loop().call_later(0.05, request.respond, b"late")  # type: ignore
+    return lambda request: request.respond(b"x" * int(request.headers.get(b"size", 2)))
 
 
 async def start() -> tuple[Server, int]:
@@ -28,7 +28,7 @@ async def start() -> tuple[Server, int]:
 
 
 @LOOPS
-async def test_half_closed_clients_get_their_answer(loop: str) -> None:
+async def test_half_closed_clients_get_their_response(loop: str) -> None:
     server, port = await start()
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(GET.replace(b"/ ", b"/later "))
@@ -42,7 +42,7 @@ async def test_half_closed_clients_get_their_answer(loop: str) -> None:
 @LOOPS
 async def test_a_client_that_closes_takes_its_request_back(loop: str) -> None:
     left = asyncio.Event()
-    server = Server(lambda _: lambda request: setattr(request, "left", left.set), time.time, connections_max=1)
+    server = Server(lambda _: lambda request: setattr(request, "on_disconnect", left.set), time.time, connections_max=1)
     listener = socket.create_server(("127.0.0.1", 0))
     await server.listen(listener)
     with socket.create_connection(listener.getsockname()) as client:

@@ -50,11 +50,11 @@ def ask(port: int, key: str) -> tuple[int, bytes, str]:
 async def test_others_are_served_by_tls_and_a_renewed_certificate_is_taken(
     loop: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(tls, "LOOK_S", 0.01)
+    monkeypatch.setattr(tls, "POLL_S", 0.01)
     paths, key, keys = renew(tmp_path), make_key()[0], Keys()
     keys.change([Key("k1", hash_key(key.encode()), "shop", "user")])
     context = tls.http_context(*paths)
-    following = asyncio.create_task(tls.follow(context, *paths))
+    following = asyncio.create_task(tls.reload_on_change(context, *paths))
     server = HttpServer(FakePredictions(), address=Address(is_open=True), keys=keys)
     listener = socket.create_server(("127.0.0.1", 0))
     port = listener.getsockname()[1]
@@ -63,7 +63,7 @@ async def test_others_are_served_by_tls_and_a_renewed_certificate_is_taken(
     assert (status, version) == (200, "TLSv1.3")
     assert (await asyncio.to_thread(ask, port, "none"))[0] == 401
     (tmp_path / "box.pem").write_bytes(b"half of it")
-    await until(lambda: "new certificate for HTTP is not used" in caplog.text)
+    await until(lambda: "certificate rejected" in caplog.text)
     assert (await asyncio.to_thread(ask, port, key))[1] == first
     renew(tmp_path)
     async with asyncio.timeout(20):

@@ -18,9 +18,7 @@ def broken() -> Breaker:
 
 def test_one_request_is_let_through_after_each_pause() -> None:
     breaker = broken()
-    with pytest.raises(
-        NotReady, match=r"failed the last 10 requests to this node, so it is asked again only in 1\.0 s"
-    ):
+    with pytest.raises(NotReady, match=r"failed the last 10 requests to this node.* 1\.0 s"):
         breaker.check("m", 0.0)
     breaker.check("m", PAUSE_S)
     with pytest.raises(NotReady) as caught:

@@ -1,4 +1,4 @@
-# From a prediction to its answer: processes, nodes, and what happens when they end.
+# From a prediction to its response: processes, nodes, and what happens when they end.
 from __future__ import annotations
 
 import asyncio
@@ -11,7 +11,7 @@ from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.control.messages import ChannelFree, Predict, Predicted, encode, from_gateway
 from idunno.gateway.inference import dispatcher as predictions
 from idunno.gateway.inference.core.request import Body, InferenceRequest, ModelRoute, Outputs
-from idunno.gateway.inference.core.routing import Pace
+from idunno.gateway.inference.core.routing import LatencyTracker
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.pool import LONE
 from idunno.ipc.chunk_size import FIRST
@@ -35,27 +35,27 @@ async def test_requests_that_come_together_are_asked_together_and_answered_each(
 
 
 async def test_who_left_and_who_is_late_gets_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(predictions, "LOOK_S", 0.01)
+    monkeypatch.setattr(predictions, "SWEEP_S", 0.01)
     async with world() as w:
         process = Process(w)
         asked = w.submit(in_s=0.05)
-        await process.question()
+        await process.next_batch()
         left, waiting = w.submit(), w.submit(in_s=0.05)
         w.dispatcher.cancel(left)
         await asked.ended()
         await waiting.ended()
-        assert "had not answered when the time was over" in str(asked.error)
-        assert "was busy with others until the time was over" in str(waiting.error)
+        assert "timed out waiting for model m" in str(asked.error)
+        assert "in the queue" in str(waiting.error)
         assert left.answer is left.error is None
 
 
 async def test_who_is_late_does_not_wait_for_another_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(predictions, "LOOK_S", 0.01)
+    monkeypatch.setattr(predictions, "SWEEP_S", 0.01)
     async with world() as w:
         late, patient = w.submit(in_s=0.05), w.submit()
         asked, _ = await w.asked()
         await late.ended()
-        assert "had not answered when the time was over; it may still be loading" in str(late.error)
+        assert "timed out waiting for model m; it may still be loading" in str(late.error)
         w.tell(Predicted(asked.id, encode(BatchResponse(1, [1, 1], 0.001))), b"1\n2\n")
         await patient.ended()
         assert patient.answer == Outputs(1, (b"2",))
@@ -69,18 +69,18 @@ async def test_what_was_in_a_process_that_died_is_asked_again_alone_and_what_kil
         other = first if victim is second else second
         victim.die()
         for _ in range(2):
-            question, data = await other.question()
-            assert isinstance(question, RowsRequest)
-            assert question.rows == [1]  # alone
+            message, data = await other.next_batch()
+            assert isinstance(message, RowsRequest)
+            assert message.rows == [1]  # alone
             if data == b"evil":
                 other.packets.send(encode(BatchResponse(0, [], 0.0, died="exit status 3; last lines: a secret")), [])
                 other.die()
                 break
-            other.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b'"good"\n'])
+            other.packets.send(encode(BatchResponse(message.id, [1], 0.001)), [b'"good"\n'])
         await good.ended()
         await poison.ended()
         assert good.answer == Outputs(1, (b'"good"',))
-        assert "died of this request" in str(poison.error)
+        assert "crashed two processes" in str(poison.error)
         Process(w)
         again = w.submit(content=b"evil")
         await again.ended()
@@ -92,7 +92,7 @@ async def test_what_was_in_a_process_that_died_is_asked_again_alone_and_what_kil
 async def test_a_request_that_ran_into_the_models_timeout_costs_no_second_process() -> None:
     async with world() as w:
         first, request = Process(w), w.submit()
-        await first.question()
+        await first.next_batch()
         second = Process(w)
         first.packets.send(encode(BatchResponse(0, [], 0.0, died=f"{TIMED_OUT} 60 s")), [])
         first.die()
@@ -106,20 +106,20 @@ async def test_what_is_stuck_in_a_process_has_one_more_try_and_the_first_answer_
     async with world() as w:
         first = Process(w)
         request = w.submit(content=b"aaaa")
-        question, _ = await first.question()
+        message, _ = await first.next_batch()
         second, third = Process(w), Process(w)
         hang(w, monkeypatch)
         hang(w, monkeypatch)
         if then == "it dies":
             first.die()
-            await until(lambda: first.number not in w.dispatcher._served["m", 1].channels)
+            await until(lambda: first.number not in w.dispatcher._pools["m", 1].channels)
         elif then == "it answers":
-            first.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b'"aaaa"\n'])
+            first.packets.send(encode(BatchResponse(message.id, [1], 0.001)), [b'"aaaa"\n'])
             await request.ended()
         await second.answer()
         await request.ended()
         assert request.answer == Outputs(1, (b'"aaaa"',))
-        assert request.trip.back
+        assert request.trip.returned
         assert third.packets.receive() is None
 
 
@@ -132,7 +132,7 @@ async def test_a_slow_model_does_not_run_twice_in_its_only_process_and_is_waited
         await process.answer(took_s=7.0)
         await request.ended()
         assert (request.error, w.dispatcher.load("m")) == (None, (1, 0))
-        assert Pace().patience_s(w.dispatcher._slowest["m", 1]) == 28.0
+        assert LatencyTracker().patience_s(w.dispatcher._slowest["m", 1]) == 28.0
 
 
 async def test_what_killed_processes_is_refused_as_a_whole_and_by_that_version_alone() -> None:
@@ -140,13 +140,13 @@ async def test_what_killed_processes_is_refused_as_a_whole_and_by_that_version_a
         content = b"evil" * 3_000  # more rows than are asked at once
         first, second = Process(w), Process(w)
         request = w.submit(content=content)
-        await first.question()
+        await first.next_batch()
         first.die()
         await second.answer()  # another part
-        await second.question()
+        await second.next_batch()
         second.die()
         await request.ended()
-        assert "died of this request" in str(request.error)
+        assert "crashed two processes" in str(request.error)
         request = w.submit(content=content)
         assert "is refused for 10 minutes" in str(request.error)
         w.dispatcher.change_routes([ModelRoute(model="m", version=2, state="deployed")], [])
@@ -173,13 +173,13 @@ async def next_question(*processes: Process) -> Process:
         {"rows": [0], "refused": [Refusal(7, "invalid-argument", "")]},
     ],
 )
-async def test_an_answer_that_does_not_fit_fails_only_its_requests(answer: dict[str, Any]) -> None:
+async def test_a_response_that_does_not_fit_fails_only_its_requests(answer: dict[str, Any]) -> None:
     async with world() as w:
         process = Process(w)
         request = w.submit()
         await process.answer(**answer)
         await request.ended()
-        assert "answered something else than was asked" in str(request.error)
+        assert "does not match" in str(request.error)
         request = w.submit()
         await process.answer()
         await request.ended()
@@ -189,8 +189,8 @@ async def test_an_answer_that_does_not_fit_fails_only_its_requests(answer: dict[
 @pytest.mark.parametrize(
     ("more", "size", "said"),
     [
-        ({}, 300_000, "the answer is larger"),
-        ({"notes": {0: "x" * 300_000}}, 0, "the answer is larger"),
+        ({}, 300_000, "is larger than"),
+        ({"notes": {0: "x" * 300_000}}, 0, "is larger than"),
         ({"rows": [10**9]}, 0, "broke the protocol"),
         ({"outputs": [Output("y", "json", [1], -1)]}, 0, "broke the protocol"),
         ({"outputs": [Output("y", "int8", [2**62] * 100, 0)]}, 0, "broke the protocol"),
@@ -202,9 +202,9 @@ async def test_a_process_cannot_make_the_gateway_take_any_memory(monkeypatch, mo
     async with world() as w:
         process = Process(w)
         request = w.submit()
-        question, _ = await process.question()
+        message, _ = await process.next_batch()
         process.packets.send(
-            encode(BatchResponse(**{"id": question.id, "rows": [1], "took_s": 0, **more})), [b"\n" * size]
+            encode(BatchResponse(**{"id": message.id, "rows": [1], "took_s": 0, **more})), [b"\n" * size]
         )
         await request.ended()
         assert said in str(request.error)
@@ -224,7 +224,7 @@ async def test_a_note_goes_to_the_client_whose_file_it_is_about() -> None:
         assert [request.answer.note for request in requests if request.answer] == ["", "b, a"]
 
 
-async def test_an_answer_in_parts_keeps_its_note() -> None:
+async def test_a_response_in_parts_keeps_its_note() -> None:
     async with world() as w:
         process = Process(w)
         request = w.submit(content=b"aaaa" * (FIRST + 1))
@@ -268,7 +268,7 @@ async def test_a_model_without_a_process_here_is_asked_through_the_node() -> Non
         assert request.answer is not None
 
 
-async def test_an_answer_to_an_earlier_gateway_is_given_to_nobody() -> None:
+async def test_a_response_to_an_earlier_gateway_is_given_to_nobody() -> None:
     async with world() as before, world() as w:
         before.submit(content=b"mine")
         earlier, _ = await before.asked()
@@ -280,24 +280,24 @@ async def test_an_answer_to_an_earlier_gateway_is_given_to_nobody() -> None:
         assert request.answer == Outputs(1, (b'"your"',))
 
 
-async def test_a_question_of_another_node_is_asked_as_it_is_and_never_passed_on() -> None:
+async def test_a_batch_of_another_node_is_asked_as_it_is_and_never_passed_on() -> None:
     async with world() as w:
         process = Process(w)
-        question = encode(RowsRequest(5, "rules", [1, 1], [8], False, 9.0))
-        w.tell(Predict(3, "m", 1, question), b"aaaabbbb")
+        message = encode(RowsRequest(5, "rules", [1, 1], [8], False, 9.0))
+        w.tell(Predict(3, "m", 1, message), b"aaaabbbb")
         assert await process.answer() == 2
         packet = await next_of(w.node)
         answer = from_gateway(packet.head)
         assert isinstance(answer, Predicted)
         assert (answer.id, bytes(packet.data)) == (3, b'"aaaa"\n"bbbb"\n')
 
-        w.tell(Predict(4, "m", 1, question), b"aaaabbbb")
-        await process.question()
+        w.tell(Predict(4, "m", 1, message), b"aaaabbbb")
+        await process.next_batch()
         process.die()
         answer = from_gateway((await next_of(w.node)).head)
         assert isinstance(answer, Predicted)
         assert answer.died
-        w.tell(Predict(5, "m", 1, question), b"aaaabbbb")
+        w.tell(Predict(5, "m", 1, message), b"aaaabbbb")
         answer = from_gateway((await next_of(w.node)).head)
         assert isinstance(answer, Predicted)
         assert answer.code == "not-ready"
@@ -308,25 +308,25 @@ async def test_no_answer_to_another_node_is_lost_when_this_one_is_slow_to_read()
         process, row = Process(w), b"a" * 90_000
         for number in range(6):
             w.tell(Predict(number, "m", 1, encode(RowsRequest(0, "rules", [1], [4], False, 9.0))), b"aaaa")
-            question, _ = await process.question()
-            assert process.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [row, b"\n"])
+            message, _ = await process.next_batch()
+            assert process.packets.send(encode(BatchResponse(message.id, [1], 0.001)), [row, b"\n"])
             await until(lambda: w.dispatcher.load("m").waiting == 0 and process.packets.receive() is None)
         answers = [from_gateway((await next_of(w.node)).head) for _ in range(6)]
         assert [answer.id for answer in answers if isinstance(answer, Predicted)] == list(range(6))
 
 
-async def test_a_channel_that_closes_answers_what_is_under_way_and_gets_nothing_more() -> None:
+async def test_a_channel_that_closes_answers_what_is_in_flight_and_gets_nothing_more() -> None:
     async with world() as w:
         old, new = Process(w), None
         request = w.submit()
-        question, _ = await old.question()
+        message, _ = await old.next_batch()
         w.dispatcher.withdraw(old.number)
         new = Process(w)
         other = w.submit()
         await new.answer()
         await other.ended()
         assert w.node.receive() is None  # not free yet
-        old.packets.send(encode(BatchResponse(question.id, [1], 0.001)), [b"1\n"])
+        old.packets.send(encode(BatchResponse(message.id, [1], 0.001)), [b"1\n"])
         await request.ended()
         assert request.answer == Outputs(1, (b"1",))
         assert from_gateway((await next_of(w.node)).head) == ChannelFree(old.number)
@@ -374,9 +374,9 @@ async def test_files_of_one_kind_are_asked_together() -> None:
         for request in requests:
             request.content = Body(b"picture", "image")
             w.dispatcher.submit(request)
-        question, data = await process.question()
-        assert isinstance(question, BodyRequest)
-        assert (question.kind, question.sizes, data) == ("image", [7, 7], b"picturepicture")
+        message, data = await process.next_batch()
+        assert isinstance(message, BodyRequest)
+        assert (message.kind, message.sizes, data) == ("image", [7, 7], b"picturepicture")
 
 
 async def test_tables_of_many_rows_are_asked_by_what_a_table_takes() -> None:
@@ -386,13 +386,13 @@ async def test_tables_of_many_rows_are_asked_by_what_a_table_takes() -> None:
         for request in requests:
             request.content = Body(b"table")
         w.dispatcher.submit(first)
-        question, _ = await process.question()
-        assert process.packets.send(encode(BatchResponse(question.id, [1000], 1.0, [])), [b"1\n" * 1000])
+        message, _ = await process.next_batch()
+        assert process.packets.send(encode(BatchResponse(message.id, [1000], 1.0, [])), [b"1\n" * 1000])
         await first.ended()
         for request in others:
             w.dispatcher.submit(request)
-        question, _ = await process.question()
-        assert question.sizes == [5]  # one: it takes a second, though a row takes a millisecond
+        message, _ = await process.next_batch()
+        assert message.sizes == [5]  # one: it takes a second, though a row takes a millisecond
 
 
 def test_nothing_waits_for_a_batch_to_fill() -> None:
@@ -403,7 +403,7 @@ def test_nothing_waits_for_a_batch_to_fill() -> None:
             calls.append(call)
 
         def call_later(self, seconds: float, call: Callable[..., object]) -> None:
-            assert seconds == predictions.LOOK_S
+            assert seconds == predictions.SWEEP_S
 
         def time(self) -> float:
             return 0.0
@@ -432,9 +432,9 @@ async def test_idle_processes_share_what_takes_long_and_what_cannot_be_in_time_d
         await until(lambda: w.dispatcher.load("m").batches == 1)
         hurried, patient = w.submit(in_s=10), w.submit(content=b"time", in_s=100)
         await process.answer(took_s=50.0)
-        assert (await process.question())[1] == b"time"
-        assert "until it was too late" in str(hurried.error)
-        assert not patient.over
+        assert (await process.next_batch())[1] == b"time"
+        assert "in the queue" in str(hurried.error)
+        assert not patient.finished
 
 
 async def test_a_row_is_not_thought_to_take_as_long_as_the_table_before_it() -> None:
@@ -442,9 +442,9 @@ async def test_a_row_is_not_thought_to_take_as_long_as_the_table_before_it() -> 
         process, table = Process(w), Request()
         table.content = Body(b"table")
         w.dispatcher.submit(table)
-        question, _ = await process.question()
+        message, _ = await process.next_batch()
         row = w.submit(in_s=100)
-        assert process.packets.send(encode(BatchResponse(question.id, [1000], 500.0, [])), [b"1\n" * 1000])
+        assert process.packets.send(encode(BatchResponse(message.id, [1000], 500.0, [])), [b"1\n" * 1000])
         await table.ended()
         assert row.error is None
         await process.answer()
@@ -455,7 +455,7 @@ async def test_a_row_is_not_thought_to_take_as_long_as_the_table_before_it() -> 
 async def test_requests_that_come_one_by_one_pass_the_queue_by_and_the_node_hears_of_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(predictions, "LOOK_S", 0.01)
+    monkeypatch.setattr(predictions, "SWEEP_S", 0.01)
     async with world() as w:
         process = Process(w)
         for _ in range(LONE):

@@ -5,7 +5,7 @@ import pytest
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, ModelFailed
 from idunno.gateway.inference.core import queue as queueing
-from idunno.gateway.inference.core.parts import Whole
+from idunno.gateway.inference.core.parts import SplitRequest
 from idunno.gateway.inference.core.queue import Queue
 from idunno.gateway.inference.core.request import Body, InferenceRequest, Outputs, PackedRows, Tensor
 from idunno.models.signature import Signature
@@ -117,7 +117,7 @@ class Large(InferenceRequest):
         self.error = error
 
 
-def test_others_are_answered_between_the_parts_of_a_large_request() -> None:
+def test_others_are_served_between_the_parts_of_a_large_request() -> None:
     queue, large, small = Queue(), Large(), rows("small")
     queue.put(large)
     queue.put(small)
@@ -150,7 +150,7 @@ def test_the_tensors_of_parts_are_one_tensor() -> None:
 def test_a_rejected_row_has_its_number_in_the_whole_request(size: int, said: str, told: str) -> None:
     large = Large()
     assert isinstance(large.content, PackedRows)
-    Whole(large, large.content, size).parts[2].failed(ModelFailed(said))
+    SplitRequest(large, large.content, size).parts[2].failed(ModelFailed(said))
     assert str(large.error) == told
 
 
@@ -162,7 +162,7 @@ def test_a_large_request_ends_with_its_first_error_and_when_its_client_leaves() 
     assert str(large.error) == "no"
     assert drained(queue) == []
     queue.put(left)
-    left.over = True
+    left.finished = True
     assert drained(queue) == []
     queue.put(mixed := Large())
     first, second, *_ = [batch[0] for batch in drained(queue)]
@@ -171,7 +171,7 @@ def test_a_large_request_ends_with_its_first_error_and_when_its_client_leaves() 
     assert "the model was replaced by a new version between two rows" in str(mixed.error)
 
 
-def test_what_its_client_gave_up_is_passed_by_and_a_full_queue_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_its_client_gave_up_is_skipped_and_a_full_queue_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queueing, "WAITING_MAX", 3)
     queue = Queue()
     kept, left = rows("a", deadline=1.0), rows("a", 2)
@@ -179,9 +179,9 @@ def test_what_its_client_gave_up_is_passed_by_and_a_full_queue_refuses(monkeypat
     queue.put(left)
     with pytest.raises(Exhausted, match="3 rows wait for model m already"):
         queue.put(rows("b"))
-    left.over = True
-    assert queue.late(0.5) == []
-    assert queue.late(1.0) == [kept]
+    left.finished = True
+    assert queue.expired(0.5) == []
+    assert queue.expired(1.0) == [kept]
     assert drained(queue) == [[kept]]
 
 
@@ -195,13 +195,13 @@ class Answerless(InferenceRequest):
         self.error = error
 
 
-def test_an_answer_in_parts_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.gateway.inference.core.parts.ANSWER_BYTES_MAX", 10)
+def test_a_response_in_parts_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("idunno.gateway.inference.core.parts.RESPONSE_BYTES_MAX", 10)
     content = PackedRows((bytes(16),), 4, "d")
     prediction = Answerless("m", content, client="a", deadline=30.0)
-    first, second, third, _ = Whole(prediction, content, 1).parts
+    first, second, third, _ = SplitRequest(prediction, content, 1).parts
     first.done(Outputs(1, (b"123456",)))
-    assert not prediction.over
+    assert not prediction.finished
     second.done(Outputs(1, (b"123456",)))
     third.done(Outputs(1, (b"1",)))
     assert "send fewer rows" in str(prediction.error)

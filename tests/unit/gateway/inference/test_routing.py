@@ -6,30 +6,30 @@ from collections import Counter
 
 import pytest
 
-from idunno.gateway.inference.core.request import Trip
-from idunno.gateway.inference.core.routing import Pace, Slowest, better_of_two, last_answer_s
+from idunno.gateway.inference.core.request import RoundTrip
+from idunno.gateway.inference.core.routing import LatencyTracker, Slowest, better_of_two, last_wait_s
 
 
-def measured(way_s: float, compute_s: float = 0.01, processes: int = 1, at: float = 100.0) -> Pace:
-    pace = Pace(processes)
-    pace.left(at - way_s - compute_s)
-    pace.came(Trip(at - way_s - compute_s, at, compute_s), rows=1)
-    return pace
+def measured(transit_s: float, compute_s: float = 0.01, processes: int = 1, at: float = 100.0) -> LatencyTracker:
+    latency = LatencyTracker(processes)
+    latency.on_send(at - transit_s - compute_s)
+    latency.on_return(RoundTrip(at - transit_s - compute_s, at, compute_s), rows=1)
+    return latency
 
 
 def test_the_wait_is_the_way_and_the_rest_of_what_is_there() -> None:
-    pace = measured(way_s=0.002)
-    assert pace.answer_s(100.0) == pytest.approx(0.012)
-    pace.left(100.0)
-    assert pace.answer_s(100.004) == pytest.approx(0.018, rel=0.01)
-    assert pace.answer_s(101.0) > 0.9  # it is overdue, and may hang
-    two = measured(way_s=0.002, processes=2)
-    two.left(100.0)
-    assert two.answer_s(100.0) == pytest.approx(0.012)  # its second process is idle
+    latency = measured(transit_s=0.002)
+    assert latency.wait_s(100.0) == pytest.approx(0.012)
+    latency.on_send(100.0)
+    assert latency.wait_s(100.004) == pytest.approx(0.018, rel=0.01)
+    assert latency.wait_s(101.0) > 0.9  # it is overdue, and may hang
+    two = measured(transit_s=0.002, processes=2)
+    two.on_send(100.0)
+    assert two.wait_s(100.0) == pytest.approx(0.012)  # its second process is idle
 
 
 def test_waiting_rows_are_shared_by_the_processes() -> None:
-    assert last_answer_s([measured(0), measured(0)], 11, 100.0) == pytest.approx(0.06)
+    assert last_wait_s([measured(0), measured(0)], 11, 100.0) == pytest.approx(0.06)
 
 
 def test_the_slowest_replica_gets_nothing_until_that_is_forgotten() -> None:
@@ -40,25 +40,25 @@ def test_the_slowest_replica_gets_nothing_until_that_is_forgotten() -> None:
     assert better_of_two([measured(0.001, at=110.0), replicas[2]], 110.0, rng) is replicas[2]
 
 
-def test_a_replica_gets_one_question_more_than_it_has_processes() -> None:
-    pace, rng = Pace(2), random.Random(1)
+def test_a_replica_gets_one_batch_more_than_it_has_processes() -> None:
+    latency, rng = LatencyTracker(2), random.Random(1)
     for _ in range(3):
-        assert better_of_two([pace], 0.0, rng) is pace
-        pace.left(0.0)
-    assert better_of_two([pace], 0.0, rng) is None
+        assert better_of_two([latency], 0.0, rng) is latency
+        latency.on_send(0.0)
+    assert better_of_two([latency], 0.0, rng) is None
 
 
-def test_a_process_in_which_a_question_is_stuck_does_not_count() -> None:
-    one, two = Pace(1), Pace(2)
-    for pace in (one, two):
-        pace.left(0.0)
-        pace.stuck = pace.said_stuck = 1  # both gateways have seen the same one
+def test_a_process_in_which_a_batch_is_stuck_does_not_count() -> None:
+    one, two = LatencyTracker(1), LatencyTracker(2)
+    for latency in (one, two):
+        latency.on_send(0.0)
+        latency.stuck = latency.reported_stuck = 1  # both gateways have seen the same one
     assert (one.has_room, two.has_room) == (False, True)
 
 
 def test_patience_goes_by_the_slowest_recent_answer() -> None:
-    pace, slowest = Pace(), Slowest()
-    assert pace.patience_s(slowest) == 5.0
+    latency, slowest = LatencyTracker(), Slowest()
+    assert latency.patience_s(slowest) == 5.0
     for now, took_s, patience_s in ((1, 0.01, 1), (2, 3, 12), (62, 0.01, 6), (9000, 3, 12), (9600, 0.01, 1)):
         slowest.took(took_s, now)
-        assert pace.patience_s(slowest) == patience_s
+        assert latency.patience_s(slowest) == patience_s

@@ -8,7 +8,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.gateway.inference.core import stream
-from idunno.gateway.inference.core.request import Chunk, Pin, Trip
+from idunno.gateway.inference.core.request import Chunk, Pin, RoundTrip
 from tests.support.fake_gateway import World
 
 pytestmark = pytest.mark.virtual_time
@@ -30,7 +30,7 @@ class Streaming(World):
 
     def produce(self, *values):
         step = self.predictions.asked[-1]
-        step.trip, step.over = Trip(0.0, worker="n2", process=7), True
+        step.trip, step.finished = RoundTrip(0.0, worker="n2", process=7), True
         step.done(Chunk(3, values))
 
     def written(self):
@@ -101,9 +101,9 @@ async def test_a_client_that_leaves_before_the_first_chunk_leaves_no_generator_o
     world = Streaming()
     world.open()
     (first,) = world.predictions.asked
-    first.trip = Trip(0.0) if is_running else None
+    first.trip = RoundTrip(0.0) if is_running else None
     world.client.leave()
-    assert first.over != is_running
+    assert first.finished != is_running
     if is_running:
         world.produce(b"1")
         assert world.steps() == ["open", "close"]

@@ -65,7 +65,7 @@ def infer(rows: int = 1, model: str = "digits", **contents: Any) -> bytes:
     return struct.pack(">?I", False, len(message)) + message
 
 
-def test_an_answer_that_is_larger_than_the_window_arrives_whole() -> None:
+def test_a_response_that_is_larger_than_the_window_arrives_whole() -> None:
     client = Client()
     client.send("ModelInfer", infer(4000))
     answer = MESSAGES["Inferred"].FromString(client.data[5:])
@@ -81,8 +81,8 @@ def test_an_answer_that_is_larger_than_the_window_arrives_whole() -> None:
     [
         ("ModelInfer", infer(model="grün/%"), 5, "there is no model 'grün/%'"),
         ("ModelInfer", infer(fp32_contents=[1]), 3, "image"),
-        ("ModelInfer", infer()[:-1], 3, "not one message"),
-        ("ModelInfer", b"", 3, "not one message"),
+        ("ModelInfer", infer()[:-1], 3, "gRPC message"),
+        ("ModelInfer", b"", 3, "gRPC message"),
         ("ModelInfer", b"\0\0\0\0\2\xff\xff", 3, "Open Inference Protocol"),
         ("ModelInfer", b"\1" + infer()[1:], 12, "compressed"),
         ("ModelInfer", infer(100), 8, "use `idunno infer`"),
@@ -125,7 +125,7 @@ def test_a_slow_call_is_refused_and_a_cancelled_one_leaves_the_queue() -> None:
     client = Client(holds=True)
     client.send("ModelInfer", infer()[:9], ends=False)
     client.site.now += 2 * config.SLOW_S
-    client.server.look()
+    client.server.check_timeouts()
     client.exchange()
     assert client.outcome()[0] == 4
     client.send("ModelInfer", infer())

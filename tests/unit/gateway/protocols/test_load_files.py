@@ -24,7 +24,7 @@ def test_the_files_of_the_highest_version_are_taken():
         ({"file:1/a": "ü"}, "not base64"),
         ({"file:1/a": ""}, "no content"),
         ({"config": "{}"}, "without files"),
-        ({"config": '{"output": [{"reshape": {"shape": []}}]}', "file:1/a": "YQ=="}, "reshape cannot be followed"),
+        ({"config": '{"output": [{"reshape": {"shape": []}}]}', "file:1/a": "YQ=="}, "reshape"),
     ],
 )
 def test_what_cannot_be_followed_is_refused(sent, why):

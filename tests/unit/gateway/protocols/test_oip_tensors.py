@@ -67,8 +67,8 @@ def test_tensors_go_to_a_model_and_back(
 
 
 def test_a_text_without_an_end_is_read_once() -> None:
-    """Else it would take hours, in which nobody is answered."""
-    with pytest.raises(DecodeError, match="no inference request"):
+    """Else it would take hours, in which nobody is served."""
+    with pytest.raises(DecodeError, match="inference request"):
         read(b'{"id": NaN, "x": "' + b'\\"' * 1_000_000, None)
 
 
@@ -78,7 +78,7 @@ def test_a_shape_has_a_bounded_number_of_axes() -> None:
         said = {"name": "x", "shape": [1] * axes, "datatype": "FP32", "data": [1.0]}
         body = json.dumps({"inputs": [said]}).encode()
         if axes > AXES_MAX:
-            with pytest.raises(InvalidArgument, match="has 33 axes, and may have 32"):
+            with pytest.raises(InvalidArgument, match=r"33 axes.* 32"):
                 Reader(route).read(body, None)
         else:
             assert isinstance(Reader(route).read(body, None)[1], Body)

@@ -18,9 +18,9 @@ from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 
 
-def routes(models: InferenceService, people: object) -> Iterator[HttpRoute]:
+def routes(models: InferenceService, user_calls: object) -> Iterator[HttpRoute]:
     def answer(text: bytes) -> object:
-        return lambda request: request.answer(text, kind=b"text/plain")
+        return lambda request: request.respond(text, kind=b"text/plain")
 
     def failing(request: Request) -> None:
         raise InvalidArgument("no such moon")
@@ -59,5 +59,5 @@ def test_routes_and_errors_are_that_systems() -> None:
 
 def test_only_known_systems_can_be_named() -> None:
     assert http_addresses("127.0.0.1:80, lunar@127.0.0.1:81+")[1] == ("127.0.0.1", 81, True, "lunar")
-    with pytest.raises(InvalidArgument, match=r"does not know the system 'solar', .*; it knows .*lunar"):
+    with pytest.raises(InvalidArgument, match=r"unknown protocol 'solar'; supported: .*lunar"):
         http_addresses("solar@127.0.0.1:81")

@@ -1,4 +1,4 @@
-# The routes as programs, people and web pages ask them, with models that have no process.
+# The routes as programs, users and web pages ask them, with models that have no process.
 from __future__ import annotations
 
 import gzip
@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotReady
-from idunno.gateway.inference.core.request import Body, PackedRows, Trip
+from idunno.gateway.inference.core.request import Body, PackedRows, RoundTrip
 from idunno.gateway.inference.service import PACKED_BYTES_MAX
 from idunno.gateway.protocols.native.openapi import SUMMARIES
 from tests.support.fake_gateway import World
@@ -47,7 +47,7 @@ def form(*fields: tuple[str, bytes]) -> tuple[bytes, str]:
         (gzip.compress(b"[1, 2, 3, 4]", mtime=0), [1]),
     ],
 )
-def test_rows_and_tables_are_answered(world: World, body: bytes, labels: list[int]) -> None:
+def test_rows_and_tables_are_served(world: World, body: bytes, labels: list[int]) -> None:
     answer = {"model": "digits", "version": 3, "outputs": outputs(*labels)}
     assert world.ask("POST", "/models/digits", body) == (200, answer)
     whole, kind = form(("rows.bin", body))
@@ -109,7 +109,7 @@ def test_a_field_is_one_text_whatever_it_looks_like(world: World, text: str) -> 
         (form(("a", b"1"))[0], "multipart/form-data", 400, "Content-Type"),
         (b"1,2,3,45,6,7,8", "application/x-www-form-urlencoded", 400, "--data-binary"),
         (b"\x89PNG\x1a", "application/x-www-form-urlencoded", 400, "--data-binary"),
-        (*form(("", b"my photos/cat.JPG")), 400, "if @ stands before it"),
+        (*form(("", b"my photos/cat.JPG")), 400, "put @"),
         (b'"[[1, 2, 3, 4]]"', "application/json", 400, "encoded twice"),
     ],
 )
@@ -190,7 +190,7 @@ def test_a_server_that_ends_is_not_ready(world: World) -> None:
     assert world.ask("GET", "/readyz") == (200, {"status": "ok", "node": "n1"})
     for path in ("/readyz", "/v2/health/ready"):
         other = World()
-        other.site.is_ending = True
+        other.site.is_stopping = True
         assert other.ask("GET", path)[0] == 503
 
 
@@ -246,7 +246,7 @@ def test_a_models_metadata_is_its_signature(world: World) -> None:
         assert world.ask("GET", f"/v2/models/{path}/ready")[0] == status
 
 
-def test_tensors_are_answered_in_the_clients_form(world: World) -> None:
+def test_tensors_are_served_in_the_clients_form(world: World) -> None:
     status, answer = world.ask("POST", "/v2/models/digits/versions/3/infer", INFER)
     assert status == 200
     assert answer == {
@@ -307,7 +307,7 @@ def test_texts_and_rows_of_any_length_are_taken(world: World) -> None:
 @pytest.mark.parametrize(
     ("body", "text"),
     [
-        (b"", "no inference request"),
+        (b"", "inference request"),
         (b"{}", "inputs"),
         (b'{"inputs": []}', "the model takes image"),
         (tensor("picture", "FP32", [1, 1, 2, 2], [1, 2, 3, 4]), "the model takes image"),
@@ -315,7 +315,7 @@ def test_texts_and_rows_of_any_length_are_taken(world: World) -> None:
         (tensor("image", "FP64", [1, 1, 2, 2], [1, 2, 3, 4]), "image is FP32"),
         (tensor("image", "FLOAT", [1, 1, 2, 2], [1, 2, 3, 4]), "datatype"),
         (tensor("image", "FP32", [1, 1, 2, 2], [1, 2, 3]), "has 4 values, data has 3"),
-        (tensor("image", "FP32", [1, 1, 2, 2], [1, 2, 3, "4"]), "is no FP32"),
+        (tensor("image", "FP32", [1, 1, 2, 2], [1, 2, 3, "4"]), "is not FP32"),
         (tensor("image", "FP32", [1, 1, 2, 2], [1, 2, 3, 1e39]), "FP32 cannot hold"),
         (tensor("image", "FP32", [0, 1, 2, 2], []), "no rows"),
         (tensor("image", "FP32", [-1, 1, 2, -2], [1, 2]), "negative"),
@@ -334,7 +334,7 @@ def test_wrong_tensors_are_refused_with_the_reason(world: World, body: bytes, te
 def test_rows_without_values_are_refused(world: World) -> None:
     inputs = [{"name": name, "datatype": "INT64", "shape": [1, 0], "data": []} for name in ("ids", "mask")]
     status, answer = world.ask("POST", "/v2/models/tokens/infer", json.dumps({"inputs": inputs}).encode())
-    assert (status, answer["error"]) == (400, "ids: shape [1, 0] has an axis of length 0, which is not taken")
+    assert (status, answer["error"]) == (400, "ids: shape [1, 0] has an axis of length 0, which is not supported")
 
 
 def test_who_asks_for_classes_does_not_get_numbers(world: World) -> None:
@@ -379,7 +379,7 @@ def test_statistics_count_what_was_answered() -> None:
         world.send("POST", "/v2/models/digits/infer", INFER)
     world.now += 0.25
     first, second = world.predictions.asked
-    first.trip = Trip(left=world.now - 0.125, compute_s=0.0625)
+    first.trip = RoundTrip(sent=world.now - 0.125, compute_s=0.0625)
     world.predictions.go(first)
     second.failed(InvalidArgument("no"))
     _, found = world.ask("GET", "/v2/models/digits/stats")

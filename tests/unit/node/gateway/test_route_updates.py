@@ -36,5 +36,5 @@ async def test_a_node_that_lags_is_waited_for() -> None:
     assert await spread({N1: 0, N2: 0.5, N3: 0.1}) == ({N1, N2, N3}, pytest.approx(0.5, abs=0.01))
 
 
-async def test_a_silent_node_is_passed_by() -> None:
+async def test_a_silent_node_is_skipped() -> None:
     assert await spread({N1: 0, N2: 3600, N3: 0}) == ({N1, N3}, pytest.approx(HEAR_S, abs=0.3))

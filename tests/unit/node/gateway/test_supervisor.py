@@ -46,19 +46,19 @@ class Gateways:
 
     def __init__(self) -> None:
         self.started: list[Packets] = []
-        self.over = asyncio.Event()
+        self.finished = asyncio.Event()
 
     async def __call__(self, control: socket.socket) -> Gateways:
-        self.over = asyncio.Event()
+        self.finished = asyncio.Event()
         self.started.append(Packets(control))
         return self
 
     async def ended(self) -> str:
-        await self.over.wait()
+        await self.finished.wait()
         return "signal 9 (killed)"
 
     async def kill(self) -> None:
-        self.over.set()
+        self.finished.set()
 
     async def heard(self) -> tuple[FromNode, Packet]:
         found: list[Packet] = []
@@ -78,17 +78,17 @@ class Gateways:
     async def crash(self) -> None:
         count = len(self.started)
         self.started[-1].close()
-        self.over.set()
+        self.finished.set()
         await until(lambda: len(self.started) > count)
 
 
 class World:
-    def __init__(self, people: UserCalls | None = None) -> None:
+    def __init__(self, user_calls: UserCalls | None = None) -> None:
         self.registry, self.channels, self.gateways = Registry(), ProcessChannels(), Gateways()
         self.machine = machine_with(self.registry)
         self.asked: list[Predict] = []
         self.process = GatewaySupervisor(
-            "n1", self.machine, self.channels, self.gateways, lambda asked, data: self.asked.append(asked), people
+            "n1", self.machine, self.channels, self.gateways, lambda asked, data: self.asked.append(asked), user_calls
         )
 
     def load(self) -> ProcessChannel:
@@ -100,9 +100,9 @@ class World:
 
 
 @asynccontextmanager
-async def world(monkeypatch: pytest.MonkeyPatch, people: UserCalls | None = None) -> AsyncIterator[World]:
+async def world(monkeypatch: pytest.MonkeyPatch, user_calls: UserCalls | None = None) -> AsyncIterator[World]:
     monkeypatch.setattr(supervisor, "AGAIN_S", 0.001)
-    made = World(people)
+    made = World(user_calls)
     made.process.start([])
     made.process.caught_up()
     yield made
@@ -127,7 +127,7 @@ async def test_each_new_gateway_is_told_everything(monkeypatch: pytest.MonkeyPat
         assert routes.gone == ["gone"]
 
 
-async def test_a_node_without_models_has_no_gateway_until_somebody_connects(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_without_models_has_no_gateway_until_a_client_connects(monkeypatch: pytest.MonkeyPatch) -> None:
     w = World()
     monkeypatch.setattr(w.registry, "models", list)
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -142,17 +142,17 @@ async def test_a_node_without_models_has_no_gateway_until_somebody_connects(monk
 
 
 async def test_a_gateway_is_told_nothing_of_the_past_while_the_log_is_replayed() -> None:
-    people = SimpleNamespace(valid_keys=lambda: ValidKeys([Key("revoked", b"", "shop", "user")]))
-    w = World(cast(UserCalls, people))
+    user_calls = SimpleNamespace(valid_keys=lambda: ValidKeys([Key("revoked", b"", "shop", "user")]))
+    w = World(cast(UserCalls, user_calls))
     w.process.start([])
     w.load()
     assert await next_kind(w, Listen) == Listen("n1", [])
     w.process.follow(Index(1), RosterChanged())
-    w.process.tell_now()
+    w.process.sync()
     with pytest.raises(NotReady):
-        await w.process.ask(Predict(0, "m", 1, b""), b"", 1.0)
+        await w.process.send_batch(Predict(0, "m", 1, b""), b"", 1.0)
     assert w.gateways.started[-1].receive() is None
-    people.valid_keys, w.registry.record = lambda: ValidKeys([]), record(2)
+    user_calls.valid_keys, w.registry.record = lambda: ValidKeys([]), record(2)
     w.process.caught_up()
     keys, routes = [(await w.gateways.heard())[0] for _ in range(2)]
     assert keys == ValidKeys([])
@@ -168,15 +168,15 @@ async def test_a_gateway_knows_the_present_keys(monkeypatch: pytest.MonkeyPatch)
         def valid_keys(self) -> ValidKeys:
             return self.keys
 
-    people = People()
-    async with world(monkeypatch, cast(UserCalls, people)) as w:
+    user_calls = People()
+    async with world(monkeypatch, cast(UserCalls, user_calls)) as w:
         w.load()
         assert await next_kind(w, ValidKeys) == ValidKeys([])
-        people.keys = ValidKeys([Key("k1", b"", "shop", "user")])
+        user_calls.keys = ValidKeys([Key("k1", b"", "shop", "user")])
         w.process.follow(Index(2), RosterChanged())
-        assert await next_kind(w, ValidKeys) == people.keys
+        assert await next_kind(w, ValidKeys) == user_calls.keys
         await w.gateways.crash()
-        assert await next_kind(w, ValidKeys) == people.keys
+        assert await next_kind(w, ValidKeys) == user_calls.keys
 
 
 async def next_kind(w: World, kind: type[Any]) -> Any:
@@ -186,18 +186,18 @@ async def next_kind(w: World, kind: type[Any]) -> Any:
             return message
 
 
-async def test_a_question_is_answered_or_fails_with_its_gateway(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_batch_is_served_or_fails_with_its_gateway(monkeypatch: pytest.MonkeyPatch) -> None:
     async with world(monkeypatch) as w:
         with pytest.raises(NotReady, match="node n1 has no process of model m now"):
-            await w.process.ask(Predict(0, "m", 1, b""), b"", 1.0)
+            await w.process.send_batch(Predict(0, "m", 1, b""), b"", 1.0)
         w.load()
         await until(lambda: w.process.has("m", 1))
-        asking = asyncio.create_task(w.process.ask(Predict(0, "m", 1, b"question"), b"data", 20.0))
+        asking = asyncio.create_task(w.process.send_batch(Predict(0, "m", 1, b"question"), b"data", 20.0))
         asked = await next_kind(w, Predict)
         w.gateways.say(Predicted(asked.id, b"answer"), b"more")
         answer, data = await asking
-        assert (answer.answer, data) == (b"answer", b"more")
-        asking = asyncio.create_task(w.process.ask(Predict(0, "m", 1, b"question"), b"data", 20.0))
+        assert (answer.response, data) == (b"answer", b"more")
+        asking = asyncio.create_task(w.process.send_batch(Predict(0, "m", 1, b"question"), b"data", 20.0))
         await next_kind(w, Predict)
         await w.gateways.crash()
         with pytest.raises(Unavailable, match="the gateway of node n1 has just ended"):
@@ -208,13 +208,13 @@ async def test_no_answer_is_lost_when_the_gateway_is_slow_to_read(monkeypatch: p
     async with world(monkeypatch) as w:
         await next_kind(w, Routes)
         for number in range(9):  # several times what the socket has room for
-            w.process.answer(Predicted(number, b"answer"), b"x" * 90_000)
+            w.process.respond(Predicted(number, b"answer"), b"x" * 90_000)
         assert [(await next_kind(w, Predicted)).id for _ in range(9)] == list(range(9))
         for number in range(9):
-            w.process.answer(Predicted(number, b"answer"), b"x" * 90_000)
+            w.process.respond(Predicted(number, b"answer"), b"x" * 90_000)
         await w.gateways.crash()
         await next_kind(w, Routes)
-        w.process.answer(Predicted(99), b"")
+        w.process.respond(Predicted(99), b"")
         assert (await next_kind(w, Predicted)).id == 99  # what the last one asked is not for this one
 
 
@@ -241,7 +241,7 @@ async def test_a_withdrawn_process_gets_only_the_steps_of_its_streams(monkeypatc
         closing = asyncio.create_task(w.channels.withdraw(channel))
         await next_kind(w, ChannelCloses)
         assert not w.process.has("m", 1)
-        step = asyncio.create_task(w.process.ask(Predict(0, "m", 1, b"step"), b"", 20.0))
+        step = asyncio.create_task(w.process.send_batch(Predict(0, "m", 1, b"step"), b"", 20.0))
         w.gateways.say(Predicted((await next_kind(w, Predict)).id, b"chunk"))
         await step
         w.gateways.say(ChannelFree(channel.number))
@@ -251,7 +251,7 @@ async def test_a_withdrawn_process_gets_only_the_steps_of_its_streams(monkeypatc
         assert w.process.has("m", 1)
 
 
-def test_a_port_that_somebody_chose_must_be_free_and_the_default_is_the_next_one() -> None:
+def test_a_port_that_the_user_chose_must_be_free_and_the_default_is_the_next_one() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(Conflict, match=f"port {port} of 127.0.0.1 is taken"):
@@ -284,13 +284,13 @@ class Nodes:
     def has(self, model: str, version: int) -> bool:
         return "here" in self.answers
 
-    async def ask(self, *_: object) -> tuple[Predicted, bytes]:
+    async def send_batch(self, *_: object) -> tuple[Predicted, bytes]:
         raise AssertionError("only handlers ask here")
 
     async def wake(self, model: str, version: int) -> None:
         raise AssertionError("only handlers wake")
 
-    def answer(self, answer: Predicted, data: bytes) -> None:
+    def respond(self, answer: Predicted, data: bytes) -> None:
         self.told.append(answer)
 
     def _next(self, who: str) -> Any:
@@ -332,7 +332,7 @@ async def passed(nodes: Nodes, registry: Registry, *, left_s: float = 5.0) -> Pr
         wake=nodes.wake,
         rng=random.Random(3),
     )
-    questions.pass_on(Predict(9, "m", 1, encode_question(BodyRequest(1, "", [1], False, left_s))), b"x")
+    questions.submit(Predict(9, "m", 1, encode_question(BodyRequest(1, "", [1], False, left_s))), b"x")
     await until(lambda: bool(nodes.told))
     return nodes.told[0]
 
@@ -352,25 +352,25 @@ async def test_another_node_is_asked_until_one_answers(monkeypatch: pytest.Monke
 
     nodes = Nodes(me=[lost], other=[lost], third=[lost])
     late = await passed(nodes, registry, left_s=0.15)
-    assert (late.code, late.text) == (DeadlineExceeded.code, "no process of model m answered in time: it is off")
+    assert (late.code, late.text) == (DeadlineExceeded.code, "no process of model m responded in time: it is off")
 
 
 async def test_a_request_is_told_how_long_it_waited_for_its_model(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.node.gateway.relay.TOLD_S", 0.0)
+    monkeypatch.setattr("idunno.node.gateway.relay.NOTE_MIN_S", 0.0)
     registry = Registry()
     registry.record = record(on=(OTHER,))
     asleep = Predicted(0, code="not-ready", text="it has no process")
     answer = Predicted(0, encode_question(BatchResponse(1, [1, 1], 0.0, notes={1: "guessed"})))
-    notes = decode_response((await passed(Nodes(other=[asleep, answer]), registry)).answer).notes
+    notes = decode_response((await passed(Nodes(other=[asleep, answer]), registry)).response).notes
     assert notes[0].endswith(" s for the model to be loaded")
     assert notes[1] == f"guessed; {notes[0]}"
-    assert (await passed(Nodes(other=[answer]), registry)).answer == answer.answer
+    assert (await passed(Nodes(other=[answer]), registry)).response == answer.response
     for then in ("silent", asleep):
         late = await passed(Nodes(other=[asleep, then]), registry, left_s=0.4)
         assert late.text.endswith(" s for the model to be loaded (it has no process); see `idunno explain m`")
 
 
-async def test_a_mistake_of_ours_is_an_answer_too() -> None:
+async def test_a_mistake_of_ours_is_a_response_too() -> None:
     registry = Registry()
     registry.record = record(on=(OTHER,))
     assert (await passed(Nodes(other=["no answer at all"]), registry)).code == "internal"
@@ -385,7 +385,7 @@ async def test_nobody_waits_for_a_node_that_is_silent(monkeypatch: pytest.Monkey
     assert nodes.asked == ["me", "other"]
 
 
-async def test_a_question_waits_for_a_model_that_is_being_set_up() -> None:
+async def test_a_batch_waits_for_a_model_that_is_being_set_up() -> None:
     registry = Registry()
     registry.record = record(state="undeployed")
     asking = asyncio.create_task(passed(Nodes(other=[Predicted(0, b"answer")]), registry))

@@ -22,7 +22,7 @@ class Node:
             added = c.AddKey(key(f"k-{name}", name, bytes([at]) * 32, requests_per_s=9), user(name, role, at))
             self.world.do(added, ADMIN)
         self.peers = []
-        self.people = UserCalls(lambda: self.world.machine.roster, self._serve)
+        self.user_calls = UserCalls(lambda: self.world.machine.roster, self._serve)
 
     async def _serve(self, connection, identify) -> None:
         self.peers.append(identify())
@@ -31,21 +31,21 @@ class Node:
 def test_the_gateway_is_told_the_valid_keys_with_the_roles_of_their_users() -> None:
     node = Node()
     first = Key("k-shop", bytes([60]) * 32, "shop", "user", 9)
-    assert node.people.valid_keys() == ValidKeys([first, Key("k-rita", bytes([61]) * 32, "rita", "reader", 9)])
+    assert node.user_calls.valid_keys() == ValidKeys([first, Key("k-rita", bytes([61]) * 32, "rita", "reader", 9)])
     node.world.do(c.RevokeUser("rita"), ADMIN, "r1")
-    assert node.people.valid_keys() == ValidKeys([first])
+    assert node.user_calls.valid_keys() == ValidKeys([first])
     node.world.do(c.RevokeToken("k-shop"), ADMIN)
-    assert node.people.valid_keys() == ValidKeys([])
+    assert node.user_calls.valid_keys() == ValidKeys([])
 
 
 async def test_a_connection_is_served_with_the_role_that_the_roster_gives_its_user() -> None:
     node, own = Node(), local_actor(os.getuid())
     for name in ("shop", own.name):
-        await node.people.serve(None, name)
+        await node.user_calls.serve(None, name)
     assert [peer.actor for peer in node.peers] == [Actor("shop", Role.USER), own]
 
 
 @pytest.mark.parametrize("name", ["nobody", "somebody-else@local"])
 async def test_an_unknown_user_is_refused(name: str) -> None:
     with pytest.raises(Unauthenticated):
-        await Node().people.serve(None, name)
+        await Node().user_calls.serve(None, name)

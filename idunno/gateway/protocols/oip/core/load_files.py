@@ -9,8 +9,8 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 
 FILE: Final = "file:"
-CHANGE_ANSWERS: Final = ("ensemble_scheduling", "sequence_batching", "reshape", "label_filename")
-"""Settings of Triton that cannot be passed by without another answer than Triton's."""
+UNSUPPORTED_SETTINGS: Final = ("ensemble_scheduling", "sequence_batching", "reshape", "label_filename")
+"""Triton settings that cannot be ignored without changing the outputs."""
 
 
 class _Load(msgspec.Struct):
@@ -41,14 +41,14 @@ def _parameters(body: bytes) -> dict[str, Any]:
     try:
         given = msgspec.json.decode(body, type=_Load).parameters
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise InvalidArgument(f"the body is no JSON object: {error}") from error
+        raise InvalidArgument(f"the body is not a JSON object: {error}") from error
     return given if isinstance(given, dict) else {}
 
 
 def _check_config(text: Any) -> None:
-    for setting in CHANGE_ANSWERS:
+    for setting in UNSUPPORTED_SETTINGS:
         if f'"{setting}"' in str(text):
-            raise InvalidArgument(f"the config's {setting} cannot be followed: see `idunno docs model-toml`")
+            raise InvalidArgument(f"the config's {setting} is not supported: see `idunno docs model-toml`")
 
 
 def _content(path: str, text: Any) -> bytes:

@@ -1,12 +1,11 @@
-# Requests of the Open Inference Protocol, version 2, as a model gets
-# them.
+# Parses requests of the Open Inference Protocol, version 2, into a model's input.
 #
-# Rule 1: a body is JSON, and after it the tensors that are sent as they lie in memory. How long the
-#         JSON is stands in a header, or there is only JSON.
-# Rule 2: tensors are taken exactly as the model's metadata says. Rows of a fixed number of numbers
-#         are packed; texts and rows of any length go as JSON to the readers of jobs.
-# Rule 3: a model of Python has no signature that clients could have been written for. Tensors with
-#         other names, types or shapes go to these readers, too.
+# Rule 1: a body is JSON, optionally followed by binary tensors. A header then gives the JSON's
+#         size.
+# Rule 2: tensors must match the model's metadata exactly. Fixed-size numeric rows are packed;
+#         strings and variable-length rows go as JSON to the input readers that jobs use.
+# Rule 3: a Python model declares no tensors that clients could have been written for. Tensors with
+#         other names, types or shapes go to those readers too.
 from __future__ import annotations
 
 import base64
@@ -33,21 +32,21 @@ DATATYPES: Final = {
     "float64": "FP64",
     **{f"{sign}int{bits}": f"{sign.upper()}INT{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)},
 }
-"""Every other type is BYTES: texts, and what is no tensor as JSON texts."""
+"""Every other type is BYTES: strings, and non-tensor values as JSON strings."""
 TYPES: Final = {name: type_ for type_, name in DATATYPES.items()} | {"BYTES": TEXT}
 ITEM_CODES: Final = CODES | {"bool": "?"}
 ITEM_BYTES: Final = {type_: struct.calcsize(f"<{code}") for type_, code in ITEM_CODES.items()}
 OUTPUTS_MAX: Final = 1000
-"""In an answer. The same one may be named again and again."""
+"""Per response. A request may name the same output repeatedly."""
 AXES_MAX: Final = 32
 """As many as numpy has had for long."""
 QUICK_BYTES: Final = 100 * 1024
 """Of values that are read one by one: a megabyte takes 5 to 100 ms."""
 PARAMETERS: Final = ("timeout", "binary_data_output", "binary_data", "classification")
-"""Those of a request and its outputs that are heeded or refused: a large request loses others."""
+"""The parameters that are honoured or rejected. A large request loses all others."""
 LENGTH: Final = struct.Struct("<I")
 _WORDS: Final = Literal["NaN", "Infinity", "-Infinity"]
-# Possessive, and without a need for the last quote: else a text that does not end is tried from
+# Possessive, and without a need for the last quote: else an unterminated string is tried from
 # each of its quotes, which takes hours.
 _STRING_OR_WORD: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?+|NaN|-?Infinity')
 
@@ -101,7 +100,7 @@ class Values(msgspec.Struct, gc=False):
     items: list[Any]
 
 
-Asked: TypeAlias = InferRequest | FlatRequest[Any]
+ParsedRequest: TypeAlias = InferRequest | FlatRequest[Any]
 
 _decode: Final = msgspec.json.Decoder(InferRequest).decode
 
@@ -136,7 +135,7 @@ class Reader:
             (one.name, one.datatype, tuple(one.shape[1:])) for one in read(body, json_size)[0].inputs
         }
 
-    def read(self, body: bytes, json_size: int | None) -> tuple[Asked, PackedRows | Body]:
+    def read(self, body: bytes, json_size: int | None) -> tuple[ParsedRequest, PackedRows | Body]:
         """The request, and what the model gets. Raises DecodeError, InvalidArgument, TooLarge."""
         if json_size is None and self._flat is not None:
             found = self._read_flat(self._flat, body)
@@ -152,12 +151,12 @@ class Reader:
                 if wanted.name not in self._outputs:
                     raise no_output(wanted.name, self._outputs)
         if len(request.outputs or ()) > OUTPUTS_MAX:
-            raise InvalidArgument(f"{len(request.outputs or ())} outputs are asked for: {OUTPUTS_MAX} are answered")
+            raise InvalidArgument(f"{len(request.outputs or ())} outputs are requested; the limit is {OUTPUTS_MAX}")
         return request, content(request, tensors, self._route)
 
     def _read_flat(
         self, decoder: msgspec.json.Decoder[FlatRequest[Any]], body: bytes
-    ) -> tuple[Asked, PackedRows | Body] | None:
+    ) -> tuple[ParsedRequest, PackedRows | Body] | None:
         """The usual request in a fifth of the time; None if it is any other, or wrong."""
         try:
             request = decoder.decode(body)
@@ -182,8 +181,8 @@ class Reader:
         return request, PackedRows((packed,), rows, self._route.digest)
 
 
-def no_output(name: str, known: Iterable[str]) -> InvalidArgument:
-    return InvalidArgument(f"there is no output {name[:80]!r}: the model has {', '.join(known)}")
+def no_output(name: str, available: Iterable[str]) -> InvalidArgument:
+    return InvalidArgument(f"there is no output {name[:80]!r}: the model has {', '.join(available)}")
 
 
 # -- requests --------------------------------------------------------------------------------------
@@ -200,11 +199,11 @@ def read(body: bytes, json_size: int | None) -> tuple[InferRequest, memoryview]:
     try:
         return _decode(json_part), rest
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise DecodeError(f"this is no inference request: {error}") from error
+        raise DecodeError(f"this is not an inference request: {error}") from error
 
 
 def _quoted(found: re.Match[bytes]) -> bytes:
-    """NaN and Infinity as texts: Python's clients write them, though JSON has no such words."""
+    """NaN and Infinity as strings: Python's clients write them, though JSON has no such words."""
     return found[0] if found[0].startswith(b'"') else b'"%b"' % found[0]
 
 
@@ -216,7 +215,7 @@ def raw_request(body: bytes, route: ModelRoute) -> tuple[InferRequest, memoryvie
     (spec,) = specs
     rows, rest = divmod(len(body), (row_size(spec) or 1) * ITEM_BYTES[spec.type])
     if rest:
-        raise InvalidArgument(f"{len(body)} bytes are no whole number of rows: the model's input is {spec}")
+        raise InvalidArgument(f"{len(body)} bytes are not a whole number of rows: the model's input is {spec}")
     shape = [rows if axis == spec.batch_axis else n or 0 for axis, n in enumerate(spec.shape)]
     tensor = InputTensor(spec.name, shape, DATATYPES[spec.type], {"binary_data_size": len(body)})
     return InferRequest([tensor], parameters={"binary_data_output": True}), memoryview(body)
@@ -230,7 +229,7 @@ def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> Pa
         try:
             _in_order(found, route.signature.inputs)
         except InvalidArgument:
-            return Body(json.dumps(_queries(found, route.signature)).encode(), "json")
+            return Body(json.dumps(_rows(found, route.signature)).encode(), "json")
     if route.signature is None:
         specs = tuple(TensorSpec(one.name, one.type, (None, *one.shape[1:]), 0) for one in found)
     else:
@@ -244,10 +243,10 @@ def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> Pa
     return Body("\n".join(map(json.dumps, _objects(found, specs, rows))).encode(), "jsonl")
 
 
-def _queries(found: Sequence[Values], signature: Signature) -> list[Any]:
+def _rows(found: Sequence[Values], signature: Signature) -> list[Any]:
     """The rows of any tensors: those of an only one as they are, those of several by name."""
     if not found or not all(one.shape for one in found):
-        raise InvalidArgument("the request needs inputs with an axis for queries")
+        raise InvalidArgument("the request needs inputs with a batch axis")
     spec = signature.inputs[0]
     named = len(found) > 1 or (spec.meaning == "columns" and found[0].shape[1:] in ([], [1]) and not spec.columns)
     for one in found:
@@ -261,7 +260,7 @@ def _queries(found: Sequence[Values], signature: Signature) -> list[Any]:
 
 
 def _value_in(text: str) -> Any:
-    """The value that a JSON text holds; any other text is a text."""
+    """Parse `text` as JSON; return it unchanged if that fails."""
     try:
         return msgspec.json.decode(text)
     except (msgspec.MsgspecError, RecursionError):
@@ -287,9 +286,9 @@ def _with_parts(inputs: Iterable[InputTensor], tensors: memoryview) -> Iterable[
 def _values(tensor: InputTensor, part: memoryview | None, files: bool) -> Values:
     name, type_ = tensor.name, TYPES.get(tensor.datatype)
     if type_ is None:
-        raise InvalidArgument(f"{name}: datatype {tensor.datatype[:20]!r} is not known: {', '.join(TYPES)}")
+        raise InvalidArgument(f"{name}: unknown datatype {tensor.datatype[:20]!r}; supported: {', '.join(TYPES)}")
     if len(tensor.shape) > AXES_MAX:
-        raise InvalidArgument(f"{name}: the shape has {len(tensor.shape)} axes, and may have {AXES_MAX}")
+        raise InvalidArgument(f"{name}: the shape has {len(tensor.shape)} axes; the limit is {AXES_MAX}")
     if any(n < 0 for n in tensor.shape):
         raise InvalidArgument(f"{name}: shape {tensor.shape} has a negative axis")
     size = math.prod(tensor.shape)
@@ -316,7 +315,7 @@ def _values(tensor: InputTensor, part: memoryview | None, files: bool) -> Values
 def _decoder(type_: str, depth: int) -> msgspec.json.Decoder[list[Any]]:
     value: Any = str if type_ == TEXT else bool if type_ == "bool" else int
     if type_.startswith("float"):
-        value = float | None | _WORDS  # null: a gap
+        value = float | None | _WORDS  # null: a missing value
     for _ in range(depth):
         value = list[value]
     return msgspec.json.Decoder(value)
@@ -338,11 +337,11 @@ def _from_json(tensor: InputTensor, type_: str) -> list[Any]:
         for _ in range(depth - 1):
             items = list(chain.from_iterable(items))
         return [math.nan if item is None else float(item) for item in items] if type_.startswith("float") else items
-    raise InvalidArgument(f"{tensor.name}: data is no {tensor.datatype} of shape {tensor.shape}: {problem}")
+    raise InvalidArgument(f"{tensor.name}: data is not {tensor.datatype} of shape {tensor.shape}: {problem}")
 
 
 def _from_lengths(name: str, part: bytes, files: bool) -> list[Any]:
-    """Texts or `files`, each behind its length."""
+    """Length-prefixed strings or `files`."""
     found: list[Any] = []
     at = 0
     try:
@@ -350,13 +349,13 @@ def _from_lengths(name: str, part: bytes, files: bool) -> list[Any]:
             (size,) = LENGTH.unpack_from(part, at)
             at += LENGTH.size + size
             if at > len(part):
-                raise InvalidArgument(f"{name}: the tensor ends within a text")
+                raise InvalidArgument(f"{name}: the tensor ends within a string")
             item = part[at - size : at]
             found.append({"b64": base64.b64encode(item).decode()} if files else item.decode())
     except struct.error:
         raise InvalidArgument(f"{name}: the tensor ends within a length") from None
     except UnicodeDecodeError as error:
-        raise InvalidArgument(f"{name}: text {len(found)} is not UTF-8") from error
+        raise InvalidArgument(f"{name}: string {len(found)} is not UTF-8") from error
     return found
 
 
@@ -386,7 +385,7 @@ def _count(found: Sequence[Values], specs: Sequence[TensorSpec]) -> int:
     counts = {one.shape[spec.batch_axis] for one, spec in zip(found, specs, strict=True) if spec.batch_axis is not None}
     rows = counts.pop() if len(counts) == 1 else 0 if counts else 1
     if rows > ROWS_MAX:
-        raise TooLarge(f"the request has {rows} rows: {ROWS_MAX} are taken at once; use `idunno infer` for more")
+        raise TooLarge(f"the request has {rows} rows; the limit is {ROWS_MAX}: use `idunno infer` for more")
     if not rows:
         raise InvalidArgument("the inputs have no rows, or different numbers of them")
     return rows
@@ -413,7 +412,7 @@ def swapped(data: Any, first: int, second: int, size: int) -> Iterable[Any]:
 
 
 def _objects(found: Sequence[Values], specs: Sequence[TensorSpec], rows: int) -> Iterable[dict[str, Any]]:
-    """Each query as a JSON object, by the inputs' names."""
+    """Each row as a JSON object, by the inputs' names."""
     columns = []
     for one, spec in zip(found, specs, strict=True):
         items = one.items
@@ -421,7 +420,7 @@ def _objects(found: Sequence[Values], specs: Sequence[TensorSpec], rows: int) ->
             items = list(struct.unpack(f"<{math.prod(one.shape)}{ITEM_CODES[one.type]}", one.packed))
         axis, shape = spec.batch_axis, one.shape
         if not items and len(shape) > 1:  # lists would lose its other axes
-            raise InvalidArgument(f"{one.name}: shape {shape} has an axis of length 0, which is not taken")
+            raise InvalidArgument(f"{one.name}: shape {shape} has an axis of length 0, which is not supported")
         if axis is None:
             columns.append([_nested(items, shape)] * rows)
             continue
@@ -451,12 +450,12 @@ def datatype(type_: str) -> str:
 
 
 def takes_requests(signature: Signature | None) -> bool:
-    """Whether a whole request is one query of the model, and its answer a whole response."""
+    """Whether the model takes a whole request as one row, and returns a whole response."""
     return signature is not None and signature.inputs[0].meaning == "request"
 
 
-def answers_one(signature: Signature) -> bool:
-    """Whether a run answers one query, so that nothing has an axis for queries."""
+def is_single_row(signature: Signature) -> bool:
+    """Whether a call handles a single row, so that no tensor has a batch axis."""
     return all(spec.batch_axis is None for spec in signature.inputs)
 
 
@@ -466,14 +465,14 @@ def shape_of(spec: TensorSpec) -> list[int]:
 
 
 def metadata(route: ModelRoute) -> dict[str, Any]:
-    """Raises NotReady where the contract is not known."""
+    """Raises NotReady if the signature is not known."""
     signature = route.signature
     if signature is None:
         raise NotReady(
-            f"only nodes that hold model {route.model} say what it takes: ask one that `idunno models` names. Predictions "
-            "are answered here, too"
+            f"only nodes that hold model {route.model} know its signature: use one that `idunno models` lists. "
+            "Predictions work on this node too"
         )
-    one = answers_one(signature)
+    one = is_single_row(signature)
     return {
         "name": route.model,
         "versions": [str(route.version)],
@@ -485,7 +484,7 @@ def metadata(route: ModelRoute) -> dict[str, Any]:
             ]
             for side, listed in (
                 ("inputs", [(spec, ()) for spec in signature.inputs]),
-                # What belongs to the whole run is answered with each query.
+                # An output without a batch axis is repeated for each row.
                 ("outputs", [(p, () if one or p.batch_axis is not None else (-1,)) for p in signature.outputs]),
             )
         },

@@ -1,7 +1,7 @@
 # A model's outputs as the Open Inference Protocol, version 2,
 # writes them.
 #
-# Rule 1: a tensor is a list in JSON, or follows the JSON as it lies in memory. The client chooses
+# Rule 1: a tensor is a list in JSON, or follows the JSON as binary data. The client chooses
 #         for each output, or for all.
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from idunno.gateway.protocols.oip.core.requests import (
     ITEM_BYTES,
     ITEM_CODES,
     LENGTH,
-    Asked,
+    ParsedRequest,
     WantedOutput,
-    answers_one,
     datatype,
+    is_single_row,
     no_output,
     swapped,
     takes_requests,
@@ -31,31 +31,31 @@ from idunno.models.signature import TEXT, call_timeout_s
 from idunno.models.timeouts import how_to_raise
 
 NO_CLASSES: Final = (
-    "the parameter classification (class_count) is not supported: leave it out, or ask /models/NAME, which answers "
-    "the best labels of a model that has top_k in its .toml"
+    "the parameter classification (class_count) is not supported: leave it out, or use /models/NAME, which returns "
+    "the top labels of a model that has top_k in its .toml"
 )
 _HEADS_MAX: Final = 1000
 _encode: Final = msgspec.json.Encoder().encode
 
 
 class Writer:
-    """Writes the answers of one version of a model."""
+    """Writes the responses of one version of a model."""
 
     def __init__(self, route: ModelRoute) -> None:
         outputs = route.signature.outputs if route.signature is not None else ()
         self._axes = {spec.name: spec.batch_axis for spec in outputs if spec.batch_axis}
-        self._one = route.signature is not None and answers_one(route.signature)
+        self._one = route.signature is not None and is_single_row(route.signature)
         self._whole_of = route.model if takes_requests(route.signature) else ""
         self._start = b'{"model_name":%b,"model_version":"' % _encode(route.model)
         call_s = call_timeout_s(route.signature)
         self._call_us = math.inf if route.signature is None else call_s * 1e6
         self._warning = (
-            f"a call of this model is ended after {call_s:g} s, before this request's timeout; "
+            f"a call of this model times out after {call_s:g} s, before this request's timeout; "
             f"{how_to_raise('timeout')}"
         )
         self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
 
-    def write(self, request: Asked, outputs: Outputs) -> tuple[bytes, int | None]:
+    def write(self, request: ParsedRequest, outputs: Outputs) -> tuple[bytes, int | None]:
         """The body, and how much of it is JSON if tensors follow. Raises InvalidArgument."""
         if self._whole_of:
             return _response(self._whole_of, outputs), None
@@ -73,7 +73,7 @@ class Writer:
         json = b'%b%d",%b"outputs":[%b]}' % (self._start, outputs.version, id_, b",".join(listed))
         return (b"".join([json, *parts]), len(json)) if parts else (json, None)
 
-    def tensors(self, request: Asked, outputs: Outputs) -> list[tuple[Tensor, bool]]:
+    def tensors(self, request: ParsedRequest, outputs: Outputs) -> list[tuple[Tensor, bool]]:
         """The outputs that the request wants, in the model's own shapes, each with whether it is
         wanted as binary data. Raises InvalidArgument."""
         every = request.parameters is not None and request.parameters.get("binary_data_output") is True
@@ -96,17 +96,17 @@ class Writer:
             found.append((tensor, is_binary))
         return found
 
-    def warning(self, request: Asked) -> str:
+    def warning(self, request: ParsedRequest) -> str:
         """For a request whose timeout is longer than the model's; else ""."""
         timeout_us = request.parameters.get("timeout") if request.parameters else None
         return self._warning if isinstance(timeout_us, int) and timeout_us > self._call_us else ""
 
     def _head(self, tensor: Tensor) -> tuple[bytes, Callable[[bytes], object]]:
-        """The tensor without its values, and what reads these. Most answers have the same few."""
-        said = {"name": tensor.name, "datatype": datatype(tensor.type), "shape": tensor.shape}
+        """The tensor's JSON prefix, and the decoder of its values. Most responses share a few."""
+        fields = {"name": tensor.name, "datatype": datatype(tensor.type), "shape": tensor.shape}
         if len(self._heads) >= _HEADS_MAX:
             self._heads.clear()
-        made = self._heads[tensor.name, tensor.type, tensor.shape] = _encode(said)[:-1] + b",", _reader(tensor)
+        made = self._heads[tensor.name, tensor.type, tensor.shape] = _encode(fields)[:-1] + b",", _reader(tensor)
         return made
 
 
@@ -115,7 +115,7 @@ def _response(model: str, outputs: Outputs) -> bytes:
     try:
         (response,) = msgspec.json.decode(outputs.tensors[0].data, type=list[dict[str, Any]])
     except (msgspec.MsgspecError, ValueError) as error:
-        raise ModelFailed(f"{model} did not answer with a response: {error}") from error
+        raise ModelFailed(f"{model} did not return an inference response: {error}") from error
     return _encode(response | {"model_name": model, "model_version": str(outputs.version)})
 
 

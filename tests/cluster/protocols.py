@@ -11,11 +11,11 @@ from tests.cluster.harness import Cluster
 
 
 @contextmanager
-def speaking(*dialects: str) -> Iterator[tuple[Cluster, list[str]]]:
-    """The cluster, and an address for each of at most four dialects."""
+def speaking(*protocols: str) -> Iterator[tuple[Cluster, list[str]]]:
+    """The cluster, and an address for each of at most four protocols."""
     with Cluster(1) as cluster:
-        addresses = [f"127.0.0.1:{cluster.port + 1 + at}" for at in range(len(dialects))]
-        listed = [f"{dialect}@{address}" for dialect, address in zip(dialects, addresses, strict=True)]
+        addresses = [f"127.0.0.1:{cluster.port + 1 + at}" for at in range(len(protocols))]
+        listed = [f"{protocol}@{address}" for protocol, address in zip(protocols, addresses, strict=True)]
         settings = cluster.directory / "n1" / "node.toml"
         others = re.sub(r"(?m)^http *=.*\n", "", settings.read_text())
         settings.write_text(f"http = {json.dumps(listed)}\n{others}")
