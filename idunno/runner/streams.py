@@ -5,6 +5,7 @@
 # Rule 2: every generator is closed: at its end, on request, or when no step has come in time.
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Final
@@ -28,6 +29,7 @@ class Streams:
 
     def __init__(self) -> None:
         self._open: dict[int, _Stream] = {}
+        self._complete: deque[tuple[int, int]] = deque(maxlen=STREAMS_MAX)  # id and last step, for a retry
 
     def __len__(self) -> int:
         return len(self._open)
@@ -41,6 +43,8 @@ class Streams:
     def chunk(self, stream_id: int, sequence: int, expires_s: float) -> bytes | None:
         """The chunk with this number; None: the stream is complete. Raises ModelFailed."""
         stream = self._open.get(stream_id)
+        if stream is None and (stream_id, sequence) in self._complete:
+            return None
         if stream is None or sequence - stream.sequence not in (0, 1):  # a late copy must not end it
             raise ModelFailed("the model's process has lost this stream: send the request again")
         del self._open[stream_id]  # it stays out if the generator ends or raises
@@ -48,6 +52,8 @@ class Streams:
             stream.sequence, stream.last = sequence, next(stream.chunks, b"")
         if stream.last:
             stream.expires_s, self._open[stream_id] = expires_s, stream
+        else:
+            self._complete.append((stream_id, sequence))
         return stream.last or None
 
     def close(self, stream_id: int) -> None:

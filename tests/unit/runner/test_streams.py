@@ -98,6 +98,14 @@ def test_a_late_copy_of_an_earlier_step_does_not_end_the_stream(serve):  # noqa:
     assert step("next", 2) == [3]
 
 
+def test_a_repeated_last_step_reports_the_end_again_only_for_a_complete_stream(serve):  # noqa: F811
+    step = Steps(serve("def stream(query):\n yield 1\n assert query"))
+    assert [step("open"), step("next", 1), step("next", 1)] == [[1], [], []]
+    assert not step.handler._streams
+    assert step("open", query=0, stream=2) == [1]
+    assert all(step("next", 1, stream=2).startswith("model-failed") for _ in range(2))
+
+
 def test_a_generator_is_closed_on_request_or_when_its_gateway_is_silent(serve, monkeypatch):  # noqa: F811
     monkeypatch.setattr(streams, "STREAMS_MAX", 3)
     step = Steps(serve(ENDLESS))
