@@ -106,14 +106,13 @@ class Predictions(Applications):
         traceparent = os.environ.get("TRACEPARENT", "").strip()
         request = replace(request, traceparent=traceparent, may_wait=self._timeout_s is None)
         async with AsyncExitStack() as call:
-            stream, item = await self._begin(call, request, content, deadline)
+            stream, item, lines = await self._begin(call, request, content, deadline)
             if item is None and (needs_s := (await stream.response()).needs_s):
                 deadline = self._deadline(needs_s)
-                stream, item = await self._begin(call, replace(request, may_wait=False), content, deadline)
-            lines = bytearray()
+                stream, item, lines = await self._begin(call, replace(request, may_wait=False), content, deadline)
             while item is not None:
                 lines += item.body
-                if item.note == CHUNK_NOTE and lines.endswith(b"\n"):
+                if lines.endswith(b"\n"):
                     yield msgspec.json.decode(lines)
                     lines.clear()
                 item = await _receive(stream, deadline.total_s)
@@ -123,8 +122,10 @@ class Predictions(Applications):
 
     async def _begin(
         self, call: AsyncExitStack, request: PredictFile, content: bytes, deadline: Deadline
-    ) -> tuple[Stream[Predicted], Item | None]:
-        """Send the request until the first item of its response arrives. `call` closes it."""
+    ) -> tuple[Stream[Predicted], Item | None, bytearray]:
+        """Send the request until a stream has begun, or an ordinary response is complete. Returns
+        the open call, which `call` closes, and the first item of the one or the lines of the
+        other."""
         attempts, view = Attempts(PREDICT.name, deadline.left_s, changes=False), memoryview(content)
         async for left_s in attempts:
             timeout_s = left_s if request.streaming == "no" else STREAM_S
@@ -135,9 +136,13 @@ class Predictions(Applications):
                     for at in range(0, len(view), BODY_BYTES_MAX):
                         await stream.send(view[at : at + BODY_BYTES_MAX])
                     await stream.end()
-                    item = await _receive(stream, left_s)
+                    lines = bytearray()
+                    while (item := await _receive(stream, left_s)) is not None and item.note != CHUNK_NOTE:
+                        lines += item.body
+                    if item is None:
+                        await stream.response()
                     await call.enter_async_context(attempt.pop_all())
-                    return stream, item
+                    return stream, item, lines
             except IdunnoError as error:
                 # Near the end a node reports what the request waited for. A retry would hide that.
                 attempts.failed(error, passes=may_pass(error) and not isinstance(error, DeadlineExceeded))

@@ -147,7 +147,8 @@ class Channel:
         self.is_stuck = True
         self.latency.stuck += 1
         first = self.in_flight[0]  # a retry is sent alone
-        self._is_retried = not first.deaths and first.pin is None and not isinstance(first, RelayedRequest)
+        # A stream is not opened twice, because nobody would close the slower one.
+        self._is_retried = not first.deaths and not isinstance(first.content, StreamStep | Relayed)
         return [one for one in self.in_flight if not one.finished] if self._is_retried else []
 
     def _send(self, message: BatchRequest, data: Sequence[Bytes]) -> None:

@@ -28,6 +28,7 @@ from idunno.gateway.inference.core.demand import Meter
 from idunno.gateway.inference.core.parts import RequestPart
 from idunno.gateway.inference.core.request import InferenceRequest, Load, ModelRoute, Pin, Relayed, RoundTrip, digest
 from idunno.gateway.inference.core.routing import Slowest
+from idunno.gateway.inference.core.stream import StepRequest
 from idunno.gateway.inference.pool import LONE, ReplicaPool
 from idunno.ipc.packets import Packets
 from idunno.models.timeouts import TIMED_OUT
@@ -73,7 +74,10 @@ class Dispatcher:
             if self._poison:
                 self._check_poison(request)
             pool = self._find(request)
-            is_sent = pool.lone >= LONE and pool.send_at_once(request, self._loop.time())
+            if type(request) is StepRequest:
+                is_sent = pool.place_stream(request, self._loop.time())
+            else:
+                is_sent = pool.lone >= LONE and pool.send_at_once(request, self._loop.time())
             if not is_sent:
                 pool.queue.put(request)
         except IdunnoError as error:

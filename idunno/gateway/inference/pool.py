@@ -6,6 +6,7 @@
 # Rule 3: a request that can no longer finish before its deadline does not run.
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
@@ -16,6 +17,7 @@ from idunno.gateway.channels.outbound import OutboundPeers, PeerChannel, Replica
 from idunno.gateway.inference.core import routing
 from idunno.gateway.inference.core.queue import Queue
 from idunno.gateway.inference.core.request import InferenceRequest, PackedRows
+from idunno.gateway.inference.core.stream import StepRequest
 
 RELAYS: Final = 2
 """Batches of one model that are relayed through the nodes at once."""
@@ -40,6 +42,7 @@ class ReplicaPool:
         self.lone = 0  # batches in a row of one request that did not wait
         self._relays = [RelayChannel(key, owner, link) for _ in range(RELAYS)]  # those that are idle
         self._remote: dict[Channel, None] = {}  # busy channels to other nodes
+        self._streams: list[tuple[str | None, InferenceRequest]] = []  # of this gateway, with their nodes
         self._is_flushing = False
         self._discover_due = 0.0
 
@@ -55,6 +58,20 @@ class ReplicaPool:
         self._remote.pop(channel, None)
         if isinstance(channel, RelayChannel) and not channel.node:
             self._relays.append(channel)
+
+    def place_stream(self, first: StepRequest, now: float) -> bool:
+        """Choose the node with the fewest of this gateway's streams for each process, since a
+        stream stays where it begins. Returns whether the step was sent to another node."""
+        self._streams = [(node, request) for node, request in self._streams if not request.finished]
+        counts = Counter(node for node, _ in self._streams)
+        processes: dict[str | None, int] = {None: len(self.channels) - self.stuck_channels()}
+        processes |= {one.peer.node: one.processes - one.reported_stuck for one in self._replicas(self._owner.clock())}
+        loads = {node: counts[node] / number for node, number in processes.items() if number > 0}
+        node = min(loads, key=loads.__getitem__, default=None)
+        self._streams.append((node, first.of))
+        if node is not None:
+            self.send_to(node, first, now)
+        return node is not None
 
     def send_to(self, node: str, step: InferenceRequest, now: float) -> None:
         """Send the step of a stream to the node that has its process."""

@@ -106,7 +106,7 @@ class InferenceService:
                 run = self.applications.submit(request, endpoint.plan, max_age_s)
                 request.work = None if request.finished else run
             else:
-                if not request.is_replay:
+                if not request.skips_breaker:
                     endpoint.breaker.check(request.model, request.started)
                 if max_age_s and not endpoint.route.is_unloaded:
                     self.cache.submit(request, request.version or endpoint.route.version, max_age_s)
@@ -119,10 +119,10 @@ class InferenceService:
     def _stream(self, request: ClientRequest, streaming: Streaming) -> None:
         endpoint, body, version = request.endpoint, request.content, request.version
         assert isinstance(body, Body), "the model's process reads the input of a stream"
-        if endpoint.plan is None:
+        if endpoint.plan is not None and not version:
+            version = self.applications.next_streaming_version(endpoint.plan)
+        elif not request.skips_breaker:
             endpoint.breaker.check(request.model, request.started)
-        elif not version:
-            version = self.applications.next_version(endpoint.plan)
         request.work = stream = self.streams.add(request, version)
         stream.start(body, "open" if streaming == "required" else "try")
 
@@ -198,8 +198,7 @@ class ClientRequest(StreamedRequest):
 
     __slots__ = ("began", "caller", "endpoint", "number", "service", "started", "traceparent", "work")
 
-    is_replay = False
-    """A durable request, which passed the circuit breaker and was counted when it was stored."""
+    skips_breaker = False
 
     def __init__(
         self,
@@ -281,10 +280,11 @@ class ClientRequest(StreamedRequest):
                 return
         except IdunnoError as again:
             error = again
-        endpoint, now = self.endpoint, self.service.clock()
+        # Once a chunk is sent, the model has worked, and the failure may be the client's.
+        endpoint, now, has_worked = self.endpoint, self.service.clock(), bool(self.number)
         self.number = self.number or self.service.history.next_number()
         endpoint.stats.add_failure(now - self.started, error.code)
-        if endpoint.breaker.failed(error, now - self.started, now):
+        if not has_worked and endpoint.breaker.failed(error, now - self.started, now):
             log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})
         self.refuse(error)
         text = without_lines(str(error))[:ERROR_CHARACTERS_MAX]

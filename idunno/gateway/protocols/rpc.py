@@ -51,13 +51,15 @@ class RpcRequests:
 
 
 class _RpcPrediction(ClientRequest):
-    __slots__ = ("_body", "_id", "_rpcs", "sees_output")
+    __slots__ = ("_body", "_id", "_rpcs", "sees_output", "skips_breaker")
 
     def __init__(self, rpcs: RpcRequests, endpoint: ModelEndpoint, message: RpcRequest, body: Body) -> None:
         service, client = rpcs.service, ("rpc", message.caller)
         began, traceparent = service.clock() - message.read_s, message.traceparent.encode()
         super().__init__(service, endpoint, body, client, message.caller, began, traceparent, message.version)
         self._rpcs, self._id, self._body, self.sees_output = rpcs, message.id, body, message.sees_output
+        # An owner needs the model's own error, and a durable request passed when it was stored.
+        self.skips_breaker = message.sees_output or message.is_replay
         self.deadline = self.started + message.left_s
 
     def repack(self, endpoint: ModelEndpoint) -> Body:
@@ -89,7 +91,6 @@ class _Replay(_RpcPrediction):
     """A durable request. The gateway that stored it records its outcome."""
 
     __slots__ = ()
-    is_replay = True
 
     def done(self, outputs: Outputs) -> None:
         self.respond(outputs)

@@ -93,8 +93,8 @@ class Predictor:
     """At deploy, look for bugs by calling a model of JSON values or files with an empty one."""
     stream: Callable[[Any], Iterator[Any]] | None = None
     """A generator that takes one item of a batch, and yields its output in chunks."""
-    try_at_load: bool = True
-    """Whether `predict` may be called with synthetic inputs when the model is deployed."""
+    stream_only: bool = False
+    """`predict` is never called: a row's output is its collected stream."""
 
 
 @dataclass(frozen=True, slots=True)

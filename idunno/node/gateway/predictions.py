@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, Protocol
 
 from idunno.base.errors import DeadlineExceeded, NotReady, Unavailable, from_code
@@ -17,6 +18,10 @@ from idunno.node.gateway.relay import receive_all, send_all
 from idunno.scheduler.api.calls import CHUNK_NOTE, PREDICT, PredictFile, Prediction
 from idunno.wire.calls import Call, Registrar, Role, left_s
 
+CHECK_S: Final = 0.5
+"""How often a waiting request checks that the gateway still runs."""
+SILENT_S: Final = 4.0
+"""A gateway that is silent for this long hangs. It starts in less, also on a busy machine."""
 STEP_LATE_S: Final = 2.0
 """After a step's timeout, the gateway has this long to report what the step waited for."""
 
@@ -28,6 +33,7 @@ class Gateway(Protocol):
     def route(self, model: str) -> ModelRoute | None: ...
     async def send_rpc(self, request: RpcRequest, data: bytes) -> None: ...
     def control_rpc(self, control: RpcControl) -> None: ...
+    async def silent_s(self, probe_after_s: float) -> float: ...
 
 
 class GatewayRpcs:
@@ -47,7 +53,7 @@ class GatewayRpcs:
         try:
             async with asyncio.timeout(timeout_s):
                 await self._gateway.send_rpc(request, data)
-                response, data = await responses.get()
+                response, data = await self._first(responses)
             while response.chunk and on_chunk is not None:
                 await on_chunk(data)
                 self._gateway.control_rpc(RpcControl(request.id))
@@ -63,6 +69,16 @@ class GatewayRpcs:
         if response.code:
             raise from_code(response.code, response.text)
         return response, data
+
+    async def _first(self, responses: asyncio.Queue[tuple[RpcResponse, bytes]]) -> tuple[RpcResponse, bytes]:
+        """Raises Unavailable if the gateway hangs, so that the client tries another node."""
+        for checks in itertools.count(1):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_S):
+                    return await responses.get()
+            if await self._gateway.silent_s(CHECK_S) > SILENT_S and checks > 1:
+                break
+        raise Unavailable("the node's gateway does not respond")
 
     def receive(self, response: RpcResponse, data: bytes) -> None:
         if response.id in self._waiting:
@@ -92,7 +108,7 @@ class RpcPredictions:
         models = [variant.model for variant in variants(application)] or [request.model]
         if request.may_wait and (needs_s := deadline_s(map(self._gateway.route, models))) > DEADLINE_S:
             return Prediction(request.model, 0, 0, needs_s=needs_s)
-        is_replay = actor.role is Role.NODE  # of a durable request, whose response any owner of it reads
+        is_replay = actor.role is Role.NODE  # of a durable request, whose sender will read the error
         passed = RpcRequest(
             next(self._rpcs.numbers),
             request.model,

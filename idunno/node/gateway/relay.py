@@ -37,7 +37,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.state.registry import reason_of
 from idunno.gateway.control.messages import Predict, Predicted
 from idunno.gateway.inference.core.request import BYTES_MAX, WAITED
-from idunno.ipc.inference import decode_request, decode_response, encode
+from idunno.ipc.inference import StreamRequest, decode_request, decode_response, encode
 from idunno.wire.calls import BODY_BYTES_MAX, MARGIN_S, Call, Item, Lane, Method, Peers, Registrar, Role, left_s
 
 log = logging.getLogger("idunno.gateway")
@@ -134,7 +134,7 @@ class Relay:
             if not nodes:
                 raise Unavailable("it has left the cluster")
             return await self._call(nodes[0], batch, data, timeout_s)
-        except (NotReady, Unavailable, Unconfirmed) as error:
+        except (NotReady, Unavailable, Exhausted, Unconfirmed) as error:
             raise Unavailable(f"node {batch.node}, which served this stream, is unavailable: {error}") from error
 
     async def _serve(self, call: Call[Predict]) -> Predicted:
@@ -191,16 +191,17 @@ class Relay:
         loop, last = asyncio.get_running_loop(), None
         left, in_flight = deque(nodes), dict[asyncio.Task[tuple[Predicted, bytes]], tuple[NodeId, float]]()
         silent_s = max(LOADING_S if batch.wake else SILENT_S, SILENT_TIMES * self._usual_s.get(batch.model, 0.0))
+        most = 1 if isinstance(decode_request(batch.batch), StreamRequest) else 2  # a stream is opened only once
         try:
             while (left or in_flight) and (left_s := ends_s - loop.time()) > 0:
                 if batch.wake and left_s <= MARGIN_S:  # too late to begin a load
                     left.clear()
                     if not in_flight:
                         break
-                if left and len(in_flight) < 2:
+                if left and len(in_flight) < most:
                     node = left.popleft()
                     in_flight[loop.create_task(self._call(node, batch, data, left_s))] = node, loop.time()
-                patience_s = min(silent_s, left_s) if left and len(in_flight) < 2 else left_s
+                patience_s = min(silent_s, left_s) if left and len(in_flight) < most else left_s
                 done, _ = await asyncio.wait(in_flight, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     node, began_s = in_flight.pop(task)

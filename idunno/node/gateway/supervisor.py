@@ -106,12 +106,8 @@ class GatewaySupervisor:
         self._name, self._machine, self._channels, self._spawn, self._pair = name, machine, channels, spawn, pair
         self._sockets: Sequence[socket.socket] = ()
         self._listen = Listen(name, [])
-        self._relay, self._user_calls, self._get_invitation, self._on_demand = (
-            relay,
-            user_calls,
-            get_invitation,
-            on_demand,
-        )
+        self._relay, self._user_calls = relay, user_calls
+        self._get_invitation, self._on_demand = get_invitation, on_demand
         self._gateway_routes = GatewayRoutes(name, machine, channels, store, self._route_changed)
         self._keys_due = user_calls is not None  # the gateway does not know the present ones
         self._packets: Packets | None = None
@@ -128,7 +124,7 @@ class GatewaySupervisor:
         self._closing: dict[int, tuple[asyncio.Event, asyncio.Timeout]] = {}
         # The batches sent to the gateway, by id.
         self._waiting: dict[int, asyncio.Future[tuple[Predicted, bytes]]] = {}
-        self._number = 0
+        self._number, self._heard_s = 0, 0.0
         self._wanted = asyncio.Event()
         self._is_caught_up = False
         self._stopping = asyncio.Event()
@@ -230,6 +226,13 @@ class GatewaySupervisor:
     def control_rpc(self, control: RpcControl) -> None:
         if self._packets is not None:
             self._outbox.put(control)
+
+    async def silent_s(self, probe_after_s: float) -> float:
+        """How long the gateway has sent nothing. It is probed first if that is longer than this."""
+        clock = asyncio.get_running_loop().time
+        if clock() - self._heard_s > probe_after_s:
+            await self.stats.requests(limit=0)
+        return clock() - self._heard_s
 
     def _close_sockets(self) -> None:
         sockets, self._sockets = self._sockets, ()
@@ -375,6 +378,7 @@ class GatewaySupervisor:
 
     def _readable(self) -> None:
         assert self._packets is not None
+        self._heard_s = asyncio.get_running_loop().time()
         try:
             for packet in _next(self._packets, AT_ONCE):
                 try:

@@ -79,11 +79,11 @@ def _named_cells(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> Ite
                 yield spec.name, row
 
 
-def first_item(form: Form, batch: Any) -> object:
-    """What a `stream` generator gets: the only item of a batch. A row of a table is a dict."""
-    if form == "frame":
-        return batch.to_dict("records")[0]
-    return {name: array[0] for name, array in batch.items()} if form == "arrays" else batch[0]
+def items_of(form: Form, batch: Any) -> Sequence[object]:
+    """What a `stream` generator gets for each row. A row of a table is a dict."""
+    if form == "arrays":
+        return [dict(zip(batch, row, strict=True)) for row in zip(*batch.values(), strict=True)]
+    return list(batch.to_dict("records") if form == "frame" else batch)
 
 
 def chunk_json(chunk: object) -> bytes:

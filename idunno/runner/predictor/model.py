@@ -21,7 +21,7 @@ from typing import Any, Final
 import numpy as np
 from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
 from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
@@ -44,7 +44,7 @@ from idunno.runner.predictor.batches import (
     chunk_json,
     column_quoted_in,
     columns_of,
-    first_item,
+    items_of,
     spec_of,
 )
 from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for
@@ -60,6 +60,8 @@ HINTS: Final[dict[type, str]] = {
     FileNotFoundError: "a model sees only its own files; put it into the model's folder, and deploy the folder",
     PermissionError: "the sandbox lets a model write only below TMPDIR, and gives it no network and no processes",
 }
+COLLECTED_MAX: Final = 1_000_000
+"""Chunks of a stream that is returned whole. An endless one must not take all memory."""
 
 
 def load(kind: Kind, setup: Setup) -> Model:
@@ -107,11 +109,11 @@ class PredictorModel(BatchedModel):
         if signature is None:
             signature = self._with_merging(signature_for(kind, predictor, small_files(str(setup.folder))))
             signature = replace(signature, streams=predictor.stream is not None)
-            if setup.prove and predictor.try_at_load and not takes_whole(signature):
+            if setup.prove and not predictor.stream_only and not takes_whole(signature):
                 signature = self._checked(signature)
             elif signature.batched is None:
                 signature = invariance.without_check(signature) if setup.prove else invariance.after_crash(signature)
-            if setup.prove and predictor.try_at_load and takes_whole(signature) and predictor.try_empty:
+            if setup.prove and not predictor.stream_only and takes_whole(signature) and predictor.try_empty:
                 self._try_whole(signature)
             signature = with_right_labels(signature)
         self.settle(signature)
@@ -128,7 +130,7 @@ class PredictorModel(BatchedModel):
         form, stream = self._predictor.form, self._predictor.stream
         assert stream is not None, "the signature says that the model streams"
         try:
-            chunks = stream(first_item(form, batch_of(form, self.signature.inputs, group.rows | group.whole)))
+            chunks = stream(items_of(form, batch_of(form, self.signature.inputs, group.rows | group.whole))[0])
             try:
                 for chunk in chunks:
                     yield chunk_json(chunk)
@@ -161,14 +163,34 @@ class PredictorModel(BatchedModel):
         given = self._given(rows, whole, count)
         try:
             batch = batch_of(self._predictor.form, self.signature.inputs, given)
-            result = self._predictor.predict(batch)
+            if self._predictor.stream_only:
+                result: Any = list(map(self._collected, items_of(self._predictor.form, batch)))
+            else:
+                result = self._predictor.predict(batch)
             if all(spec.batch_axis is None for spec in self.signature.inputs):
                 result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
             return columns_of(result, self.signature.batch or count)
         except (Exception, SystemExit) as error:
+            if self._predictor.stream_only and isinstance(error, DeadlineExceeded):  # from `before_call`
+                raise
             text = reason(error, self._folder)
             column = column_quoted_in(str(error), self.signature.inputs, given)
             raise BatchRejected(count, f"column {column}: {text}" if column else text) from error
+
+    def _collected(self, item: object) -> object:
+        """The whole output of a stream: its strings joined, or else the list of its chunks."""
+        assert self._predictor.stream is not None
+        found, chunks = [], self._predictor.stream(item)
+        try:
+            for chunk in chunks:
+                found.append(chunk)
+                if len(found) > COLLECTED_MAX:
+                    raise InvalidOutput(f"stream yielded more than {COLLECTED_MAX:,} chunks: request it as a stream")
+                if self.before_call is not None:
+                    self.before_call()  # the timeout is for each chunk, and the request may be over
+        finally:
+            _close(chunks)
+        return "".join(found) if found and all(isinstance(chunk, str) for chunk in found) else found
 
     def _run(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
         return self._as_outputs(self._call(rows, whole, count), count)

@@ -25,7 +25,8 @@ from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import JSON, TensorSpec
 from idunno.runtimes.bentoml import bundles
 from idunno.runtimes.bentoml.find import BUNDLE
-from idunno.runtimes.python.load import enter, waited
+from idunno.runtimes.python.asynchronous import waited
+from idunno.runtimes.python.load import enter
 
 ALONE: Final = "a BentoML entry point gets each request alone"
 ARRAYS: Final = ("ndarray", "NDArray", "Tensor")

@@ -24,7 +24,8 @@ from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.common.tables import labels_of
 from idunno.runtimes.mlflow import load as mlflow
 from idunno.runtimes.mlserver.find import SETTINGS, settings_of
-from idunno.runtimes.python.load import enter, waited
+from idunno.runtimes.python.asynchronous import waited
+from idunno.runtimes.python.load import enter
 from idunno.runtimes.sklearn import load as sklearn
 
 DATATYPES: Final = {"b": "BOOL", "i": "INT64", "f": "FP64"}

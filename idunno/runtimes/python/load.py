@@ -11,8 +11,7 @@ import re
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterator
 from dataclasses import replace
-from functools import cache, partial
-from itertools import islice
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -20,6 +19,7 @@ from typing import Any, Final
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import TensorSpec
+from idunno.runtimes.python.asynchronous import iterated, waited
 
 _ARRAY: Final = r"(?:ndarray|ndarray\[.*\]|array|arraylike)"
 FORMS: Final[dict[str, Form]] = {
@@ -33,8 +33,6 @@ FORMS: Final[dict[str, Form]] = {
 }
 """Patterns for an annotation in lower case and without module names. The first match wins."""
 POSSIBLE: Final = "np.ndarray, dict[str, np.ndarray], pd.DataFrame, list[str], list[Image], list[bytes] or list[dict]"
-COLLECTED_MAX: Final = 1_000_000
-"""Chunks of a stream that is returned whole. An endless one must not take all memory."""
 _NO_ATTRIBUTE: Final = re.compile(r"'numpy\.\w+' object has no attribute '(\w+)'")
 _WANTS_STRING: Final = re.compile(r"\bstr(ing)?\b.*\b(numpy\.\w+|bytes-like)|ufunc .*(<U\d|StrDType)")
 """The TypeErrors of `re`, `str.join` and `+` for an array in place of a string."""
@@ -55,9 +53,8 @@ def _found(setup: Setup) -> Predictor:
     is_function = callable(model) and len(_needed(function)) == 1  # `load` has returned `predict`
     if setup.api or hasattr(module, "predict") or hasattr(model, "predict") or is_function:
         return replace(_predictor_of(module, model, setup), stream=call)
-    whole = predictor(lambda batch: [_collected(call(item)) for item in batch], function, parameter, of_one=True)
-    # A stream may be long or endless, so synthetic inputs are not tried.
-    return replace(whole, stream=call, one_at_a_time="it has only a stream generator", try_at_load=False)
+    found = predictor(call, function, parameter, of_one=True)
+    return replace(found, stream=call, stream_only=True, one_at_a_time="it has only a stream generator")
 
 
 def _stream_of(module: ModuleType, model: Any) -> tuple[Callable[[Any], Iterator[Any]], Callable[..., Any], str] | None:
@@ -73,27 +70,9 @@ def _stream_of(module: ModuleType, model: Any) -> tuple[Callable[[Any], Iterator
 
     def call(item: Any) -> Iterator[Any]:
         chunks: Any = function(**(dict.fromkeys(names, model) | {name: item}))
-        return _awaited(chunks) if isinstance(chunks, AsyncGenerator) else iter(chunks)
+        return iterated(chunks) if isinstance(chunks, AsyncGenerator) else iter(chunks)
 
     return call, function, name
-
-
-def _awaited(chunks: AsyncGenerator[Any, None]) -> Iterator[Any]:
-    try:
-        while True:
-            yield _loop().run_until_complete(anext(chunks))
-    except StopAsyncIteration:
-        return
-    finally:
-        _loop().run_until_complete(chunks.aclose())
-
-
-def _collected(chunks: Iterator[Any]) -> Any:
-    """The whole output of a stream: its strings joined, or else the list of its chunks."""
-    found = list(islice(chunks, COLLECTED_MAX + 1))
-    if len(found) > COLLECTED_MAX:
-        raise ValueError(f"stream yielded more than {COLLECTED_MAX:,} chunks: request it as a stream")
-    return "".join(found) if found and all(isinstance(chunk, str) for chunk in found) else found
 
 
 def _predictor_of(module: ModuleType, model: Any, setup: Setup) -> Predictor:
@@ -163,24 +142,6 @@ def _needed(function: Callable[..., Any]) -> list[inspect.Parameter]:
     """The parameters without a default."""
     parameters = inspect.signature(function).parameters.values()
     return [one for one in parameters if one.default is one.empty and one.kind is not one.VAR_KEYWORD]
-
-
-def waited(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a function so that an asynchronous result is awaited."""
-
-    def call(*arguments: Any, **named: Any) -> Any:
-        result = function(*arguments, **named)
-        return _loop().run_until_complete(result) if inspect.isawaitable(result) else result
-
-    return call
-
-
-@cache
-def _loop() -> Any:
-    """One loop for all calls: objects that a model creates in `load` may be bound to it."""
-    import asyncio
-
-    return asyncio.new_event_loop()
 
 
 def enter(folder: Path) -> None:

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from idunno.base.errors import DeadlineExceeded
 from idunno.ipc.inference import StreamRequest
 from idunno.runner import streams
 from idunno.runner.predictor import batches
@@ -82,6 +83,42 @@ def test_a_helper_with_that_name_does_not_make_a_model_stream(serve, helper):  #
 def test_a_stream_function_that_does_not_yield_is_refused_at_deploy(serve):  # noqa: F811
     with pytest.raises(ValueError, match="yield"):
         serve("def stream(query): return [query]")
+
+
+def test_an_asynchronous_generator_keeps_its_context_and_can_be_closed(serve):  # noqa: F811
+    step = Steps(
+        serve("""
+        import asyncio, contextvars
+        user, closed = contextvars.ContextVar("user"), []
+        async def stream(query):
+            token = user.set(query)
+            try:
+                yield 0
+                if query == "cancel":
+                    raise asyncio.CancelledError
+                yield user.get()
+            finally:
+                user.reset(token)
+                closed.append(query)
+        """)
+    )
+    assert [step("open", query=query, stream=at) for at, query in enumerate(("a", "b", "cancel"))] == [[0]] * 3
+    assert [step("next", 1, stream=0), step("next", 2, stream=0), step("close", stream=1)] == [["a"], [], []]
+    assert step("next", 1, stream=2).startswith("model-failed")
+    assert sys.modules["model"].closed == ["a", "b", "cancel"]
+
+
+def test_an_ordinary_request_to_an_endless_stream_ends_at_its_deadline(serve):  # noqa: F811
+    model, calls = serve(ENDLESS).child.model(), iter(range(3))
+
+    def before_call():
+        if next(calls, None) is None:
+            raise DeadlineExceeded("over")
+
+    process = Process(model)
+    process.handler._before_call = before_call
+    assert process(["q"]) == ["deadline-exceeded"]
+    assert sys.modules["model"].closed == ["q"]
 
 
 def test_a_repeated_step_gets_the_same_chunk_and_a_skipped_one_an_error(serve):  # noqa: F811

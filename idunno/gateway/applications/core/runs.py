@@ -106,11 +106,12 @@ class Applications:
         route = self.backend.routes.get(model)
         return route.of(version) if route is not None else None
 
-    def next_version(self, rollout: Plan) -> int:
-        """The version whose turn it is in a canary rollout; 0: the one that serves."""
+    def next_streaming_version(self, rollout: Plan) -> int:
+        """The canary if it is its turn and it can stream; else 0, for the version that serves."""
         variant = next_of(rollout.stages[0].answering).variant
         route = self.route(variant.model, variant.version)
-        return variant.version if route is not None and route.state == "deployed" else 0
+        can_stream = route is not None and route.state == "deployed" and route.signature and route.signature.streams
+        return variant.version if can_stream else 0
 
     def submit(self, request: InferenceRequest, plan: Plan, max_age_s: int = 0) -> Run:
         """The request ends with an ApplicationResponse. `max_age_s`: of cached outputs, if the

@@ -65,7 +65,7 @@ class Stream:
         self._streams, self._id, self.request, self._version = streams, stream_id, request, version
         self._step_s = request.deadline - streams.clock()
         self._pin: Pin | None = None
-        self._pending: _Step | None = None
+        self._pending: StepRequest | None = None
         self._timer: Timer | None = None
         self._note = ""
         self.chunks = 0
@@ -91,7 +91,7 @@ class Stream:
             self.cancel()
             self.request.failed(error)
 
-    def received(self, step: _Step, outputs: Outputs) -> None:
+    def received(self, step: StepRequest, outputs: Outputs) -> None:
         request, self._pending, self._note = self.request, None, self._note or outputs.note
         assert step.trip is not None
         is_open = isinstance(outputs, Chunk) and bool(outputs.values)
@@ -116,7 +116,9 @@ class Stream:
     def _send(self, kind: Step, body: Body = Body(b"")) -> None:  # noqa: B008 - it is immutable
         keep_s = 2 * self._step_s + PAUSE_S  # the trips of this chunk and of the next step
         content = StreamStep(body.content, body.kind, stream=self._id, step=kind, sequence=self.chunks, keep_s=keep_s)
-        step = self._pending = _Step(self, content, self._streams.clock() + self._step_s, self._version, self._pin)
+        step = self._pending = StepRequest(
+            self, content, self._streams.clock() + self._step_s, self._version, self._pin
+        )
         if kind == "close":
             self._pin = None
         else:
@@ -137,13 +139,17 @@ class Stream:
             self._timer = None
 
 
-class _Step(InferenceRequest):
+class StepRequest(InferenceRequest):
     __slots__ = ("_stream", "pin", "sees_output")
 
     def __init__(self, stream: Stream, content: StreamStep, deadline: float, version: int, pin: Pin | None) -> None:
         request = stream.request
         super().__init__(request.model, content, client=request.client, deadline=deadline, version=version)
         self._stream, self.pin, self.sees_output = stream, pin, request.sees_output
+
+    @property
+    def of(self) -> InferenceRequest:
+        return self._stream.request
 
     def done(self, outputs: Outputs) -> None:
         self._stream.received(self, outputs)

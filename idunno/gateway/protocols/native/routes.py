@@ -23,6 +23,7 @@ from idunno.wire.calls import Role
 EVENT_STREAM: Final = b"text/event-stream"
 _UNBUFFERED: Final = b"cache-control: no-store\r\nx-accel-buffering: no\r\n"
 """Proxies such as nginx would hold the events back."""
+_refuses: Final = re.compile(rb"text/event-stream\s*;\s*q=0(\.0*)?\s*(,|$)").search
 _VERSION: Final = re.compile(rb"[?&]version=")
 
 
@@ -81,7 +82,7 @@ class NativeRoutes:
         endpoint = self._service.resolve(model)
         if _VERSION.search(request.target):
             raise InvalidArgument(f"this route takes no version: use /v2/models/{model}/versions/N/infer")
-        if EVENT_STREAM in headers.get(b"accept", b"") and endpoint.may_stream:
+        if EVENT_STREAM in (accept := headers.get(b"accept", b"")) and not _refuses(accept) and endpoint.may_stream:
             if endpoint.route.signature_pending:
                 return wait_for_signature(request, lambda request: self.predict(request, model))
             return _Events(self._service, request, endpoint, body_of(request, endpoint.route.signature)).begin()

@@ -13,6 +13,7 @@ from idunno.gateway.channels import outbound
 from idunno.gateway.channels.links import LinkConnection
 from idunno.gateway.control.messages import GetInvitation, Predict, encode, from_gateway
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
+from idunno.gateway.inference.core.stream import Streams
 from idunno.ipc.inference import BatchResponse, RowsRequest
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Process, Request, World, hang, next_of, world
@@ -80,6 +81,17 @@ async def test_the_process_here_answers_until_it_is_busy() -> None:
         await far.answer()
         await request.ended()
         assert request.trip.worker == "n2"
+
+
+async def test_streams_are_spread_over_the_nodes_although_the_process_here_is_idle() -> None:
+    async with linked() as (here, there, _):
+        Process(here)
+        loop = asyncio.get_running_loop()
+        streams = Streams(here.dispatcher, loop.time, loop.call_later, 0)
+        for _ in range(6):
+            streams.add(Request(), 0).start(Body(b"1"), "open")
+        await until(lambda: there.dispatcher.load("m") == (1, 2))  # one batch sent, two waiting
+        assert here.dispatcher.load("m") == (1, 2)
 
 
 async def test_what_another_node_asks_waits_for_the_busy_process_here() -> None:

@@ -8,8 +8,10 @@ import pytest
 
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.gateway.inference.core import stream
+from idunno.gateway.inference.core.breaker import FAILURES
 from idunno.gateway.inference.core.request import Chunk, Pin, RoundTrip
 from tests.support.fake_gateway import World
+from tests.unit.gateway.transport import Client
 
 pytestmark = pytest.mark.virtual_time
 HEAD = b"POST /models/words HTTP/%b\r\nhost: localhost\r\naccept: text/event-stream\r\ncontent-length: 1\r\n%b\r\na"
@@ -86,6 +88,19 @@ async def test_no_chunk_is_requested_while_the_client_has_no_room_and_that_wait_
     await asyncio.sleep(stream.PAUSE_S + 1)
     assert world.steps() == ["open", "next", "close"]
     assert b"event: error" in world.written()
+
+
+async def test_streams_that_fail_after_a_chunk_do_not_open_the_circuit_breaker():
+    world = Streaming()
+    for _ in range(FAILURES):
+        world.client = Client(world.site)
+        world.site.connections_max += 1
+        world.open()
+        world.produce(b"1")
+    world.now += 32
+    await asyncio.sleep(32)
+    world.open()
+    assert world.steps().count("open") == FAILURES + 1
 
 
 async def test_a_step_without_a_response_ends_the_stream_with_an_error():

@@ -15,7 +15,10 @@ pytestmark = pytest.mark.virtual_time
 
 class Gateway:
     def __init__(self):
-        self.controls = []
+        self.controls, self.silence_s = [], 0.0
+
+    async def silent_s(self, probe_after_s):
+        return self.silence_s
 
     def check_caught_up(self):
         raise NotReady(CATCHING_UP)
@@ -42,6 +45,13 @@ async def test_a_request_that_times_out_is_cancelled_in_the_gateway():
     with pytest.raises(DeadlineExceeded):
         await GatewayRpcs(gateway).call(RpcRequest(4, "m", left_s=5.0))
     assert gateway.controls == [RpcControl(4, cancel=True)]
+
+
+async def test_a_hung_gateway_sends_the_client_to_another_node():
+    gateway = Gateway()
+    gateway.silence_s = 60.0
+    with pytest.raises(Unavailable):
+        await GatewayRpcs(gateway).call(RpcRequest(4, "m", left_s=30.0))
 
 
 async def test_a_chunk_is_credited_once_the_client_has_it_and_a_lost_gateway_fails_the_stream():
