@@ -85,12 +85,13 @@ async def test_the_process_here_answers_until_it_is_busy() -> None:
 
 async def test_streams_are_spread_over_the_nodes_although_the_process_here_is_idle() -> None:
     async with linked() as (here, there, _):
-        Process(here)
+        near = Process(here)
         loop = asyncio.get_running_loop()
         streams = Streams(here.dispatcher, loop.time, loop.call_later, 0)
         for _ in range(6):
             streams.add(Request(), 0).start(Body(b"1"), "open")
         await until(lambda: there.dispatcher.load("m") == (1, 2))  # one batch sent, two waiting
+        await near.next_batch()
         assert here.dispatcher.load("m") == (1, 2)
 
 
