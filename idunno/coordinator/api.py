@@ -188,7 +188,7 @@ NO_QUORUM: Final = "The cluster has no quorum"
 
 
 class Attention(msgspec.Struct, AsDataclass, frozen=True):
-    """Something that needs a decision of a user."""
+    """Something that needs attention."""
 
     level: str  # now | soon
     title: str

@@ -101,7 +101,7 @@ def _status_page(response: StatusResponse) -> None:
     for title, value in lines:
         click.echo(f"{title:<11} {render.cell(value)}")
     if response.attention:
-        click.echo("\n".join(["", "needs a decision:", *attention.lines(response.attention)]))
+        click.echo("\n".join(["", "needs attention:", *attention.lines(response.attention)]))
 
 
 def _names_one_node() -> bool:

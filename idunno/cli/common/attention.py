@@ -1,4 +1,4 @@
-# Prints the list of what needs a decision.
+# Prints the list of what needs attention.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence

@@ -94,7 +94,7 @@ class MachineState:
 
     def asked_versions(self, model: str) -> list[int]:
         """The versions that must answer at once, also while another one serves: those that
-        applications name, and the one on trial. Rising."""
+        applications name, and the one in a rollout. Rising."""
         trial = self.registry.trial(model)
         return sorted({*self.applications.versions(model), *([trial.version] if trial is not None else [])})
 

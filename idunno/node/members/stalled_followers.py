@@ -69,10 +69,9 @@ class StalledFollowers:
         if self._now_s() - seen.moved_s >= STILL_S:
             seen.wanted = commit
             reason = (
-                f"it answers, but has not synced the log for {STILL_S:.0f} s: its disk fails, is "
-                "full or does not answer"
+                f"it responds, but has not synced the log for {STILL_S:.0f} s: its disk fails, is full or hangs"
                 if not follower.installing
-                else "it answers, and is receiving a snapshot: it was away for long, or is new"
+                else "it responds, and is receiving a snapshot: it was away for long, or is new"
             )
             return replace(member, state="failed", reason=reason)
         if follower.match >= seen.wanted:

@@ -46,11 +46,11 @@ class FileCalls:
     """The methods that need nothing but `_asker`."""
 
     def _asker(self, what: str) -> Asker:
-        """The way to the cluster for one call; `what` is for messages."""
+        """The connection to the cluster for one call; `what` is for messages."""
         raise NotImplementedError
 
     async def stat(self, name: str, *, version: int | None = None) -> FileInfo:
-        """Tell size, version, owner and blocks of a file. Raises NotFound.
+        """Return the size, version, owner and blocks of a file. Raises NotFound.
 
         >>> (await cluster.stat("greeting.txt")).size
         """
@@ -91,14 +91,14 @@ class FileCalls:
             after = page.files[-1].name
 
     async def where(self, name: str) -> WhereResponse:
-        """Tell which nodes hold each block of a file. Raises NotFound.
+        """Return the nodes that hold each block of a file. Raises NotFound.
 
         >>> await cluster.where("images/cats.zip")
         """
         return await self._asker(f"where {name}").ask(WHERE, ByName(name))
 
     async def store(self, node: str = "") -> StoreResponse:
-        """List the files that have a block on `node`, by default on the node that answers.
+        """List the files that have a block on `node`, by default on the connected node.
 
         >>> await cluster.store("n2")
         """
@@ -134,7 +134,7 @@ class FileCalls:
         return await asker.ask(RESTORE, RestoreFile(name, asker.new_id()))
 
     async def empty_trash(self, prefix: str = "") -> EmptyTrashResponse:
-        """Free at once, and for good, what the trash holds of the caller's files below `prefix`.
+        """Permanently delete the caller's files below `prefix` from the trash.
 
         >>> await cluster.empty_trash("images/holiday/")
         """
@@ -148,14 +148,14 @@ class FileCalls:
                 return EmptyTrashResponse(versions, size)
 
     async def repair(self) -> RepairResponse:
-        """Tell how many copies are missing, and how long it takes to make them again.
+        """Report how many copies are missing, and how long their repair will take.
 
         >>> (await cluster.repair()).copies
         """
         return await self._asker("repair").ask(REPAIR, Repair())
 
     async def scrub(self, node: str = "") -> ScrubResponse:
-        """Have `node`, by default all, read what it stores again and replace what has gone bad.
+        """Make `node`, by default every node, verify its blocks and replace corrupt ones.
 
         >>> await cluster.scrub("n2")
         """

@@ -227,13 +227,13 @@ class Deploy(Record, frozen=True, tag="deploy"):
     workers_max: int
     assign: tuple[NodeId, ...]  # the first workers
     # From state machine version 5 on. The version does not take the place of the one that serves:
-    # it is on trial, and answers so many percent of the requests. 0: it is a shadow.
+    # it is in a rollout, and answers so many percent of the requests. 0: it is a shadow.
     trial: int | None = None
 
 
 class Promote(Record, frozen=True, tag="promote"):
-    """Give the version on trial so many percent of the requests. With 100 it serves, and the trial
-    is over."""
+    """Give the canary this percentage of the requests. With 100 it becomes the serving version,
+    and the rollout ends."""
 
     model: str
     percent: int

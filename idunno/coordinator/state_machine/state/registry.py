@@ -12,7 +12,7 @@
 # Rule 4: A version stays while an unfinished job belongs to it, or an application names it. Of the
 #         others the last ones that have served stay, for a rollback. One that never served goes
 #         with the next deploy.
-# Rule 5: A version on trial stands beside the one that serves until it is promoted. A rollback or
+# Rule 5: A canary or shadow stands beside the one that serves until it is promoted. A rollback or
 #         the next deploy gives it up.
 # Rule 6: Every method either raises and has changed nothing, or has done all of it.
 from __future__ import annotations
@@ -115,7 +115,7 @@ class _Model:
             self.others = dict(sorted((*self.others.items(), (old.version, old))))
 
     def abandon(self, needs: Needs) -> None:
-        """Nothing takes the place of the version that serves, and none is on trial."""
+        """Nothing takes the place of the version that serves, and none is in a rollout."""
         coming = self.others.get(self.trial.version if self.trial is not None else self.coming)
         self.coming, self.trial = 0, None
         if coming is not None and coming.before == NEVER_SERVED and not needs(coming.model, coming.version):
@@ -292,7 +292,7 @@ class Registry:
         return ModelResult(command.model, held.last, record.state)
 
     def rollback(self, command: Rollback, request: str, name_of: NameOf, now_ms: int, needs: Needs) -> ModelResult:
-        """Let an earlier version serve again. While a new one is being set up or on trial, that is
+        """Let an earlier version serve again. While a new one is loading or in a rollout, that is
         given up and the present one goes on."""
         before = self._repeated(command.model, request)
         if before is not None:
@@ -326,8 +326,8 @@ class Registry:
         serving, trial = self.get(command.model), self.trial(command.model)
         if trial is None:
             raise NotFound(
-                f"no version of {command.model} is on trial, and version {serving.version} serves: "
-                f"`idunno deploy {command.model} PATH --canary 10` begins a trial"
+                f"{command.model} has no canary or shadow, and version {serving.version} serves: "
+                f"`idunno deploy {command.model} PATH --canary 10` starts one"
             )
         _check_range("the share in percent", command.percent, 0, 100)
         held = self._models[command.model]

@@ -1,4 +1,4 @@
-# What needs a decision of a person, and what does not.
+# What needs attention, and what does not.
 from __future__ import annotations
 
 from msgspec.structs import replace
