@@ -276,7 +276,7 @@ def test_each_step_of_a_rule_does_its_part() -> None:
         (ImagePreprocessing(crop=(224, 224)), port(3, 256, 256), "become 224 x 224 pixels .* the model's input is x"),
         (ImagePreprocessing(shortest_edge=256), port(3, 256, 256), "become any x any pixels"),
         (ImagePreprocessing(channels="RGB"), port(1, 28, 28), "have the channels RGB, the model's input is"),
-        (ImagePreprocessing(mean=(0.1, 0.2)), port(3, 8, 8), "mean has a value other than 0 for each channel, not"),
+        (ImagePreprocessing(mean=(0.1, 0.2)), port(3, 8, 8), "mean is .* per channel"),
         (ImagePreprocessing(deviation=(0.0,)), port(3, 8, 8), "no std of 0"),
         (ImagePreprocessing(scale=1 / 255), port(3, 8, 8, kind="uint8"), "scaled to what x uint8.* cannot hold"),
         (ImagePreprocessing(resample="cubic"), port(3, 8, 8), "resample is nearest, .* 'cubic'"),

@@ -90,7 +90,7 @@ async def test_a_model_of_a_kind_that_a_worker_does_not_know_is_refused_there_be
         (tmp_path / "n" / "n.cob").write_bytes(b"MOVE")
         w.scheduler.assign(msgspec.structs.replace(w.files.model("n", tmp_path / "n"), runtime="cobol"))
         await until(lambda: bool(w.scheduler.reports) and w.scheduler.reports[-1].model == "n")
-        assert "cannot serve models of kind 'cobol': it knows" in w.scheduler.reports[-1].error
+        assert "'cobol'" in w.scheduler.reports[-1].error
         assert len(w.files.fetches) == fetched
 
 

@@ -26,7 +26,7 @@ def test_what_users_hear_is_linearizable_whatever_happens(nodes: int) -> None:
 class VoteNotSynced(Raft):
     """Planted: an answer to a candidate leaves before term and vote are on the disk (3.8)."""
 
-    def _answer(self, to: NodeId, message: RaftMessage) -> None:
+    def _respond(self, to: NodeId, message: RaftMessage) -> None:
         self._out.append(e.Send(to, message))
 
 

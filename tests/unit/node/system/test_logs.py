@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.gateway.process import ToNode
+from idunno.gateway.process import NodeLogHandler
 from idunno.node.system.logs import LINE_BYTES_MAX, JsonFormatter, ScreenFormatter, start_logging
 from idunno.scheduler.state.printed_lines import LAST_LINES
 
@@ -55,7 +55,7 @@ def test_no_exception_or_printed_line_brings_a_users_data_into_a_log() -> None:
     except ExceptionGroup:
         fields = {"name": "asyncio", "msg": f"Exception in callback f({data!r})", "exc_info": sys.exc_info()}
     record = logging.makeLogRecord(fields | {"levelno": logging.ERROR})
-    ToNode(SimpleNamespace(say=lambda *line: said.append(str(line)))).emit(record)
+    NodeLogHandler(SimpleNamespace(log=lambda *line: said.append(str(line)))).emit(record)
     for line in (JsonFormatter("n1").format(record), ScreenFormatter().format(record), *said):
         assert data not in line
         assert all(part in line for part in ("float(data)", "ValueError", "invalid-argument", "No such file"))
