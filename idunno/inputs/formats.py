@@ -14,9 +14,9 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.arrays import numpy_files
 from idunno.inputs.common import decompression
 from idunno.inputs.common.archive_names import wanted as wanted_member
+from idunno.inputs.common.column_matching import column_spec
 from idunno.inputs.common.detection import HEAD_BYTES, is_text, kind_of_bytes
 from idunno.inputs.common.rows import Reader
-from idunno.inputs.common.wanted_columns import wanted
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
 from idunno.inputs.legacy import readers
 from idunno.inputs.tables.columnar import Columnar
@@ -44,7 +44,7 @@ _UNSUPPORTED_COMPRESSION: Final = {
 }
 NESTING_MAX: Final = 3
 """An archive can hold itself."""
-IMAGES_WANTED: Final = "the model takes images: send the images, or a folder or .zip of them"
+IMAGES_HINT: Final = "the model takes images: send the images, or a folder or .zip of them"
 
 
 class _Input(NamedTuple):
@@ -62,7 +62,7 @@ def open_source(path: str, kind: str, *, rules: str = "", signature: Signature |
     """
     try:
         if rules and signature is not None:
-            return _by_content(path, kind, signature)
+            return _open_by_content(path, kind, signature)
         make = _LEGACY_READERS.get(kind)
         if make is None:
             raise InvalidArgument(f"unknown input kind {kind[:40]!r}: known are {', '.join(KINDS)}")
@@ -71,11 +71,11 @@ def open_source(path: str, kind: str, *, rules: str = "", signature: Signature |
         raise InvalidArgument(f"the input is gone from the worker's cache: {error.filename}") from error
 
 
-def _by_content(path: str, kind: str, signature: Signature) -> Reader:
+def _open_by_content(path: str, kind: str, signature: Signature) -> Reader:
     file: IO[bytes] = open(path, "rb")  # noqa: SIM115 - closed by the source
     try:
-        return _opened(_Input(path, file, kind, signature))
-    except decompression.DAMAGED as error:
+        return _open_reader(_Input(path, file, kind, signature))
+    except decompression.DAMAGE_ERRORS as error:
         file.close()
         raise InvalidArgument(f"the input is truncated or damaged: {error}") from error
     except OSError as error:
@@ -88,7 +88,7 @@ def _by_content(path: str, kind: str, signature: Signature) -> Reader:
         raise
 
 
-def _opened(source: _Input) -> Reader:
+def _open_reader(source: _Input) -> Reader:
     if source.depth > NESTING_MAX:
         raise InvalidArgument(f"the input is compressed more than {NESTING_MAX} times: decompress it")
     if takes_files(source.signature) and source.kind not in ("json", "jsonl"):
@@ -107,13 +107,13 @@ def _format_of(head: bytes, hint: str) -> str:
     if head.startswith(b"\x1f\x8b"):
         return "gzip"
     if not is_text(head):
-        _check_known(head)
+        _reject_unsupported(head)
     if (head[:1], head[4:8]) == (b"\0", b"ftyp"):  # the image reader reports a video
         return "image"
     return hint if hint in ("image", "tar") else "text"
 
 
-def _check_known(head: bytes) -> None:
+def _reject_unsupported(head: bytes) -> None:
     """Raises InvalidArgument for known binary formats that are not supported."""
     if head.startswith(b"FEA1"):
         raise InvalidArgument("the input is Feather version 1, which pyarrow has deprecated: save it again")
@@ -128,24 +128,26 @@ def _path_of(source: _Input) -> str:
     return source.path
 
 
-def _tar(source: _Input) -> Reader:
+def _open_tar(source: _Input) -> Reader:
     return TarArchive(_path_of(source), filtered=True)
 
 
-def _gzip(source: _Input) -> Reader:
+def _open_gzip(source: _Input) -> Reader:
     inner = cast(IO[bytes], GzipFile(fileobj=source.file, mode="rb"))
     if kind_of_bytes(inner.read(HEAD_BYTES)) == "tar":
-        return _tar(source)
+        return _open_tar(source)
     inner.seek(0)
-    return _opened(source._replace(path=None, file=inner, depth=source.depth + 1))
+    return _open_reader(source._replace(path=None, file=inner, depth=source.depth + 1))
 
 
-def _columnar(source: _Input) -> Reader:
-    file = source.file if source.path else io.BytesIO(decompression.whole(source.file, "file", "store it uncompressed"))
+def _open_columnar(source: _Input) -> Reader:
+    file = (
+        source.file if source.path else io.BytesIO(decompression.read_all(source.file, "file", "store it uncompressed"))
+    )
     return Columnar(file, source.signature)
 
 
-def _text(source: _Input) -> Reader:
+def _open_text(source: _Input) -> Reader:
     file, kind, signature = decompression.text(source.file), source.kind, source.signature
     start = file.tell()
     sample = file.read(HEAD_BYTES).lstrip()
@@ -169,39 +171,39 @@ def _text(source: _Input) -> Reader:
             file.seek(start)
     if signature.inputs[0].type == JSON:
         return Records(head_of_text(file), signature, lambda want: Delimited(file, want))
-    with _no_images(signature):
-        return Delimited(file, wanted(signature))
+    with _hint_images(signature):
+        return Delimited(file, column_spec(signature))
 
 
-def _sheet(source: _Input) -> Reader:
+def _open_sheet(source: _Input) -> Reader:
     from idunno.inputs.tables.sheets import Sheet, head_of_workbook
 
     file, signature = source.file, source.signature
     if signature.inputs[0].type == JSON:
         return Records(head_of_workbook(file), signature, lambda want: Sheet(file, want))
-    with _no_images(signature):
-        return Sheet(file, wanted(signature))
+    with _hint_images(signature):
+        return Sheet(file, column_spec(signature))
 
 
 @contextmanager
-def _no_images(signature: Signature) -> Iterator[None]:
+def _hint_images(signature: Signature) -> Iterator[None]:
     """A table that an image model cannot use usually holds the images' names or labels."""
     try:
         yield
     except InvalidArgument as error:
         if all(spec.meaning != IMAGE for spec in signature.inputs):
             raise
-        raise InvalidArgument(f"the input is a table, {IMAGES_WANTED} (as a table: {error})") from error
+        raise InvalidArgument(f"the input is a table, {IMAGES_HINT} (as a table: {error})") from error
 
 
-def _zip(source: _Input) -> Reader:
+def _open_zip(source: _Input) -> Reader:
     """A workbook, arrays, one compressed table, or an archive of images."""
     file = source.file
     archive = open_zip(file)
     names = [name for name in archive.namelist() if not name.endswith("/") and wanted_member(name)]
     if "xl/workbook.xml" in names or "xl/workbook.bin" in names or ("mimetype" in names and "content.xml" in names):
         file.seek(0)
-        return _sheet(source)
+        return _open_sheet(source)
     if names and all(name.endswith(".npy") for name in names):
         file.seek(0)
         return numpy_files.npz(file, source.signature)
@@ -209,21 +211,20 @@ def _zip(source: _Input) -> Reader:
         raise InvalidArgument("the input is a file of torch.save, which is not supported: use numpy.save")
     if (table := only_table(archive)) is not None:
         kind = "json" if ".json" in str(table.name).lower() else ""
-        return _opened(source._replace(path=None, file=table, kind=kind, depth=source.depth + 1))
+        return _open_reader(source._replace(path=None, file=table, kind=kind, depth=source.depth + 1))
     file.close()
     return ZipArchive(_path_of(source), filtered=True)
 
 
 READERS: Final[dict[str, Callable[[_Input], Reader]]] = {
-    "arrow": _columnar,
-    "gzip": _gzip,
+    "arrow": _open_columnar,
+    "gzip": _open_gzip,
     "image": lambda source: OneImage(_path_of(source)),
     "npy": lambda source: numpy_files.npy(source.path, source.file, source.signature),
-    "parquet": _columnar,
-    "sheet": _sheet,
-    "tar": _tar,
-    "text": _text,
-    "zip": _zip,
+    "parquet": _open_columnar,
+    "sheet": _open_sheet,
+    "tar": _open_tar,
+    "text": _open_text,
+    "zip": _open_zip,
 }
-"""By detected format. A new format needs a line here, and its magic bytes in
-common/detection.py."""
+"""By format. A new format needs a line here, and its magic bytes in common/detection.py."""

@@ -107,12 +107,12 @@ _FAMILIES: Final[Mapping[str, str]] = {
     "vitmsn": "vit",
 }
 """The image processor of each `model_type`, for files that do not name one."""
-_SUPPORTED: Final = re.compile(
+_SUPPORTED_KEYS: Final = re.compile(
     "do_resize|size|max_size|resample|do_center_crop|crop_size|crop_pct|do_rescale|rescale_factor|rescale_offset"
     "|include_top|do_normalize|image_mean|image_std|do_flip_channel_order"
 )
 """The keys that become part of an ImagePreprocessing."""
-_HARMLESS: Final = re.compile(
+_IGNORED_KEYS: Final = re.compile(
     "image_processor_type|feature_extractor_type|processor_class|auto_map|model_input_names|format|return_tensors"
     "|data_format|input_data_format|default_to_square|disable_grouping|device|do_convert_rgb|do_convert_annotations"
     "|do_reduce_labels|reduce_labels|ignore_index|num_labels|do_pad|transformers_version|_.*"
@@ -144,7 +144,7 @@ def read_configs(files: Mapping[str, bytes]) -> Configs:
         elif isinstance(nested := found.get(NESTED_PREPROCESSOR, {}).get("image_processor"), dict):
             source, image = NESTED_PREPROCESSOR, _hugging_face(nested, config)
         elif isinstance(config.get("pretrained_cfg"), dict):
-            source, image = CONFIG, _timm(config["pretrained_cfg"])
+            source, image = CONFIG, _timm_fields(config["pretrained_cfg"])
     except _Refused as error:
         refusal = f"{source or PREPROCESSOR} specifies {error}: set the preprocessing in [image] of a model.toml"
     except (TypeError, ValueError, KeyError, IndexError, ZeroDivisionError, OverflowError) as error:
@@ -180,7 +180,7 @@ def _hugging_face(own: _Json, config: _Json) -> _Json:
     unknown = [
         key
         for key, value in own.items()
-        if not (_SUPPORTED.fullmatch(key) or _HARMLESS.fullmatch(key) or _has_no_effect(value))
+        if not (_SUPPORTED_KEYS.fullmatch(key) or _IGNORED_KEYS.fullmatch(key) or _has_no_effect(value))
     ]
     if unknown:
         raise _Refused(", ".join(f"{key} = {str(own[key])[:40]}" for key in sorted(unknown)[:5]))
@@ -197,7 +197,7 @@ def _rule(settings: _Json, family: str, own: _Json) -> _Json:
     crop = _pair(settings.get("crop_size")) if settings.get("do_center_crop") else None
     resized: _Json = {}
     if settings["do_resize"]:
-        resized = _resized(settings, family, own)
+        resized = _size_fields(settings, family, own)
         crop = resized.pop("crop", crop)
     scale = settings["rescale_factor"] if settings["do_rescale"] else 1.0
     mean: tuple[float, ...] = (0.0,) * 3
@@ -222,7 +222,7 @@ def _rule(settings: _Json, family: str, own: _Json) -> _Json:
     }
 
 
-def _resized(settings: _Json, family: str, own: _Json) -> _Json:
+def _size_fields(settings: _Json, family: str, own: _Json) -> _Json:
     """The fields of ImagePreprocessing that set an image's size."""
     size = settings["size"]
     if isinstance(size, int):
@@ -254,7 +254,7 @@ def _resized(settings: _Json, family: str, own: _Json) -> _Json:
             raise _Refused(f"size = {str(size)[:60]}")
 
 
-def _timm(settings: _Json) -> _Json:
+def _timm_fields(settings: _Json) -> _Json:
     """The preprocessing in timm's `pretrained_cfg`."""
     _, height, width = settings.get("input_size") or (3, 224, 224)
     part, mode = settings.get("crop_pct") or 0.875, settings.get("crop_mode") or "center"

@@ -34,13 +34,12 @@ from idunno.models.timeouts import CALL_S, LOAD_S, TIMEOUT_MAX_S, Timeouts
 
 NAME: Final = "model.toml"
 FILE_BYTES_MAX: Final = 8 * 1024 * 1024
-"""For this file and other metadata files beside the model. The largest tokenizer files exceed it,
-but specify nothing."""
-COLUMNS: Final = 100
+"""The size limit of this and other metadata files. Larger tokenizer files specify nothing."""
+LINE_WIDTH: Final = 100
 """The width at which written lists are wrapped."""
 MEANINGS: Final = ("numbers", "text", "image")
-_STORED: Final = {"image": IMAGE, "std": STD}
-_STANDARD: Final = {stored: standard for standard, stored in _STORED.items()}
+_STORED_NAMES: Final = {"image": IMAGE, "std": STD}
+_STANDARD_NAMES: Final = {stored: standard for standard, stored in _STORED_NAMES.items()}
 TYPES: Final = (
     *("float16", "float32", "float64", "bool", TEXT),
     *(f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)),
@@ -83,7 +82,7 @@ EXPECTED: Final = {
     "std": "one number above 0, or a list with one for each channel: the divisor after that",
     "layout": "the order of the axes, if the input's shape does not show it",
 }
-"""For errors, for the comments of a written file, and for the reference."""
+"""Each key's description, for errors, the comments of a written file, and the reference."""
 
 SYNONYMS: Final = {
     "stddev": "std",
@@ -111,9 +110,9 @@ SYNONYMS: Final = {
 _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1_000_000)]
 _Length: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=1_000_000_000)]
 _Seconds: TypeAlias = Annotated[float, msgspec.Meta(gt=0, le=TIMEOUT_MAX_S)]
-_IMAGE: Final = tuple(_STANDARD.get(field, field) for field in ImagePreprocessing.__struct_fields__)
+_IMAGE_KEYS: Final = tuple(_STANDARD_NAMES.get(field, field) for field in ImagePreprocessing.__struct_fields__)
 _IMAGE_TYPES: Final = get_type_hints(ImagePreprocessing)
-_TOP: Final = (
+_TOP_KEYS: Final = (
     "batch",
     "timeout",
     "load_timeout",
@@ -130,48 +129,48 @@ _TOP: Final = (
     "outputs",
     "image",
 )
-_INPUT: Final = ("name", "batch_axis", "columns", "meaning", "missing", "type", "shape")
-_OUTPUT: Final = ("name", "batch_axis")
-KEYS: Final = {"": _TOP, "[[inputs]]": _INPUT, "[[outputs]]": _OUTPUT, "[image]": _IMAGE}
-_OF_THE_ONLY_INPUT: Final = ("batch_axis", "columns", "meaning", "type", "shape")
+_INPUT_KEYS: Final = ("name", "batch_axis", "columns", "meaning", "missing", "type", "shape")
+_OUTPUT_KEYS: Final = ("name", "batch_axis")
+KEYS: Final = {"": _TOP_KEYS, "[[inputs]]": _INPUT_KEYS, "[[outputs]]": _OUTPUT_KEYS, "[image]": _IMAGE_KEYS}
+_SOLE_INPUT_KEYS: Final = ("batch_axis", "columns", "meaning", "type", "shape")
 
 
 def read(content: bytes) -> Parts:
     """Raises InvalidArgument."""
     try:
-        given = tomllib.loads(content.decode("utf-8-sig").replace("\r\n", "\n"))
+        table = tomllib.loads(content.decode("utf-8-sig").replace("\r\n", "\n"))
     except UnicodeDecodeError as error:
         line = content[: error.start].count(b"\n") + 1
         raise InvalidArgument(f"{NAME}: line {line} is not UTF-8: save the file as UTF-8") from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise InvalidArgument(f"{NAME} is not valid TOML: {error}") from None
-    given = _with_standard_keys(given, "image", "")
-    _check_keys(given, _TOP, "")
-    inputs = tuple(_spec(one, _INPUT, f"inputs[{at}]") for at, one in enumerate(_tables(given, "inputs")))
-    outputs = tuple(_spec(one, _OUTPUT, f"outputs[{at}]") for at, one in enumerate(_tables(given, "outputs")))
-    only: dict[str, Any] = {key: given[key] for key in _OF_THE_ONLY_INPUT if key in given}
+    table = _with_standard_keys(table, "image", "")
+    _check_keys(table, _TOP_KEYS, "")
+    inputs = tuple(_read_spec(one, _INPUT_KEYS, f"inputs[{at}]") for at, one in enumerate(_tables(table, "inputs")))
+    outputs = tuple(_read_spec(one, _OUTPUT_KEYS, f"outputs[{at}]") for at, one in enumerate(_tables(table, "outputs")))
+    only: dict[str, Any] = {key: table[key] for key in _SOLE_INPUT_KEYS if key in table}
     if only:
         if inputs:
             raise InvalidArgument(
                 f"{NAME}: {' and '.join(only)} at the top level apply only without [[inputs]]: put them below a line [[inputs]]"
             )
-        inputs = (_spec(only, _OF_THE_ONLY_INPUT, ""),)
+        inputs = (_read_spec(only, _SOLE_INPUT_KEYS, ""),)
     for what, specs in (("inputs", inputs), ("outputs", outputs)):
         if len({spec.name for spec in specs}) < len(specs):
             raise InvalidArgument(f"{NAME}: each of [[{what}]] needs a unique name")
-    labels, example = given.get("labels", ()), _value(given, "example", str, "")
+    labels, example = table.get("labels", ()), _read_value(table, "example", str, "")
     return Parts(
         inputs=inputs,
         outputs=outputs,
-        image=_image(given.get("image", {})),
-        labels=() if isinstance(labels, str) else _value(given, "labels", tuple[str, ...], "") or (),
+        image=_read_image(table.get("image", {})),
+        labels=() if isinstance(labels, str) else _read_value(table, "labels", tuple[str, ...], "") or (),
         labels_file=_file_name(labels, "labels") if isinstance(labels, str) else "",
         example="" if example is None else _file_name(example, "example"),
-        top_k=_value(given, "top_k", _Natural, ""),
-        batch=_value(given, "batch", bool, ""),
-        missing=_value(given, "missing", str, ""),
-        timeout_s=_value(given, "timeout", _Seconds, ""),
-        load_timeout_s=_value(given, "load_timeout", _Seconds, ""),
+        top_k=_read_value(table, "top_k", _Natural, ""),
+        batch=_read_value(table, "batch", bool, ""),
+        missing=_read_value(table, "missing", str, ""),
+        timeout_s=_read_value(table, "timeout", _Seconds, ""),
+        load_timeout_s=_read_value(table, "load_timeout", _Seconds, ""),
     )
 
 
@@ -208,22 +207,22 @@ def write(signature: Signature) -> str:
     ):
         lines.append(f"{'' if seconds else '# '}{key} = {seconds or default_s:g}  # seconds that {what} may take")
     if signature.labels:
-        lines.append(_strings("labels", signature.labels))
+        lines.append(_format_list("labels", signature.labels))
     else:
         lines.append('# labels = "labels.txt"  # the names of an output\'s values, one a line')
     lines.append(f"top_k = {signature.top_k}" if signature.top_k else "# top_k = 5  # return the top labels")
     lines.append('# example = "rows.csv"  # an input on which a new version must succeed before it serves')
     for what, some in (("inputs", signature.inputs), ("outputs", signature.outputs)):
         for spec in some:
-            lines += ["", f"[[{what}]]", f"name = {toml_value(spec.name)}", f"batch_axis = {_axis(spec)}"]
+            lines += ["", f"[[{what}]]", f"name = {toml_value(spec.name)}", f"batch_axis = {_format_axis(spec)}"]
             if spec.columns:
-                lines.append(_strings("columns", spec.columns))
+                lines.append(_format_list("columns", spec.columns))
             elif what == "inputs" and spec.meaning == "numbers" and len(spec.row_shape) == 1 and spec.row_shape != (1,):
                 lines.append('# columns = ["age", "income"]  # the names of a row\'s values, in this order')
             if what == "inputs" and not declares_tensors(signature.kind) and spec.type in TYPES:
                 shape = f"shape = {toml_value([n or -1 for n in spec.row_shape])}  # of one row; -1: any length"
                 lines += [f"type = {toml_value(spec.type)}", f"# {shape}" if spec.loose else shape]
-            if what == "inputs" and (meaning := _STANDARD.get(spec.meaning, spec.meaning)) in MEANINGS:
+            if what == "inputs" and (meaning := _STANDARD_NAMES.get(spec.meaning, spec.meaning)) in MEANINGS:
                 lines.append(f"meaning = {toml_value(meaning)}  # {' | '.join(MEANINGS)}")
             if spec.missing is not None:
                 lines.append(f"missing = {toml_value(spec.missing)}  # the model's marker for a missing string")
@@ -239,81 +238,81 @@ def write(signature: Signature) -> str:
 # -- reading ---------------------------------------------------------------------------------------
 
 
-def _with_standard_keys(given: dict[str, Any], key: str, where: str) -> dict[str, Any]:
-    """`given` with `key` instead of its alias. Raises InvalidArgument if it has both."""
-    alias = _STORED[key]
-    if key in given and alias in given:
+def _with_standard_keys(table: dict[str, Any], key: str, where: str) -> dict[str, Any]:
+    """`table` with `key` instead of its alias. Raises InvalidArgument if it has both."""
+    alias = _STORED_NAMES[key]
+    if key in table and alias in table:
         raise InvalidArgument(f"{NAME}: {_path(where, key)} and {alias} are the same setting: keep only {key}")
-    return {key if name == alias else name: value for name, value in given.items()}
+    return {key if name == alias else name: value for name, value in table.items()}
 
 
-def _check_keys(given: Mapping[str, Any], known: Iterable[str], where: str) -> None:
+def _check_keys(table: Mapping[str, Any], allowed: Iterable[str], where: str) -> None:
     """Raises InvalidArgument for a key that is not known."""
-    for key in given:
-        if key not in known:
-            meant = (SYNONYMS | _STANDARD).get(key.lower(), key.lower())
-            near = [meant] if meant in known else difflib.get_close_matches(meant, known, 1, 0.5)
+    for key in table:
+        if key not in allowed:
+            meant = (SYNONYMS | _STANDARD_NAMES).get(key.lower(), key.lower())
+            near = [meant] if meant in allowed else difflib.get_close_matches(meant, allowed, 1, 0.5)
             hint = f"do you mean {near[0]}? " if near else ""
-            if not where and meant in _IMAGE:
+            if not where and meant in _IMAGE_KEYS:
                 hint = f"put {meant} below a line [image]. "
-            elif where == "image" and meant in _TOP:
+            elif where == "image" and meant in _TOP_KEYS:
                 hint = f"put {meant} above the line [image]. "
-            raise InvalidArgument(f"{NAME}: unknown key {_path(where, key)}: {hint}Known keys: {', '.join(known)}")
+            raise InvalidArgument(f"{NAME}: unknown key {_path(where, key)}: {hint}Known keys: {', '.join(allowed)}")
 
 
-def _value(given: Mapping[str, Any], key: str, kind: Any, where: str) -> Any:
+def _read_value(table: Mapping[str, Any], key: str, kind: Any, where: str) -> Any:
     """The value of `key`, None if it is not there. Raises InvalidArgument."""
-    if key not in given:
+    if key not in table:
         return None
     try:
-        value = msgspec.convert(given[key], kind)
+        value = msgspec.convert(table[key], kind)
     except msgspec.ValidationError:
         value = None
     choices = CHOICES.get(key)
     if value is None or (choices is not None and value not in choices):
         possible = " or ".join(map(toml_value, choices)) if choices is not None else EXPECTED.get(key, str(kind))
-        raise InvalidArgument(f"{NAME}: {_path(where, key)} is {_shown(given[key])}: expected {possible}")
+        raise InvalidArgument(f"{NAME}: {_path(where, key)} is {_format_value(table[key])}: expected {possible}")
     return value
 
 
-def _tables(given: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
-    return _value(given, key, list[dict[str, Any]], "") or []
+def _tables(table: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
+    return _read_value(table, key, list[dict[str, Any]], "") or []
 
 
-def _spec(given: Mapping[str, Any], known: tuple[str, ...], where: str) -> TensorSpecParts:
-    _check_keys(given, known, where)
-    columns = _value(given, "columns", tuple[str, ...], where) or ()
-    if len(set(columns)) < len(columns) or ("columns" in given and not columns):
+def _read_spec(table: Mapping[str, Any], allowed: tuple[str, ...], where: str) -> TensorSpecParts:
+    _check_keys(table, allowed, where)
+    columns = _read_value(table, "columns", tuple[str, ...], where) or ()
+    if len(set(columns)) < len(columns) or ("columns" in table and not columns):
         raise InvalidArgument(f"{NAME}: {_path(where, 'columns')} is invalid: expected {EXPECTED['columns']}")
-    axis = given.get("batch_axis")
+    axis = table.get("batch_axis")
     if axis is not None and axis is not False:
-        axis = _value(given, "batch_axis", _Natural, where)
-    if "name" in known and "name" not in given:
+        axis = _read_value(table, "batch_axis", _Natural, where)
+    if "name" in allowed and "name" not in table:
         raise InvalidArgument(f"{NAME}: {where} has no name: name is {EXPECTED['name']}")
-    shape = _value(given, "shape", tuple[_Length, ...], where)
-    meaning = IMAGE if given.get("meaning") in ("image", IMAGE) else _value(given, "meaning", str, where)
+    shape = _read_value(table, "shape", tuple[_Length, ...], where)
+    meaning = IMAGE if table.get("meaning") in ("image", IMAGE) else _read_value(table, "meaning", str, where)
     return TensorSpecParts(
-        name=_value(given, "name", str, where) or "",
+        name=_read_value(table, "name", str, where) or "",
         batch_axis=axis,
         columns=columns,
         meaning=meaning or "",
-        missing=_value(given, "missing", str, where) if "missing" in known else None,
-        type=_value(given, "type", str, where) or "",
+        missing=_read_value(table, "missing", str, where) if "missing" in allowed else None,
+        type=_read_value(table, "type", str, where) or "",
         shape=None if shape is None else tuple(n if n > 0 else None for n in shape),
     )
 
 
-def _image(given: Any) -> dict[str, Any]:
+def _read_image(table: Any) -> dict[str, Any]:
     """The given fields of ImagePreprocessing."""
-    if not isinstance(given, dict):
-        raise InvalidArgument(f"{NAME}: image is {_shown(given)}: expected {EXPECTED['image']}")
-    given = {key: _listed(key, value) for key, value in _with_standard_keys(given, "std", "image").items()}
-    _check_keys(given, _IMAGE, "image")
-    fields = {key: _STORED.get(key, key) for key in given}
-    return {field: _value(given, key, _IMAGE_TYPES[field], "image") for key, field in fields.items()}
+    if not isinstance(table, dict):
+        raise InvalidArgument(f"{NAME}: image is {_format_value(table)}: expected {EXPECTED['image']}")
+    table = {key: _expand_scalar(key, value) for key, value in _with_standard_keys(table, "std", "image").items()}
+    _check_keys(table, _IMAGE_KEYS, "image")
+    fields = {key: _STORED_NAMES.get(key, key) for key in table}
+    return {field: _read_value(table, key, _IMAGE_TYPES[field], "image") for key, field in fields.items()}
 
 
-def _listed(key: str, value: Any) -> Any:
+def _expand_scalar(key: str, value: Any) -> Any:
     """Expand a single number to a list: both sides of a square, or all channels."""
     if type(value) not in (int, float):
         return value
@@ -324,7 +323,7 @@ def _listed(key: str, value: Any) -> Any:
 
 def _file_name(name: str, key: str) -> str:
     if not name or "/" in name or name.startswith("."):
-        raise InvalidArgument(f"{NAME}: {key} is {_shown(name)}: expected {EXPECTED[key]}")
+        raise InvalidArgument(f"{NAME}: {key} is {_format_value(name)}: expected {EXPECTED[key]}")
     return name
 
 
@@ -332,7 +331,7 @@ def _path(where: str, key: str) -> str:
     return f"{where}.{key}" if where else key
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     text = toml_value(value) if isinstance(value, (str, bool, int, float, list)) else "a table or a time"
     return text if len(text) <= 60 else f"{text[:57]}..."
 
@@ -340,15 +339,15 @@ def _shown(value: Any) -> str:
 # -- writing ---------------------------------------------------------------------------------------
 
 
-def _strings(key: str, texts: Iterable[str]) -> str:
+def _format_list(key: str, texts: Iterable[str]) -> str:
     """A key with a list of strings, in lines that a terminal can show."""
     items = list(map(toml_value, texts))
     line = f"{key} = [{', '.join(items)}]"
-    if len(line) <= COLUMNS:
+    if len(line) <= LINE_WIDTH:
         return line
     lines = [""]
     for item in items:
-        if len(lines[-1]) + len(item) + 2 > COLUMNS or not lines[-1]:
+        if len(lines[-1]) + len(item) + 2 > LINE_WIDTH or not lines[-1]:
             lines.append("   ")
         lines[-1] += f" {item},"
     return "\n".join([f"{key} = [", *lines[1:], "]"])
@@ -357,17 +356,15 @@ def _strings(key: str, texts: Iterable[str]) -> str:
 def _steps(rule: ImagePreprocessing) -> Iterable[tuple[str, Any]]:
     """The preprocessing steps, defaults included: a config beside the model may specify others."""
     sized = rule.shortest_edge or rule.longest_edge or rule.size or rule.letterbox
-    plain, unused = (
-        ImagePreprocessing(),
-        {"resample": not sized, "fill": not rule.letterbox, "crop_down": not rule.crop},
-    )
-    for key in _IMAGE:
+    defaults = ImagePreprocessing()
+    unused = {"resample": not sized, "fill": not rule.letterbox, "crop_down": not rule.crop}
+    for key in _IMAGE_KEYS:
         value = getattr(rule, key)
-        if value not in (None, "") and not (unused.get(key) and value == getattr(plain, key)):
+        if value not in (None, "") and not (unused.get(key) and value == getattr(defaults, key)):
             yield key, value
 
 
-def _axis(spec: TensorSpec) -> str:
+def _format_axis(spec: TensorSpec) -> str:
     return "false  # all rows share one value" if spec.batch_axis is None else str(spec.batch_axis)
 
 

@@ -21,7 +21,7 @@ SIGNATURES: Final = ".idunno/contracts/"
 RULES: Final = "2"
 """The version of the input parsing rules. `rules_of` adds a hash of the model's inputs."""
 BYTES_MAX: Final = 2 * 1024 * 1024
-"""The limit for a signature: 21,000 labels of 30 characters take 0.7 MB."""
+"""The size limit of a signature: 21,000 labels of 30 characters take 0.7 MB."""
 DESCRIPTION_CHARACTERS_MAX: Final = 4_000
 TEXT: Final = "text"
 """The type of string inputs and outputs. Numeric types have numpy's names."""
@@ -30,8 +30,7 @@ JSON: Final = "json"
 BYTES: Final = "bytes"
 """The type of a sole input that holds a whole file for each row."""
 BY_CLASS: Final = "seq(map("
-"""The type prefix of an output with a number for each class, such as scikit-learn's
-probabilities."""
+"""The type prefix of an output with a number per class, such as scikit-learn's probabilities."""
 TOKENS: Final = "input_ids"
 """The input of a language model that takes a tokenizer's output."""
 
@@ -122,10 +121,10 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     description: str = ""  # from the model's file
     stated_version: str = ""  # the version according to the model's file, such as "1.0"
     merged: bool | None = None  # whether different requests may share a call; None: stored by a release without it
-    whole: bool = False  # a request is always one call; `batched` then applies only to jobs
+    whole: bool = False  # a request is never split into several calls; `batched` then applies only to jobs
     missing_apart: bool = False  # rows are batched, but each row with a missing value runs alone
     timeout_s: float = 0.0  # for one call, from model.toml; 0: the default
-    load_timeout_s: float = 0.0  # likewise
+    load_timeout_s: float = 0.0  # for loading, from model.toml; 0: the default
     streams: bool = False  # the model can return the output for one input in chunks
 
     @property
@@ -202,7 +201,7 @@ def declares_tensors(kind: str) -> bool:
     return kind in _TENSOR_KINDS
 
 
-def takes_whole(signature: Signature) -> bool:
+def takes_raw(signature: Signature) -> bool:
     """Whether the model takes each row unconverted, as a JSON value or a file, not as tensors."""
     return any(spec.type in (JSON, BYTES) for spec in signature.inputs)
 
@@ -213,8 +212,7 @@ def takes_files(signature: Signature | None) -> bool:
 
 
 def fits_labels(spec: TensorSpec, count: int) -> bool | None:
-    """Whether an output has a value for each of `count` labels, per row or per token. None: its
-    width is unknown."""
+    """Whether an output has `count` values per row or per token. None: its width is unknown."""
     if spec.type == JSON or spec.type.startswith(BY_CLASS):
         return None
     last = spec.row_shape[-1:]

@@ -5,9 +5,9 @@ from typing import Final, NamedTuple
 
 CALL_S: Final = 60.0
 LOAD_S: Final = 120.0
-"""For a model of a few GB from a slow disk."""
+"""Enough to load a model of a few GB from a slow disk."""
 TIMEOUT_MAX_S: Final = 3_600.0
-"""For both, in model.toml."""
+"""The highest call or load timeout that model.toml may set."""
 TIMED_OUT: Final = "it did not answer a request within"
 """The prefix of the reason for a process that was killed at the call timeout. Nodes match it."""
 

@@ -19,13 +19,12 @@ class AgentPipe:
 
     def read(self) -> Request | None:
         """Wait for the next message. None: the agent has closed the pipe."""
-        head = self._exactly(control.LENGTH.size)
-        payload = self._exactly(control.frame_length(head)) if head else b""
+        header = self._read_exactly(control.LENGTH.size)
+        payload = self._read_exactly(control.frame_length(header)) if header else b""
         return control.decode_request(payload) if payload else None
 
     def stopped(self) -> bool:
-        """Whether the agent has cancelled its last request. It sends nothing else before it has the
-        response."""
+        """Whether the agent sent Stop, the only message that may precede our response."""
         if not select.select([self.descriptor], [], [], 0)[0]:
             return False
         message = self.read()
@@ -33,13 +32,13 @@ class AgentPipe:
             raise AssertionError(f"{type(message).__name__} came before the response to the last request")
         return True
 
-    def _exactly(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         """Exactly `size` bytes, or none if the pipe ends first."""
-        found = os.read(self.descriptor, size)
-        if len(found) == size:
-            return found
-        parts = [found]
-        while found and (size := size - len(found)):
-            found = os.read(self.descriptor, size)
-            parts.append(found)
-        return b"".join(parts) if found else b""
+        data = os.read(self.descriptor, size)
+        if len(data) == size:
+            return data
+        parts = [data]
+        while data and (size := size - len(data)):
+            data = os.read(self.descriptor, size)
+            parts.append(data)
+        return b"".join(parts) if data else b""

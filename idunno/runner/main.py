@@ -54,29 +54,29 @@ from idunno.ipc.control import (
 )
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.sample_page import SamplePage
-from idunno.models.kinds import kind, named
+from idunno.models.kinds import import_object, kind
 from idunno.models.signature import rules_of
 from idunno.runner import merging
 from idunno.runner.agent_pipe import AgentPipe
-from idunno.runner.interface.model import Model, Rejected, RowOutput, Watcher, spread
+from idunno.runner.interface.model import Model, Rejected, RowOutput, Watcher, sample_indices
 from idunno.runner.predictor.model import load_model
 from idunno.runner.requests import RequestHandler
-from idunno.runner.tally import Tally, are_good
+from idunno.runner.tally import Tally, has_no_errors
 from idunno.runner.task_output import TaskOutput
-from idunno.runner.turns import Turns
+from idunno.runner.time_slicer import TimeSlicer
 from idunno.sandbox.child.launcher import PACKAGES
 
 NICE: Final = 5
-"""The node goes first: its heartbeats and the syncs of its log must not wait for a model."""
-GARBAGE: Final = 200_000
+"""The node has priority: its heartbeats and the syncs of its log must not wait for a model."""
+GC_THRESHOLD: Final = 200_000
 """Allocations between garbage collections. By default they take a quarter of the time."""
 FREE_S: Final = 10.0
-"""How long a process without work keeps the memory of its last calls for the next ones."""
-SWITCH_S: Final = 0.001
-"""How long a request may wait for a thread that reads an input (Work.aside)."""
-NEXT_S: Final = 0.001
+"""How long a process without work keeps the memory of its last calls for reuse."""
+GIL_SWITCH_S: Final = 0.001
+"""How long a request may wait for a thread that reads an input (ServeLoop.in_thread)."""
+LINGER_S: Final = 0.001
 """After a response, wait this long for the next request before resuming a task. Otherwise each
-request of a lone client would wait for a chunk of the task."""
+request of a single client would wait for a chunk of the task."""
 
 
 _OUTPUT: Final = attrgetter("output")
@@ -95,24 +95,24 @@ class _ErrorLine(msgspec.Struct, frozen=True, gc=False):
 class ModelRunner:
     """The process's state: a model and the inputs read last. `handle` serves one request.
 
-    `pause` is called before each chunk of a task, and returns whether the task must end. `aside`
-    runs what may take long and does not need the model.
+    `pause` is called before each chunk of a task, and returns whether the task must end.
+    `in_thread` runs slow work that does not need the model.
     """
 
     def __init__(
         self,
         pause: Callable[[], bool] = lambda: False,
-        turns: Turns | None = None,
-        aside: Callable[[Callable[[], Any]], Any] = lambda work: work(),
+        slicer: TimeSlicer | None = None,
+        in_thread: Callable[[Callable[[], Any]], Any] = lambda work: work(),
     ) -> None:
-        self._pause, self._turns, self._aside = pause, turns or Turns(), aside
+        self._pause, self._slicer, self._in_thread = pause, slicer or TimeSlicer(), in_thread
         self._model: Model | None = None
         self._agents_verdict: bool | None = None  # Signature.batched, as the agent knows it
-        self._is_sampled = True  # whether the job that is being planned has been checked
+        self._is_job_checked = True  # whether the job that is being planned has been checked
         self.watcher: Watcher | None = None
         self._chunk_size = ChunkSize()
         self._sources: dict[tuple[str, str, str], Reader] = {}
-        self._lines = msgspec.json.Encoder()
+        self._json = msgspec.json.Encoder()
 
     def handle(self, request: Request) -> Response:
         try:
@@ -151,10 +151,10 @@ class ModelRunner:
         """Give the memory that the largest task so far needed back to the machine."""
         if self._model is not None:
             self._model.free_memory()
-        gc.collect(0)  # what refused requests have left
+        gc.collect(0)  # garbage of failed requests
         give_back_free_memory()
 
-    def _source(self, path: str, kind: str, rules: str) -> Reader:
+    def _open_source(self, path: str, kind: str, rules: str) -> Reader:
         key = (path, kind, rules)
         source = self._sources.pop(key, None)
         if source is None:
@@ -162,7 +162,7 @@ class ModelRunner:
                 oldest = next(iter(self._sources))
                 self._sources.pop(oldest).close()
             signature = self.model().signature
-            source = self._aside(lambda: open_source(path, kind, rules=rules, signature=signature))
+            source = self._in_thread(lambda: open_source(path, kind, rules=rules, signature=signature))
         self._sources[key] = source  # least recently used first
         return source
 
@@ -173,20 +173,20 @@ class ModelRunner:
 
     def _count(self, request: Count) -> Counted:
         rules = rules_of(self.model().signature) if request.rules else ""
-        source = self._source(request.path, request.kind, rules)
-        queries: int = self._aside(source.count)
-        self._is_sampled = not rules  # the first release's readers give other rows
-        if not rules or not queries:
-            return Counted(queries, rules)
+        source = self._open_source(request.path, request.kind, rules)
+        count: int = self._in_thread(source.count)
+        self._is_job_checked = not rules  # the first release's readers give other rows
+        if not rules or not count:
+            return Counted(count, rules)
         model = self.model()
-        first = min(queries, HEAD_ROWS, model.rows_max)
+        first = min(count, HEAD_ROWS, model.rows_max)
 
         def head() -> Chunk:
-            chunk: Chunk = self._aside(lambda: source.read(0, first, Budget()))
+            chunk: Chunk = self._in_thread(lambda: source.read(0, first, Budget()))
             return chunk
 
         notes = (source.note, model.note(head))
-        return Counted(queries, rules, one_line("; ".join(filter(None, notes)), characters_max=NOTE_CHARACTERS_MAX))
+        return Counted(count, rules, one_line("; ".join(filter(None, notes)), characters_max=NOTE_CHARACTERS_MAX))
 
     def _check_rules(self, rules: str) -> None:
         """Raises InvalidArgument if the input signature differs from the one the job began with."""
@@ -196,11 +196,11 @@ class ModelRunner:
     def _run(self, task: Run) -> Ran:
         model = self.model()
         self._check_rules(task.rules)
-        source = self._source(task.path, task.kind, task.rules)
+        source = self._open_source(task.path, task.kind, task.rules)
         if not 0 <= task.first < task.last:
             raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
-        if task.only_timed and task.last > 1 and model.signature.batched is None and not self._is_sampled:
-            self._check_across(model, source)
+        if task.only_timed and task.last > 1 and model.signature.batched is None and not self._is_job_checked:
+            self._check_sample(model, source)
         tally = Tally()
         budget, timing = Budget(), TimingTotal()
         with TaskOutput(task.out_path, task.inline) as out:
@@ -209,14 +209,14 @@ class ModelRunner:
                 if self._pause():
                     raise Cancelled("the task was cancelled")
                 started = time.perf_counter_ns()
-                rows = model.rows_max if task.only_timed else self._rows(model)  # time exactly one call
-                last = min([first + rows, task.last, *(at for at in task.bad if at > first)])
+                rows = model.rows_max if task.only_timed else self._chunk_rows(model)  # time exactly one call
+                last = min([first + rows, task.last, *(i for i in task.bad if i > first)])
                 known_error = task.bad.get(first)
                 chunk = source.read(first, last if known_error is None else first + 1, budget)
                 if not chunk.ids:
                     raise InvalidArgument(f"the input ends before row {first} of the task")
                 outputs: list[RowOutput | Bad] = [Rejected(known_error, known_error)] if known_error is not None else []
-                outputs = outputs or self._predicted(model, chunk, task)
+                outputs = outputs or self._predict(model, chunk, task)
                 tally.add(first, outputs)
                 each_us = (time.perf_counter_ns() - started) // 1000 // len(outputs)
                 timing.measure(each_us, len(outputs))
@@ -224,25 +224,24 @@ class ModelRunner:
                 for block in self._encode(chunk, outputs):
                     out.write(block)
                 took_s = (time.perf_counter_ns() - started) / 1e9
-                self._turns.worked(took_s, time.monotonic())
+                self._slicer.on_chunk(took_s, time.monotonic())
                 if known_error is None:
                     self._chunk_size.took(len(outputs), took_s)
         tally.check()
         new = model.signature if model.signature.batched is not self._agents_verdict else None
         self._agents_verdict = model.signature.batched
-        return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.short, out.content)
+        return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.out_of_memory, out.content)
 
-    def _check_across(self, model: Model, source: Reader) -> None:
-        """Let rows from across a new job's input decide whether rows may be batched."""
-        self._is_sampled, budget = True, Budget()
-        places = spread(source.count())[: model.rows_max]
-        found = self._aside(lambda: [feeds(source.read(at, at + 1, budget), model.signature)[0] for at in places])
-        for group, _ in merging.calls(
-            [[(group, group.places) for groups in found for group in groups]], model.signature
-        )[:1]:
+    def _check_sample(self, model: Model, source: Reader) -> None:
+        """Run the batch-invariance check on rows sampled from a new job's whole input."""
+        self._is_job_checked, budget = True, Budget()
+        indices = sample_indices(source.count())[: model.rows_max]
+        found = self._in_thread(lambda: [feeds(source.read(i, i + 1, budget), model.signature)[0] for i in indices])
+        sample: merging.Groups = [(group, group.indices) for groups in found for group in groups]
+        for group, _ in merging.merge([sample], model.signature)[:1]:
             model.check(group, add_missing=True)
 
-    def _predicted(self, model: Model, chunk: Chunk, task: Run) -> list[RowOutput | Bad]:
+    def _predict(self, model: Model, chunk: Chunk, task: Run) -> list[RowOutput | Bad]:
         model.watcher = None if task.only_timed else self.watcher
         try:
             return model.predict(chunk, task.rules)
@@ -260,20 +259,19 @@ class ModelRunner:
                 break
         return outputs
 
-    def _rows(self, model: Model) -> int:
+    def _chunk_rows(self, model: Model) -> int:
         """How many rows to read and run next."""
-        if model.signature.batched is None:  # the more there are, the surer they decide it
+        if model.signature.batched is None:  # more rows make the check more reliable
             return model.rows_max
-        batch, seconds = model.signature.batch or 1, self._turns.chunk_s(time.monotonic())
+        batch, seconds = model.signature.batch or 1, self._slicer.chunk_s(time.monotonic())
         return min(model.rows_max, -(-self._chunk_size.rows(seconds) // batch) * batch)
 
     def _encode(self, chunk: Chunk, outputs: list[RowOutput | Bad]) -> Iterator[bytes]:
-        """The outputs as JSON lines, some at a time. NaN and infinities, which JSON lacks, become
-        null."""
-        for at in range(0, len(outputs), 1024):
-            ids, part = chunk.ids[at : at + 1024], outputs[at : at + 1024]
+        """The outputs as blocks of JSON lines. NaN and infinities become null."""
+        for i in range(0, len(outputs), 1024):
+            ids, part = chunk.ids[i : i + 1024], outputs[i : i + 1024]
             lines: list[_OutputLine | _ErrorLine]
-            if are_good(part):
+            if has_no_errors(part):
                 lines = list(map(_OutputLine, ids, map(_OUTPUT, part)))
             else:
                 lines = [
@@ -281,24 +279,24 @@ class ModelRunner:
                     for name, output in zip(ids, part, strict=True)
                 ]
             try:
-                yield self._lines.encode_lines(lines)
+                yield self._json.encode_lines(lines)
             except (TypeError, ValueError, UnicodeEncodeError, RecursionError) as error:
                 raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
 
 
-class Work:
+class ServeLoop:
     """The loop of the process: it waits for the agent and the gateway at once."""
 
     def __init__(self, pipe: AgentPipe, free_memory: Callable[[], None]) -> None:
-        self.turns = Turns()
+        self.slicer = TimeSlicer()
         self._pipe, self._free_memory = pipe, free_memory
         self._channel: RequestHandler | None = None
-        self._arrivals = select.poll()
-        self._arrivals.register(pipe, select.POLLIN)
+        self._poll = select.poll()
+        self._poll.register(pipe, select.POLLIN)
 
     def open(self, channel: RequestHandler) -> None:
         self._channel = channel
-        self._arrivals.register(channel, select.POLLIN)
+        self._poll.register(channel, select.POLLIN)
 
     def requests(self) -> Iterator[Request]:
         """The agent's requests. Those of the gateway are served in between.
@@ -307,35 +305,34 @@ class Work:
         """
         has_worked = False
         while True:
-            arrived = self._arrivals.poll(FREE_S * 1000 if has_worked else None)
+            arrived = self._poll.poll(FREE_S * 1000 if has_worked else None)
             has_worked = bool(arrived)
             if not arrived:
                 self._free_memory()
                 has_worked = self._channel is not None and self._channel.expire_streams()
                 continue
-            is_agents = self._pipe.fileno() in dict(arrived)
-            if self._channel is not None and len(arrived) > is_agents:
+            is_from_agent = self._pipe.fileno() in dict(arrived)
+            if self._channel is not None and len(arrived) > is_from_agent:
                 self._serve(self._channel)
-            if is_agents:
+            if is_from_agent:
                 request = self._pipe.read()
                 if request is None:
                     return
-                if not isinstance(request, Stop):  # that one arrived after the response
+                if not isinstance(request, Stop):  # a late Stop, sent before our response arrived
                     yield request
 
     def pause(self) -> bool:
         """Serve online requests before the next chunk of a task. Returns whether it must stop."""
         wait_s = 0.0
-        while self._channel is not None and not self.turns.is_due(time.monotonic()):
+        while self._channel is not None and not self.slicer.is_due(time.monotonic()):
             if not select.select([self._channel], [], [], wait_s)[0]:
                 break
             self._serve(self._channel)
-            wait_s = NEXT_S
+            wait_s = LINGER_S
         return self._pipe.stopped()
 
-    def aside(self, work: Callable[[], Any]) -> Any:
-        """Run `work` in a thread, and serve online requests meanwhile. It may read a file of
-        many gigabytes."""
+    def in_thread(self, work: Callable[[], Any]) -> Any:
+        """Run `work`, which may read gigabytes, in a thread. Serve online requests meanwhile."""
         if self._channel is None:
             return work()
         ended, end = os.pipe()
@@ -356,9 +353,9 @@ class Work:
     def _serve(self, channel: RequestHandler) -> None:
         try:
             if channel.serve_next():
-                self.turns.served(time.monotonic())
+                self.slicer.on_request(time.monotonic())
         except Ended:  # the node has ended, and ends this process, too
-            self._arrivals.unregister(channel)
+            self._poll.unregister(channel)
             self._channel = None
 
 
@@ -373,21 +370,21 @@ def main() -> None:
     if PACKAGES not in os.environ:
         import onnxruntime  # a warm process has its runtime imported before there is a model
 
-        named(kind("onnx").load)  # these imports are half of the time of a small load
+        import_object(kind("onnx").load)  # these imports are half of the time of a small load
         # Some builds do not know the variable that the sandbox sets.
         onnxruntime.disable_telemetry_events()
-    # Pillow's are about EXIF and other things beside the pixels.
+    # Pillow's warnings are about EXIF and other things beside the pixels.
     warnings.filterwarnings("ignore", module="PIL")
     # Outputs are millions of small values without cycles, which the collector would scan.
     gc.freeze()
-    gc.set_threshold(GARBAGE, 50, 100)
-    # Only now: models that compute must not keep the next one from starting.
+    gc.set_threshold(GC_THRESHOLD, 50, 100)
+    # After the imports, so that busy models cannot delay the start of this process.
     os.nice(NICE)
-    work = Work(pipe, lambda: runner.free_memory())
-    runner = ModelRunner(work.pause, work.turns, work.aside)
+    work = ServeLoop(pipe, lambda: runner.free_memory())
+    runner = ModelRunner(work.pause, work.slicer, work.in_thread)
     if len(sys.argv) > 1:
         channel, page = map(int, sys.argv[1:])
-        sys.setswitchinterval(SWITCH_S)
+        sys.setswitchinterval(GIL_SWITCH_S)
         work.open(RequestHandler(Packets(inherited_socket(channel)), runner.model, Activity(page)))
         runner.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
         os.close(page)

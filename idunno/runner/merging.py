@@ -1,4 +1,4 @@
-# Which requests share a call of the model.
+# Decides which requests share a call of the model.
 #
 # Rule 1: requests share a call only if the model's rows are known to be independent
 #         (Signature.merged), and only if their shapes, columns and types are equal.
@@ -18,47 +18,47 @@ Groups: TypeAlias = list[tuple[Group, Sequence[int]]]
 """Rows that can be batched, with the position of each among all rows of the message."""
 
 
-def calls(requests: Sequence[Groups], signature: Signature) -> Groups:
+def merge(requests: Sequence[Groups], signature: Signature) -> Groups:
     """The rows of these requests in as few groups as the signature allows."""
-    alike: dict[Hashable, Groups] = {}
+    by_key: dict[Hashable, Groups] = {}
     may_merge = signature.merged and len(requests) > 1
     for request, groups in enumerate(requests):
-        types = set[Hashable]().union(*(_types(group) for group, _ in groups)) if may_merge else ()
-        shared = frozenset(types) if len(types) == 1 else request
-        for group, places in groups:
-            whole = tuple((array.shape, tuple(array.reshape(-1).tolist())) for array in group.whole.values())
+        types = set[Hashable]().union(*(_row_types(group) for group, _ in groups)) if may_merge else ()
+        merge_key = frozenset(types) if len(types) == 1 else request
+        for group, indices in groups:
+            shared = tuple((array.shape, tuple(array.reshape(-1).tolist())) for array in group.shared.values())
             shapes = tuple(array.shape[1:] for array in group.rows.values())
-            alike.setdefault((shared, shapes, whole), []).append((group, places))
-    return list(map(_joined, alike.values()))
+            by_key.setdefault((merge_key, shapes, shared), []).append((group, indices))
+    return list(map(_concatenate, by_key.values()))
 
 
-def may_cut(group: Group, signature: Signature) -> bool:
+def may_split(group: Group, signature: Signature) -> bool:
     """Whether the rows may run in pieces whose size depends on the load."""
-    return not signature.whole and (not signature.merged or len(_types(group)) == 1)
+    return not signature.whole and (not signature.merged or len(_row_types(group)) == 1)
 
 
-def part(group: Group, places: Sequence[int], first: int, last: int) -> tuple[Group, Sequence[int]]:
+def slice_group(group: Group, indices: Sequence[int], first: int, last: int) -> tuple[Group, Sequence[int]]:
     rows = {name: array[first:last] for name, array in group.rows.items()}
-    return Group(range(len(places[first:last])), rows, group.whole), places[first:last]
+    return Group(range(len(indices[first:last])), rows, group.shared), indices[first:last]
 
 
-def apart(group: Group, places: Sequence[int], requests: Sequence[int]) -> Iterator[tuple[Group, Sequence[int]]]:
-    """Each request's rows. `requests`: to which one each row belongs."""
-    starts = [at for at, request in enumerate(requests) if at == 0 or request != requests[at - 1]]
-    for first, last in zip(starts, [*starts[1:], len(places)], strict=True):
-        yield part(group, places, first, last)
+def by_request(group: Group, indices: Sequence[int], requests: Sequence[int]) -> Iterator[tuple[Group, Sequence[int]]]:
+    """Split a group by request. `requests`: the request of each row."""
+    starts = [i for i, request in enumerate(requests) if i == 0 or request != requests[i - 1]]
+    for first, last in zip(starts, [*starts[1:], len(indices)], strict=True):
+        yield slice_group(group, indices, first, last)
 
 
-def _joined(members: Groups) -> tuple[Group, Sequence[int]]:
+def _concatenate(members: Groups) -> tuple[Group, Sequence[int]]:
     if len(members) == 1:
         return members[0]
     first = members[0][0]
     rows = {name: np.concatenate([group.rows[name] for group, _ in members]) for name in first.rows}
-    places = [place for _, some in members for place in some]
-    return Group(range(len(places)), rows, first.whole), places
+    indices = [index for _, some in members for index in some]
+    return Group(range(len(indices)), rows, first.shared), indices
 
 
-def _types(group: Group) -> set[Hashable]:
+def _row_types(group: Group) -> set[Hashable]:
     """The different kinds of row. Arrays of numbers have their type from the signature."""
     untyped = [array for array in group.rows.values() if array.dtype.kind == "O"]
     return set(zip(*(map(_row_type, array) for array in untyped), strict=True)) if untyped else {()}

@@ -1,12 +1,12 @@
 # Serves online requests in the process that holds a model.
 #
 # Rule 1: a batch holds the requests of several clients, which may run together (merging.py). A
-#         response depends on its request alone: what is wrong with one refuses only that one.
+#         response depends on its request alone: an error in one request fails no other.
 # Rule 2: files are read by the readers of jobs, and outputs are written as jobs write them. So the
 #         output for a file is the same here as in `idunno infer`.
 # Rule 3: a file is never kept open beyond its response: the next one gets the same path.
-# Rule 4: what requests show about batching holds for later requests in this process. Jobs go by
-#         their own rows, and only their verdict is stored.
+# Rule 4: a batch-invariance verdict from requests applies to later requests in this process. Jobs
+#         check their own rows, and only their verdict is stored.
 from __future__ import annotations
 
 import math
@@ -59,67 +59,66 @@ from idunno.runner import merging, tensors
 from idunno.runner.interface.model import Model, RowOutput
 from idunno.runner.merging import Groups
 from idunno.runner.streams import Streams
-from idunno.runner.turns import CHUNK_S
+from idunno.runner.time_slicer import CHUNK_S
 
 BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of one request, decompressed."""
+"""The size limit of one request after decompression."""
 RESPONSE_BYTES_MAX: Final = 4 * BYTES_MAX
-UNWRITABLE: Final = TypeError, ValueError, UnicodeEncodeError, RecursionError
+ENCODE_ERRORS: Final = TypeError, ValueError, UnicodeEncodeError, RecursionError
 """What encoding raises for an output that JSON cannot represent."""
-MORE: Final = "send fewer rows, or run a batch job with `idunno infer`"
-PASSES: Final = 8
-"""After so many requests have passed the check, later ones are not checked. A slow one counts once
-for each second."""
+SIZE_HINT: Final = "send fewer rows, or run a batch job with `idunno infer`"
+PASSES_NEEDED: Final = 8
+"""After this many requests pass the batch-invariance check, later requests skip it. A slow request
+counts once for each second."""
 
 
 class Batch(msgspec.Struct, frozen=True):
     """The rows of a batch, numbered through all its requests."""
 
-    rows: list[int]  # of each request
+    rows: list[int]  # the row count of each request
     groups: Groups
-    errors: dict[int, IdunnoError]  # why requests are refused
+    errors: dict[int, IdunnoError]  # by request
     notes: dict[int, str] = {}  # by request
 
-    def request(self, place: int) -> int:
-        """The request to which a row belongs."""
-        for at, rows in enumerate(self.rows):
-            if place < rows:
-                return at
-            place -= rows
+    def request_of(self, index: int) -> int:
+        for request, rows in enumerate(self.rows):
+            if index < rows:
+                return request
+            index -= rows
         raise AssertionError("a row of no request")
 
-    def refuse(self, place: int, cls: type[IdunnoError], error: str) -> None:
-        """Refuse the request to which this row belongs, if it is not refused yet."""
-        at = self.request(place)
-        row = place - sum(self.rows[:at])
-        self.errors.setdefault(at, cls(_of_row(error, row, self.rows[at])))
+    def fail_request(self, index: int, cls: type[IdunnoError], error: str) -> None:
+        """Fail the request that has this row, unless it already has an error."""
+        request = self.request_of(index)
+        row = index - sum(self.rows[:request])
+        self.errors.setdefault(request, cls(_row_error(error, row, self.rows[request])))
 
     def spans(self) -> Iterator[tuple[int, int]]:
-        """Where each request that is not refused begins and ends among the `good` rows."""
-        return pairwise(accumulate((rows for at, rows in enumerate(self.rows) if at not in self.errors), initial=0))
+        """Where each request without an error begins and ends among `good_rows`."""
+        return pairwise(accumulate((rows for i, rows in enumerate(self.rows) if i not in self.errors), initial=0))
 
-    def good(self) -> list[int]:
-        """The rows of the requests that are not refused."""
+    def good_rows(self) -> list[int]:
+        """The rows of the requests without an error."""
         found: list[int] = []
         first = 0
-        for at, rows in enumerate(self.rows):
-            if at not in self.errors:
+        for i, rows in enumerate(self.rows):
+            if i not in self.errors:
                 found += range(first, first + rows)
             first += rows
         return found
 
 
 class RequestHandler:
-    """The process's end of its channel."""
+    """The model process's end of the channel that carries the gateway's batches."""
 
     def __init__(self, packets: Packets, model: Callable[[], Model], activity: Activity) -> None:
         self._packets, self._model, self._activity = packets, model, activity
-        self._signature: Signature | None = None  # the signature to which the next two belong
-        self._rules, self._specs = "", list[tuple[str, np.dtype[Any], list[int]]]()
-        self._checked: tuple[Signature, Signature] | None = None  # a signature, and what requests made of it
-        self._passes = 0.0
-        self._ends_s = math.inf  # of the current batch
-        self._speed, self._streams = ChunkSize(), Streams()
+        self._signature: Signature | None = None  # the source of the next two fields
+        self._rules_id, self._specs = "", list[tuple[str, np.dtype[Any], list[int]]]()
+        self._verdict: tuple[Signature, Signature] | None = None  # as stored, and with the last verdict
+        self._pass_count = 0.0
+        self._deadline_s = math.inf  # of the current batch
+        self._chunk_size, self._streams = ChunkSize(), Streams()
         self._json = msgspec.json.Encoder()
 
     def fileno(self) -> int:
@@ -136,7 +135,7 @@ class RequestHandler:
         began_s = time.monotonic()
         self._activity.begin(began_s)
         if type(message) is StreamRequest:
-            response, data = self._step(message, packet.data, began_s)
+            response, data = self._stream(message, packet.data, began_s)
         else:
             response, data = self._run_batch(message, packet.data, began_s)
         if self._streams:
@@ -150,50 +149,49 @@ class RequestHandler:
     def expire_streams(self) -> bool:
         """Call this now and then while no request comes. Returns whether any stream is open."""
         if self._streams:
-            self._activity.begin(time.monotonic())  # the code that closes one may hang
+            self._activity.begin(time.monotonic())  # closing a generator may hang
             self._streams.expire(time.monotonic())
             self._activity.end(0.0)
         return bool(self._streams)
 
-    # -- inside ------------------------------------------------------------------------------------
-
     def _run_batch(
         self, message: BatchRequest, data: memoryview, began_s: float
     ) -> tuple[BatchResponse, Sequence[Bytes]]:
-        model, self._ends_s = self._model(), began_s + message.left_s
+        model, self._deadline_s = self._model(), began_s + message.left_s
         stored, model.before_call = model.signature, self._before_call
-        before = model.signature = self._checked[1] if self._checked and self._checked[0] is stored else stored
+        before = model.signature = self._verdict[1] if self._verdict and self._verdict[0] is stored else stored
         try:
-            batch = (
-                self._unpacked(message, data, model)
-                if isinstance(message, RowsRequest)
-                else _read(message, data, model)
-            )
-            outputs, parts = self._outputs(message, model, batch)
+            if isinstance(message, RowsRequest):
+                batch = self._unpack_rows(message, data, model)
+            else:
+                batch = _parse_bodies(message, data, model)
+            outputs, parts = self._run_model(message, model, batch)
             if not model.signature.merged and not model.signature.whole:
-                _note_rows_apart(model, batch)
+                _warn_unbatched(model, batch)
         finally:
             if model.signature is not before:
-                self._keep(stored, model.signature, time.monotonic() - began_s)
+                self._record_verdict(stored, model.signature, time.monotonic() - began_s)
             model.signature, model.before_call = stored, None
-        errors, rows, refused = batch.errors, batch.rows, []
+        errors, rows, refusals = batch.errors, batch.rows, []
         if errors:
-            refused = [Refusal(at, one.code, one_line(str(one), characters_max=1000)) for at, one in errors.items()]
-            rows = [0 if at in errors else count for at, count in enumerate(rows)]
-        took_s, apart = time.monotonic() - began_s, len(outputs) > len(stored.outputs)
-        return BatchResponse(message.id, rows, took_s, refused, outputs, batch.notes, apart=apart), parts
+            refusals = [Refusal(i, one.code, one_line(str(one), characters_max=1000)) for i, one in errors.items()]
+            rows = [0 if i in errors else count for i, count in enumerate(rows)]
+        took_s, is_split = time.monotonic() - began_s, len(outputs) > len(stored.outputs)
+        return BatchResponse(message.id, rows, took_s, refusals, outputs, batch.notes, apart=is_split), parts
 
-    def _step(self, request: StreamRequest, data: memoryview, began_s: float) -> tuple[BatchResponse, Sequence[Bytes]]:
+    def _stream(
+        self, request: StreamRequest, data: memoryview, began_s: float
+    ) -> tuple[BatchResponse, Sequence[Bytes]]:
         model, notes, chunk = self._model(), dict[int, str](), None
         try:
             if request.step in ("open", "try"):
-                batch = _read(request, data, model)
+                batch = _parse_bodies(request, data, model)
                 if batch.errors:
                     raise batch.errors[0]
                 if model.signature.streams and batch.rows == [1]:
                     self._streams.open(request.stream, model.stream(batch.groups[0][0]), began_s)
                     notes = batch.notes
-                elif request.step == "try":
+                elif request.step == "try":  # fall back to an ordinary response
                     return self._run_batch(request, data, began_s)
                 elif model.signature.streams:
                     raise InvalidArgument(f"a stream takes one input, but the request has {batch.rows[0]}")
@@ -209,206 +207,203 @@ class RequestHandler:
         rows, lines = ([0], []) if chunk is None else ([1], [chunk, b"\n"])
         return BatchResponse(request.id, rows, time.monotonic() - began_s, notes=notes, streamed=True), lines
 
-    def _keep(self, stored: Signature, checked: Signature, took_s: float) -> None:
-        """Remember what a check has shown. One request's few rows may pass by chance, so a pass
-        counts only for that request until several have passed."""
+    def _record_verdict(self, stored: Signature, checked: Signature, took_s: float) -> None:
+        """A request's few rows may pass by chance, so a pass is kept only after PASSES_NEEDED."""
         has_passed = checked.whole or (checked.batched and not checked.missing_apart)
-        self._passes += max(1.0, took_s) if has_passed else 0
-        if not has_passed or self._passes >= PASSES:
-            self._checked = stored, checked
+        self._pass_count += max(1.0, took_s) if has_passed else 0
+        if not has_passed or self._pass_count >= PASSES_NEEDED:
+            self._verdict = stored, checked
 
     def _before_call(self) -> None:
         """Raises DeadlineExceeded."""
         now_s = time.monotonic()
-        if now_s >= self._ends_s:
+        if now_s >= self._deadline_s:
             raise DeadlineExceeded("the request timed out before the model finished")
         self._activity.begin(now_s)  # the model's timeout is for each call
 
-    def _outputs(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
+    def _run_model(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
         try:
             if message.tensors:
-                return self._tensors(model, batch, message.apart)
-            return [], [self._values(model, batch)]
+                return self._run_tensors(model, batch, message.apart)
+            return [], [self._run_json(model, batch)]
         except (DeadlineExceeded, ModelFailed) as error:
-            # The deadline is that of the last request. A failure that comes here belongs to no
-            # single row.
-            for at in range(len(batch.rows)):
-                batch.errors.setdefault(at, from_code(error.code, str(error)))
+            # The latest deadline has passed, or the failure is not specific to a row.
+            for request in range(len(batch.rows)):
+                batch.errors.setdefault(request, from_code(error.code, str(error)))
             return [], []
 
-    def _unpacked(self, message: RowsRequest, data: memoryview, model: Model) -> Batch:
+    def _unpack_rows(self, message: RowsRequest, data: memoryview, model: Model) -> Batch:
         signature = model.signature
         if self._signature is not signature:
-            self._signature, self._rules = signature, rules_of(signature)
-            # The numbers come little-endian. An open axis takes what there is.
+            self._signature, self._rules_id = signature, rules_of(signature)
+            # Packed rows are little-endian. A dynamic axis (-1) is inferred from the data size.
             self._specs = [
                 (spec.name, np.dtype(spec.type).newbyteorder("<"), [-1 if n is None else n for n in spec.row_shape])
                 for spec in signature.inputs
                 if spec.type != TEXT
             ]
-        if message.rules != self._rules:
-            why = Conflict("the model was just replaced by one with other inputs: send the request again")
-            return Batch(message.rows, [], dict.fromkeys(range(len(message.rows)), why))
+        if message.rules != self._rules_id:
+            conflict = Conflict("the model was just replaced by one with other inputs: send the request again")
+            return Batch(message.rows, [], dict.fromkeys(range(len(message.rows)), conflict))
         try:
-            found = self._arrays(message, data)
+            arrays = self._decode_arrays(message, data)
         except ValueError as error:
-            wrong = DecodeError(f"these bytes are not rows for the model: {error}")
-            return Batch(message.rows, [], dict.fromkeys(range(len(message.rows)), wrong))
-        places = range(sum(message.rows))
-        batch = Batch(message.rows, [(Group(places, found, {}), places)], {})
+            invalid = DecodeError(f"these bytes are not rows for the model: {error}")
+            return Batch(message.rows, [], dict.fromkeys(range(len(message.rows)), invalid))
+        indices = range(sum(message.rows))
+        batch = Batch(message.rows, [(Group(indices, arrays, {}), indices)], {})
         if not signature.merged and len(batch.rows) > 1:
-            batch.groups[:] = [merging.part(*batch.groups[0], first, last) for first, last in batch.spans()]
+            batch.groups[:] = [merging.slice_group(*batch.groups[0], first, last) for first, last in batch.spans()]
         return batch
 
-    def _arrays(self, message: RowsRequest, data: memoryview) -> dict[str, Array]:
+    def _decode_arrays(self, message: RowsRequest, data: memoryview) -> dict[str, Array]:
         """The values of each input. Raises ValueError."""
-        count, at = sum(message.rows), 0
-        found: dict[str, Array] = {}
-        for (name, kind, shape), size in zip(self._specs, message.sizes, strict=True):
+        count, offset = sum(message.rows), 0
+        arrays: dict[str, Array] = {}
+        for (name, dtype, shape), size in zip(self._specs, message.sizes, strict=True):
             # Copy, because the data is not aligned, and its buffer is reused.
-            array = np.frombuffer(data[at : at + size], kind).copy()
-            found[name] = array.reshape(count, *shape)
-            at += size
-        return found
+            array = np.frombuffer(data[offset : offset + size], dtype).copy()
+            arrays[name] = array.reshape(count, *shape)
+            offset += size
+        return arrays
 
-    def _values(self, model: Model, batch: Batch) -> bytes:
-        """A line of JSON for each row of the requests that are not refused."""
+    def _run_json(self, model: Model, batch: Batch) -> bytes:
+        """A line of JSON for each row of the requests without an error."""
         values: list[object] = [None] * sum(batch.rows)
         sizes = [0] * len(batch.rows)
-        for group, places in self._parts(model, batch):
-            for place, result in zip(places, _row_outputs(model, batch, group, places), strict=True):
+        for group, indices in self._chunks(model, batch):
+            for index, result in zip(indices, _row_outputs(model, batch, group, indices), strict=True):
                 if isinstance(result, Bad):
-                    batch.refuse(place, ModelFailed, result.error)
+                    batch.fail_request(index, ModelFailed, result.error)
                 else:
-                    values[place] = result.output
-            if len(places) < len(values):  # else all is there already
-                self._check_size(batch, values, places, sizes)
+                    values[index] = result.output
+            if len(indices) < len(values):  # a single group is in memory already
+                self._check_size(batch, values, indices, sizes)
         try:
-            return self._json.encode_lines([values[place] for place in batch.good()] if batch.errors else values)
-        except UNWRITABLE:
-            for place in batch.good():
+            return self._json.encode_lines([values[index] for index in batch.good_rows()] if batch.errors else values)
+        except ENCODE_ERRORS:
+            for index in batch.good_rows():
                 try:
-                    self._json.encode(values[place])
-                except UNWRITABLE as error:
-                    batch.refuse(place, ModelFailed, f"an output cannot be written as JSON: {error}")
-            return self._json.encode_lines([values[place] for place in batch.good()])
+                    self._json.encode(values[index])
+                except ENCODE_ERRORS as error:
+                    batch.fail_request(index, ModelFailed, f"an output cannot be written as JSON: {error}")
+            return self._json.encode_lines([values[index] for index in batch.good_rows()])
 
-    def _check_size(self, batch: Batch, values: list[object], places: Sequence[int], sizes: list[int]) -> None:
-        """Refuse requests whose responses become too large, and drop their outputs."""
+    def _check_size(self, batch: Batch, values: list[object], indices: Sequence[int], sizes: list[int]) -> None:
+        """Fail requests whose responses become too large, and drop their outputs."""
         try:
-            a_row = len(self._json.encode(values[places[0]]))
-        except UNWRITABLE:  # reported when all rows are encoded
+            row_bytes = len(self._json.encode(values[indices[0]]))
+        except ENCODE_ERRORS:  # reported when all rows are encoded
             return
-        for place in places:
-            sizes[batch.request(place)] += a_row
+        for index in indices:
+            sizes[batch.request_of(index)] += row_bytes
         for request, size in enumerate(sizes):
             if size > RESPONSE_BYTES_MAX and request not in batch.errors:
                 first = sum(batch.rows[:request])
                 values[first : first + batch.rows[request]] = [None] * batch.rows[request]
-                batch.errors[request] = TooLarge(f"the response is larger than {RESPONSE_BYTES_MAX >> 20} MiB: {MORE}")
+                batch.errors[request] = TooLarge(
+                    f"the response is larger than {RESPONSE_BYTES_MAX >> 20} MiB: {SIZE_HINT}"
+                )
 
-    def _tensors(self, model: Model, batch: Batch, may_be_apart: bool) -> tuple[list[Output], list[bytes]]:
-        """The outputs of the requests that are not refused."""
+    def _run_tensors(self, model: Model, batch: Batch, may_split: bool) -> tuple[list[Output], list[bytes]]:
+        """The outputs of the requests without an error."""
         try:
-            columns = self._columns(model, batch)
+            columns = self._run_columns(model, batch)
         except ModelFailed:
-            self._values(model, batch)  # finds the requests that caused it
-            good = batch.good()
+            self._run_json(model, batch)  # finds the requests that caused it
+            good = batch.good_rows()
             if not good:
                 return [], []
-            columns = self._columns(model, _only(batch, good))
+            columns = self._run_columns(model, _select_rows(batch, good))
         else:
             if batch.errors:
-                good = batch.good()
-                columns = [[column[place] for place in good] for column in columns]
-        named = list(zip((spec.name for spec in model.signature.outputs), columns, strict=True))
-        is_apart = may_be_apart and len(batch.rows) > 1 and any(map(tensors.depends_on_all_rows, columns))
-        if is_apart:
-            named = [(name, column[first:last]) for first, last in batch.spans() for name, column in named]
-        written = [tensors.written(name, column) for name, column in named]
-        return [output for output, _ in written], [content for _, content in written]
+                good = batch.good_rows()
+                columns = [[column[index] for index in good] for column in columns]
+        by_name = list(zip((spec.name for spec in model.signature.outputs), columns, strict=True))
+        is_split = may_split and len(batch.rows) > 1 and any(map(tensors.depends_on_all_rows, columns))
+        if is_split:
+            by_name = [(name, column[first:last]) for first, last in batch.spans() for name, column in by_name]
+        encoded = [tensors.encode_output(name, column) for name, column in by_name]
+        return [output for output, _ in encoded], [content for _, content in encoded]
 
-    def _columns(self, model: Model, batch: Batch) -> list[Array | list[Any]]:
-        """For each output its part for each row. Raises ModelFailed if the model rejects any
-        row."""
+    def _run_columns(self, model: Model, batch: Batch) -> list[Array | list[Any]]:
+        """Each output, split by row. Raises ModelFailed if the model rejects any row."""
         count = sum(batch.rows)
-        if len(batch.groups) == 1 == count and not batch.errors:  # nothing is to cut or to put together
+        if len(batch.groups) == 1 == count and not batch.errors:  # one row: no splitting or joining
             return model.tensors(batch.groups[0][0])
-        found: list[list[Any]] = [[None] * count for _ in model.signature.outputs]
-        for group, places in self._parts(model, batch):
+        joined: list[list[Any]] = [[None] * count for _ in model.signature.outputs]
+        for group, indices in self._chunks(model, batch):
             columns = model.tensors(group)
-            if len(places) == len(found[0]) and isinstance(places, range):  # the usual case
+            if len(indices) == len(joined[0]) and isinstance(indices, range):  # the usual case
                 return columns
-            for whole, part in zip(found, columns, strict=True):
-                for place, value in zip(places, part, strict=True):
-                    whole[place] = value
-        return list(found)
+            for column, values in zip(joined, columns, strict=True):
+                for index, value in zip(indices, values, strict=True):
+                    column[index] = value
+        return list(joined)
 
-    def _parts(self, model: Model, batch: Batch) -> Iterator[tuple[Group, Sequence[int]]]:
-        """Groups that take about CHUNK_S each, as far as they may be cut."""
+    def _chunks(self, model: Model, batch: Batch) -> Iterator[tuple[Group, Sequence[int]]]:
+        """The groups, split where allowed into chunks that take about CHUNK_S each."""
         size = model.signature.batch or 1
-        for group, places in batch.groups:
+        for group, indices in batch.groups:
             first = 0
-            while first < len(places):
+            while first < len(indices):
                 began_s = time.monotonic()
-                if batch.errors and batch.request(places[first]) in batch.errors:
+                if batch.errors and batch.request_of(indices[first]) in batch.errors:
                     first += 1
                     continue
-                last = first + min(model.rows_max, -(-self._speed.rows(CHUNK_S) // size) * size)
-                if first == 0 and (last >= len(places) or not merging.may_cut(group, model.signature)):
-                    last = len(places)
-                    yield group, places
+                last = first + min(model.rows_max, -(-self._chunk_size.rows(CHUNK_S) // size) * size)
+                if first == 0 and (last >= len(indices) or not merging.may_split(group, model.signature)):
+                    last = len(indices)
+                    yield group, indices
                 else:
-                    yield merging.part(group, places, first, last)
-                last = min(last, len(places))
-                self._speed.took(last - first, time.monotonic() - began_s)
+                    yield merging.slice_group(group, indices, first, last)
+                last = min(last, len(indices))
+                self._chunk_size.took(last - first, time.monotonic() - began_s)
                 first = last
 
 
-def _row_outputs(model: Model, batch: Batch, group: Group, places: Sequence[int]) -> Sequence[RowOutput | Bad]:
+def _row_outputs(model: Model, batch: Batch, group: Group, indices: Sequence[int]) -> Sequence[RowOutput | Bad]:
     try:
         return model.predict_group(group)
-    except ModelFailed as error:  # it seems to reject all rows, but these may be mostly one request's
-        each = list(merging.apart(group, places, list(map(batch.request, places))))
+    except ModelFailed as error:  # one request may have most of the rows: retry each request alone
+        each = list(merging.by_request(group, indices, list(map(batch.request_of, indices))))
         if len(each) == 1:
-            return [Bad(str(error))] * len(places)
+            return [Bad(str(error))] * len(indices)
     return [result for one in each for result in _row_outputs(model, batch, *one)]
 
 
-def _note_rows_apart(model: Model, batch: Batch) -> None:
-    """Tell callers whose rows ran separately, unlike in the model's own library."""
+def _warn_unbatched(model: Model, batch: Batch) -> None:
+    """Warn callers whose rows ran one at a time, unlike in the model's own library."""
     note = batching_note(model.signature)
-    for group, places in batch.groups if note else ():
-        if (
-            len(places) > 1
-            and model.keeps_apart(group)
-            and note not in batch.notes.get(at := batch.request(places[0]), "")
-        ):
-            batch.notes[at] = "; ".join(filter(None, (batch.notes.get(at), note)))
+    for group, indices in batch.groups if note else ():
+        if len(indices) > 1 and model.has_unbatched_rows(group):
+            request = batch.request_of(indices[0])
+            if note not in batch.notes.get(request, ""):
+                batch.notes[request] = "; ".join(filter(None, (batch.notes.get(request), note)))
 
 
-def _read(message: BodyRequest, data: memoryview, model: Model) -> Batch:
+def _parse_bodies(message: BodyRequest, data: memoryview, model: Model) -> Batch:
     rows: list[int] = []
-    found: list[Groups] = []
+    parsed: list[Groups] = []
     errors: dict[int, IdunnoError] = {}
     notes: dict[int, str] = {}
-    at = 0
+    offset = 0
     for request, size in enumerate(message.sizes):
         first = sum(rows)
         try:
-            count, groups, note = _opened(data[at : at + size], message.kind, model)
+            count, groups, note = _parse_body(data[offset : offset + size], message.kind, model)
             if note:
                 notes[request] = one_line(note, characters_max=NOTE_CHARACTERS_MAX)
-            found.append([(group, [first + place for place in group.places]) for group in groups])
+            parsed.append([(group, [first + index for index in group.indices]) for group in groups])
             rows.append(count)
         except Exception as error:  # noqa: BLE001 - a bug in a reader must not end the others' requests
             rows.append(0)
-            errors[request] = _reason(error)
-        at += size
-    return Batch(rows, merging.calls(found, model.signature), errors, notes)
+            errors[request] = _client_error(error)
+        offset += size
+    return Batch(rows, merging.merge(parsed, model.signature), errors, notes)
 
 
-def _reason(error: Exception) -> IdunnoError:
+def _client_error(error: Exception) -> IdunnoError:
     """A new error, because the trace of the old one would keep the request's bytes in memory."""
     if isinstance(error, Unavailable):  # a reader is not installed: a client would retry in vain
         return InvalidArgument(str(error))
@@ -417,15 +412,14 @@ def _reason(error: Exception) -> IdunnoError:
     if isinstance(error, OSError):
         return DiskFailed(f"the request cannot be read: {error.strerror}")
     if isinstance(error, MemoryError):
-        return TooLarge(f"there is no memory for these rows: {MORE}")
+        return TooLarge(f"there is no memory for these rows: {SIZE_HINT}")
     last = traceback.extract_tb(error.__traceback__)[-1]
-    place = f"{os.path.basename(last.filename)} line {last.lineno}"
-    return InternalError(f"idunno failed to read the request ({type(error).__name__} in {place}): please report that")
+    where = f"{os.path.basename(last.filename)} line {last.lineno}"
+    return InternalError(f"idunno failed to read the request ({type(error).__name__} in {where}): please report that")
 
 
-def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Group], str]:
-    """How many rows a file has, the rows, and what the client must know of them. Raises
-    IdunnoError, OSError."""
+def _parse_body(content: memoryview, kind: str, model: Model) -> tuple[int, list[Group], str]:
+    """The row count, the rows and a warning for the client. Raises IdunnoError, OSError."""
     file = memory_file("request")
     try:
         write(file, 0, [content])
@@ -433,38 +427,38 @@ def _opened(content: memoryview, kind: str, model: Model) -> tuple[int, list[Gro
         try:
             count = source.count()
             if count > ROWS_MAX:
-                raise TooLarge(f"the request has {count} rows; the limit is {ROWS_MAX}: {MORE}")
+                raise TooLarge(f"the request has {count} rows; the limit is {ROWS_MAX}: {SIZE_HINT}")
             groups: list[Group] = []
-            budget, rows, untrained = Budget(BYTES_MAX), 0, ""
+            budget, rows, warning = Budget(BYTES_MAX), 0, ""
             while rows < count:
                 chunk = source.read(rows, count, budget)
                 found, bad = feeds(chunk, model.signature)
-                for place, error in sorted(bad.items()):
-                    raise InvalidArgument(_of_row(error.error, rows + place, count))
-                groups += [Group([rows + place for place in group.places], group.rows, group.whole) for group in found]
-                untrained = untrained or model.note(lambda: chunk)  # noqa: B023 - called at once
+                for index, error in sorted(bad.items()):
+                    raise InvalidArgument(_row_error(error.error, rows + index, count))
+                groups += [Group([rows + i for i in group.indices], group.rows, group.shared) for group in found]
+                warning = warning or model.note(lambda: chunk)  # noqa: B023 - called at once
                 rows += len(chunk.ids)
-            return count, groups, "; ".join(filter(None, (source.note, untrained)))
+            return count, groups, "; ".join(filter(None, (source.note, warning)))
         finally:
             source.close()
     finally:
         os.close(file)
 
 
-def _only(batch: Batch, good: Sequence[int]) -> Batch:
+def _select_rows(batch: Batch, good: Sequence[int]) -> Batch:
     """The batch with only these rows, renumbered."""
-    new = {place: at for at, place in enumerate(good)}
+    renumbered = {index: i for i, index in enumerate(good)}
     groups: Groups = []
-    for group, places in batch.groups:
-        kept = [at for at, place in enumerate(places) if place in new]
+    for group, indices in batch.groups:
+        kept = [i for i, index in enumerate(indices) if index in renumbered]
         rows = {name: array[kept] for name, array in group.rows.items()}
         if kept:
-            groups.append((Group(range(len(kept)), rows, group.whole), [new[places[at]] for at in kept]))
+            groups.append((Group(range(len(kept)), rows, group.shared), [renumbered[indices[i]] for i in kept]))
     return Batch([len(good)], groups, {})
 
 
-def _of_row(error: str, row: int, rows: int) -> str:
-    """The error of a row is worded to follow the row's name, which a lone row lacks."""
+def _row_error(error: str, row: int, rows: int) -> str:
+    """Prefix a row error with the row number. The only row of a request gets no number."""
     if rows > 1:
         return f"row {row}: {error}"
     return f"the row {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error

@@ -10,12 +10,11 @@ from typing import BinaryIO, Final
 from idunno.base.errors import ModelFailed
 
 OUTPUT_BYTES_MAX: Final = 1024**3
-"""For one task. More than a gigabyte for each batch would fill disks: use a smaller batch."""
+"""The limit of one task's output. More than a gigabyte for each batch would fill disks."""
 
 
 class TaskOutput:
-    """`inline`: the most bytes that stay in memory, as `content`. A larger output is in the file at
-    `path`."""
+    """Up to `inline` bytes stay in memory, as `content`. A larger output is written to `path`."""
 
     def __init__(self, path: str, inline: int) -> None:
         self.size = 0

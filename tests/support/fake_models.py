@@ -138,7 +138,7 @@ def _read(body: Body, signature: Signature) -> Arrays:
         from idunno.base.errors import InvalidArgument
 
         raise InvalidArgument(next(iter(bad.values())).error)
-    return groups[0].rows or groups[0].whole
+    return groups[0].rows or groups[0].shared
 
 
 def _tensor(name: str, array: Any) -> Tensor:

@@ -53,8 +53,8 @@ def given(path: Path, content: bytes, model: Signature, kind: str = "csv", *, st
             for place, error in bad.items():
                 part[place] = error.error
             for group in groups:
-                for at, place in enumerate(group.places):
-                    inputs = {**group.whole, **{name: array[at] for name, array in group.rows.items()}}
+                for at, place in enumerate(group.indices):
+                    inputs = {**group.shared, **{name: array[at] for name, array in group.rows.items()}}
                     cells = [_plain(inputs[one.name]) for one in model.inputs]
                     part[place] = cells[0] if len(cells) == 1 else cells
             rows += part

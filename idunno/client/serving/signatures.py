@@ -25,7 +25,7 @@ from idunno.models.signature import (
     fits_labels,
     signature_name,
     takes_files,
-    takes_whole,
+    takes_raw,
 )
 from idunno.scheduler.api.calls import GET_MODEL, VERSIONS, ByModel, GetModel, ModelInfo
 
@@ -117,7 +117,7 @@ def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
         )
     if signature.top_k and not any(fits_labels(spec, len(signature.labels)) for spec in signature.outputs):
         yield (f"the output size of {model} is not known: only outputs with {len(signature.labels)} values get labels")
-    if takes_whole(signature) or not any(spec.meaning == IMAGE for spec in signature.inputs):
+    if takes_raw(signature) or not any(spec.meaning == IMAGE for spec in signature.inputs):
         return
     source = signature.sources.get(IMAGE, "")
     if signature.image is None:

@@ -44,7 +44,7 @@ class Sampler:
         if day != self._day:
             self._day, self._rows, self._next, self._share = day, 0, 0, 1.0
         first = self._rows
-        self._rows += len(group.places)
+        self._rows += len(group.indices)
         if self._next < self._rows:
             drawn = self._draw()
             places = [row - first for row in drawn.values()]
@@ -70,8 +70,8 @@ def _inputs(signature: Signature, group: Group, places: list[int]) -> list[dict[
     for spec in signature.inputs:
         if spec.name in group.rows:
             table, chosen = group.rows[spec.name], places
-        elif spec.name in group.whole:
-            table, chosen = group.whole[spec.name][None], [0] * len(places)
+        elif spec.name in group.shared:
+            table, chosen = group.shared[spec.name][None], [0] * len(places)
         else:
             continue
         if table.size and room > 0:

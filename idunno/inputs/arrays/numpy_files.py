@@ -14,15 +14,15 @@ from typing import IO, Final
 import numpy as np
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, whole
+from idunno.inputs.common.column_matching import bare_name
+from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, read_all
 from idunno.inputs.common.rows import ROWS_MAX, Array, Budget, Chunk
-from idunno.inputs.common.shapes import fitted, is_one
-from idunno.inputs.common.wanted_columns import plain
+from idunno.inputs.common.shapes import fitted, is_one_row
 from idunno.inputs.tables.objects import Objects
 from idunno.models.columns import listed
 from idunno.models.signature import IMAGE, Signature, TensorSpec
 
-_ERRORS: Final = (
+_DAMAGE_ERRORS: Final = (
     *(ValueError, OSError, EOFError, SyntaxError, TypeError, OverflowError, RecursionError, KeyError, MemoryError),
     *(TokenError, zipfile.BadZipFile, zlib.error, NotImplementedError),
 )
@@ -36,19 +36,19 @@ class Arrays:
         self.note = ""
         self._objects: Objects | None = None
         for name, array in arrays.items():
-            _check(name, array)
+            _check_array(name, array)
         if len(signature.inputs) == len(arrays) > 1:
             arrays = _batch_axis_first(arrays, signature.inputs)
         elif len(signature.inputs) == 1:
             spec = signature.inputs[0]
             (array,) = arrays.values()
-            if array.dtype.names is None and is_one(array.shape, spec.row_shape):
+            if array.dtype.names is None and is_one_row(array.shape, spec.row_shape):
                 arrays = {"": array[np.newaxis]}
             elif not array.ndim:
                 raise InvalidArgument(f"the array has a single value, the model's input is {spec}")
             else:
                 arrays = _batch_axis_first(arrays, signature.inputs)
-                if spec.batch_axis and arrays[""] is array and is_one(array.shape, spec.shape):
+                if spec.batch_axis and arrays[""] is array and is_one_row(array.shape, spec.shape):
                     self.note = f"the first axis of the array was read as the batch axis, the model's input is {spec}"
             # Table rows that do not fit get row errors, as for any other model.
             are_images = spec.meaning == IMAGE and array.ndim > 2
@@ -117,7 +117,7 @@ def _batch_axis_first(arrays: dict[str, Array], specs: Sequence[TensorSpec]) -> 
     return arrays
 
 
-def _check(name: str, array: Array) -> None:
+def _check_array(name: str, array: Array) -> None:
     what = f"the array {name}" if name else "the array"
     kinds = [array.dtype[field].base for field in array.dtype.names] if array.dtype.names else [array.dtype]
     if any(kind.kind not in "biufUS" for kind in kinds):
@@ -142,10 +142,10 @@ def npy(path: str | None, file: IO[bytes], signature: Signature) -> Arrays:
     """`path`: the array is a file of its own, and is memory-mapped."""
     try:
         if path is None:
-            array = np.load(io.BytesIO(whole(file, "array", "store it uncompressed")), allow_pickle=False)
+            array = np.load(io.BytesIO(read_all(file, "array", "store it uncompressed")), allow_pickle=False)
         else:
             array = np.load(path, mmap_mode="r", allow_pickle=False)
-    except _ERRORS as error:
+    except _DAMAGE_ERRORS as error:
         raise InvalidArgument(f"the input is not a readable .npy array: {_reason(error)}") from error
     finally:
         file.close()
@@ -162,8 +162,8 @@ def npz(file: IO[bytes], signature: Signature) -> Arrays:
             found = {name: content[name] for name in content.files}
         if not all(isinstance(array, np.ndarray) for array in found.values()):
             raise InvalidArgument("the .npz file holds something other than arrays")
-        return Arrays(_chosen(found, signature), signature)
-    except _ERRORS as error:
+        return Arrays(_select_arrays(found, signature), signature)
+    except _DAMAGE_ERRORS as error:
         if isinstance(error, InvalidArgument):
             raise
         raise InvalidArgument(f"the input is not a readable .npz file: {_reason(error)}") from error
@@ -177,16 +177,16 @@ def _reason(error: Exception) -> str:
     return str(error)
 
 
-def _chosen(arrays: dict[str, Array], signature: Signature) -> dict[str, Array]:
+def _select_arrays(arrays: dict[str, Array], signature: Signature) -> dict[str, Array]:
     """The arrays by the inputs' names, or the only one."""
     names = [spec.name for spec in signature.inputs]
     if len(names) == len(arrays) == 1:
         return {"": next(iter(arrays.values()))}
-    alike = {plain(name): name for name in arrays}
+    alike = {bare_name(name): name for name in arrays}
     found = {
-        name: arrays[name if name in arrays else alike.get(plain(name), "")]
+        name: arrays[name if name in arrays else alike.get(bare_name(name), "")]
         for name in names
-        if name in arrays or plain(name) in alike
+        if name in arrays or bare_name(name) in alike
     }
     if len(found) < len(names):
         raise InvalidArgument(

@@ -13,6 +13,5 @@ NUMBERED: Final = b"idunno: a member's name is the number of its query"
 
 
 def wanted(name: str) -> bool:
-    """Whether an archive's member is a row: it is not a dot-file, and not in a dot-folder or in
-    __MACOSX."""
+    """Whether a member is a row. Dot-files, dot-folders and __MACOSX are skipped."""
     return not any(part.startswith(".") or part == "__MACOSX" for part in name.split("/") if part not in ("", "."))

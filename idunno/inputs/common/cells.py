@@ -8,9 +8,8 @@ from dataclasses import dataclass
 from typing import Final
 
 MISSING: Final = frozenset(("", "na", "n/a", "nan", "null", "none", "#n/a", "#nv", "<na>", "nat", "\\n"))
-"""Cells without a value, as pandas, R, databases and spreadsheets in English and German write
-them."""
-TRUTH: Final = {"true": 1, "false": 0, "wahr": 1, "falsch": 0}
+"""Missing-value markers of pandas, R, databases, and English and German spreadsheets."""
+BOOLEANS: Final = {"true": 1, "false": 0, "wahr": 1, "falsch": 0}
 
 
 _SIGNS: Final = str.maketrans("−－＋．０１２３４５６７８９", "--+.0123456789")
@@ -33,8 +32,8 @@ def number(text: str) -> int | float | None:
     word = normalized(text).lower()
     if word in MISSING:
         return math.nan
-    if word in TRUTH:
-        return TRUTH[word]
+    if word in BOOLEANS:
+        return BOOLEANS[word]
     if "_" in word:  # only Python takes 1_000 for a number
         return None
     for kind in (int, float):
@@ -80,44 +79,44 @@ _POINTS: Final = re.compile(r"[+-]?[1-9]\d{0,2}(\.\d{3})+")
 
 
 @dataclass(frozen=True, slots=True)
-class Marks:
+class Notation:
     """A number format: the decimal separator, and the thousands separator ("" if none)."""
 
     decimal: str = "."
     thousands: str = ""
-    unsure: bool = False  # a point may be either separator
+    is_ambiguous: bool = False  # a point may be either separator
 
-    def plain(self, cell: str) -> str | None:
+    def to_plain(self, cell: str) -> str | None:
         """The cell in plain notation; None if its format differs from the others'."""
         text = normalized(cell)
-        if self.unsure and is_thousand(text):
+        if self.is_ambiguous and may_be_grouped(text):
             return None
         other = "." if self.decimal == "," else ","
         if other in text:
-            whole, _, _ = text.partition(self.decimal)
-            if not self.thousands or not re.fullmatch(rf"[+-]?\d{{1,3}}(\{other}\d{{2,3}})*\{other}\d{{3}}", whole):
+            integer, _, _ = text.partition(self.decimal)
+            if not self.thousands or not re.fullmatch(rf"[+-]?\d{{1,3}}(\{other}\d{{2,3}})*\{other}\d{{3}}", integer):
                 return None
             text = text.replace(other, "")
         return text.replace(self.decimal, ".")
 
 
-def is_thousand(cell: str) -> bool:
+def may_be_grouped(cell: str) -> bool:
     """Whether a number with points may be an integer with thousands separators."""
     return _POINTS.fullmatch(cell.strip()) is not None
 
 
-def marks(cells: Iterable[str], others: Iterable[str] = ()) -> Marks | None:
-    """The format that these numeric cells prove; None if it is ambiguous. `others`: numbers without
+def infer_notation(cells: Iterable[str], others: Iterable[str] = ()) -> Notation | None:
+    """The format that these numeric cells imply; None if it is ambiguous. `others`: numbers without
     commas, whose points may decide."""
     found = [normalized(cell) for cell in cells if "," in cell]
     decimal = any(_DECIMAL.fullmatch(cell) for cell in found)
     thousands = any(_THOUSANDS.fullmatch(cell) for cell in found)
     if not decimal and not thousands:
-        pointed = [cell for cell in map(str.strip, others) if "." in cell]
-        decimal = any(cell.count(".") > 1 for cell in pointed)
-        thousands = bool(found) and not all(map(is_thousand, pointed))
+        with_points = [cell for cell in map(str.strip, others) if "." in cell]
+        decimal = any(cell.count(".") > 1 for cell in with_points)
+        thousands = bool(found) and not all(map(may_be_grouped, with_points))
     if decimal and not thousands:
-        return Marks(",", "." if any(map(_GERMAN.fullmatch, found)) or not found else "")
+        return Notation(",", "." if any(map(_GERMAN.fullmatch, found)) or not found else "")
     if thousands and not decimal:
-        return Marks(".", ",")
-    return Marks() if not found else None
+        return Notation(".", ",")
+    return Notation() if not found else None

@@ -14,7 +14,7 @@ from typing import IO, Final, TypeAlias, cast
 from idunno.base.errors import InvalidArgument
 
 DOCUMENT_BYTES_MAX: Final = 256 * 1024 * 1024
-"""For a file that must be in memory as a whole."""
+"""The size limit of a file that must be in memory as a whole."""
 _BOMS: Final = (
     (codecs.BOM_UTF8, ""),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # its prefix is the BOM of UTF-16
@@ -22,7 +22,7 @@ _BOMS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-DAMAGED: Final = (BadGzipFile, zlib.error, EOFError, zipfile.BadZipFile, NotImplementedError)
+DAMAGE_ERRORS: Final = (BadGzipFile, zlib.error, EOFError, zipfile.BadZipFile, NotImplementedError)
 """Raised for truncated or damaged compressed files, also in mid-stream."""
 _SAMPLE: Final = 64 * 1024
 
@@ -30,7 +30,7 @@ Converter: TypeAlias = Callable[[bytes, bool], bytes]
 """Converts a chunk; the flag marks the last one."""
 
 
-def whole(file: IO[bytes], what: str, instead: str) -> bytes:
+def read_all(file: IO[bytes], what: str, instead: str) -> bytes:
     """The rest of a file. Raises InvalidArgument if it is too large."""
     content = file.read(DOCUMENT_BYTES_MAX + 1)
     if len(content) > DOCUMENT_BYTES_MAX:
@@ -45,18 +45,18 @@ def text(file: IO[bytes]) -> IO[bytes]:
     for bom, encoding in _BOMS:
         if sample.startswith(bom):
             file.seek(start + len(bom))
-            return _recoded(file, encoding) if encoding else file
+            return _recode(file, encoding) if encoding else file
     file.seek(start)
     pairs = len(sample) // 2
     for odd, encoding in ((1, "utf-16-le"), (0, "utf-16-be")):
         if pairs and sample[odd::2].count(0) * 2 > pairs and not sample[1 - odd :: 2].count(0):
-            return _recoded(file, encoding)
+            return _recode(file, encoding)
     if b"\r" in sample and b"\n" not in sample:
         return _converted(file, lambda: lambda piece, last: piece.replace(b"\r", b"\n"))
     return file
 
 
-def _recoded(file: IO[bytes], encoding: str) -> IO[bytes]:
+def _recode(file: IO[bytes], encoding: str) -> IO[bytes]:
     def make() -> Converter:
         decoder = codecs.getincrementaldecoder(encoding)()
 

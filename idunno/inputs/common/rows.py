@@ -16,12 +16,12 @@ import numpy.typing as npt
 from idunno.base.errors import InvalidArgument
 
 MEMBER_BYTES_MAX: Final = 64 * 1024 * 1024
-"""For one member after decompression, .jsonl line or .csv record; a 24 Mpx photo as PNG fits."""
+"""The size limit of a decompressed member, .jsonl line or .csv record. A 24 Mpx PNG fits."""
 EXPANSION_BYTES_MAX: Final = 1024**3
-"""What decompression may add in one task. Images are compressed already and add nothing."""
+"""The bytes that decompression may add in one task. Images, already compressed, add nothing."""
 ROWS_MAX: Final = 1_000_000_000
 CELLS_AT_ONCE: Final = 2_000_000
-"""Of a table: each is a Python value of about 60 bytes, where the model gets 4."""
+"""The limit of table cells in one chunk. Each is about 60 bytes in Python, 4 in a tensor."""
 HEAD_ROWS: Final = 1000
 """The format of the whole input is detected from this many rows."""
 
@@ -49,7 +49,7 @@ class Table:
     want, in their order."""
 
     rows: list[list[object] | Bad]
-    written: bool = False  # all cells are text: the model's type decides how each is read
+    all_text: bool = False  # all cells are strings: the model's type decides how each is read
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,8 +90,7 @@ class Reader(Protocol):
         ...
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        """Rows from `first` on: at least one, and those up to `last` if they are not too large
-        together."""
+        """The rows [first, last), or fewer if they are too large together, but at least one."""
         ...
 
     def close(self) -> None: ...

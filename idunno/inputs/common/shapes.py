@@ -5,11 +5,11 @@ import math
 from typing import TypeAlias
 
 Shape: TypeAlias = tuple[int, ...]
-Open: TypeAlias = tuple[int | None, ...]
+RowShape: TypeAlias = tuple[int | None, ...]
 """The shape of one row of an input. None: any length."""
 
 
-def fitted(shape: Shape, wanted: Open) -> Shape | None:
+def fitted(shape: Shape, wanted: RowShape) -> Shape | None:
     """The shape in which a value goes into an input; None if it does not fit.
 
     Axes of length 1 may be missing or extra, and a flat row takes any shape of its size. Nothing
@@ -26,18 +26,18 @@ def fitted(shape: Shape, wanted: Open) -> Shape | None:
     return found.pop() if len(found) == 1 else None
 
 
-def is_one(shape: Shape, wanted: Open) -> bool:
+def is_one_row(shape: Shape, wanted: RowShape) -> bool:
     """Whether a value is one row: it is as deep as one, and not one level deeper."""
     if _equal(shape, wanted):
         return True
     return len(shape) != len(wanted) + 1 and fitted(shape, wanted) is not None
 
 
-def _equal(shape: Shape, wanted: Open) -> bool:
+def _equal(shape: Shape, wanted: RowShape) -> bool:
     return len(shape) == len(wanted) and all(n is None or n == m for n, m in zip(wanted, shape, strict=True))
 
 
-def _with_ones(shape: Shape, wanted: Open) -> set[Shape]:
+def _with_ones(shape: Shape, wanted: RowShape) -> set[Shape]:
     """The ways to put axes of length 1 into `shape` that make it fit."""
     if not wanted:
         return set() if shape else {()}

@@ -19,7 +19,7 @@ from idunno.inputs.common.rows import Array
 from idunno.inputs.common.shapes import fitted
 from idunno.models.signature import BYTES, IMAGE, JSON, TEXT, TensorSpec
 
-_EXACT: Final = 2**53
+_EXACT_MAX: Final = 2**53
 """Above it a float cannot distinguish consecutive integers."""
 
 
@@ -61,9 +61,9 @@ def read(value: object, spec: TensorSpec) -> Array:
         raise RowError("is a list whose parts have different lengths") from None
     items = array.reshape(-1).tolist()
     if spec.type != TEXT:
-        return _numbers(items, spec).reshape(array.shape)
+        return _to_numbers(items, spec).reshape(array.shape)
     texts = np.empty(len(items), object)
-    texts[:] = [_text(item, spec) for item in items]
+    texts[:] = [_to_text(item, spec) for item in items]
     return texts.reshape(array.shape)
 
 
@@ -81,26 +81,26 @@ def cast(array: Array, target: np.dtype[Any]) -> Array | None:
         return array.astype(target)
     low, high = (0, 1) if target.kind == "b" else (np.iinfo(target).min, np.iinfo(target).max)
     if array.dtype.kind == "f":
-        low, high = max(low, -_EXACT), min(high, _EXACT)
+        low, high = max(low, -_EXACT_MAX), min(high, _EXACT_MAX)
         if not np.array_equal(array, np.rint(array)):  # NaN is not equal to itself
             return None
     return array.astype(target) if low <= array.min().item() and array.max().item() <= high else None
 
 
-def table(rows: Sequence[Sequence[object]], spec: TensorSpec, *, written: bool) -> Array | None:
+def table(rows: Sequence[Sequence[object]], spec: TensorSpec, *, all_text: bool) -> Array | None:
     """Rows of one length as an array of two axes; None if each value must be inspected.
 
-    `written`: all cells are text.
+    `all_text`: all cells are text.
     """
     target, width = type_of(spec), len(rows[0])
     if target.kind == "O":
-        if not written and not all(type(cell) is str for cell in chain.from_iterable(rows)):
+        if not all_text and not all(type(cell) is str for cell in chain.from_iterable(rows)):
             return None
         array = np.empty((len(rows), width), object)
         array[:] = rows
         return array
     try:
-        if not written:
+        if not all_text:
             array = np.asarray(rows)
             return cast(array, target) if array.dtype.kind in "biuf" else None
         if any("_" in cell for cells in rows for cell in cells):  # type: ignore[operator]
@@ -113,7 +113,7 @@ def table(rows: Sequence[Sequence[object]], spec: TensorSpec, *, written: bool) 
     return cast(array.reshape(-1, width), target)
 
 
-def _text(item: object, spec: TensorSpec) -> str:
+def _to_text(item: object, spec: TensorSpec) -> str:
     """A value as text. Numbers are written as JSON writes them."""
     if isinstance(item, str):
         return str(item)  # numpy's own strings are a subclass
@@ -125,48 +125,48 @@ def _text(item: object, spec: TensorSpec) -> str:
         return str(item)
     if spec.numbers and isinstance(item, float) and item.is_integer():
         return str(int(item))
-    raise RowError(f"holds {_what(item)}, the model's input is {spec}")
+    raise RowError(f"holds {_describe(item)}, the model's input is {spec}")
 
 
-def _numbers(items: list[object], spec: TensorSpec) -> Array:
+def _to_numbers(items: list[object], spec: TensorSpec) -> Array:
     """Values of any kind as numbers that the input's type can hold."""
     target = type_of(spec)
-    found = [_number(item, spec) for item in items]
+    found = [_to_number(item, spec) for item in items]
     if target.kind != "f":
-        found = [int(n) if isinstance(n, float) and n.is_integer() and abs(n) <= _EXACT else n for n in found]
-    done = _exactly(found, target)
+        found = [int(n) if isinstance(n, float) and n.is_integer() and abs(n) <= _EXACT_MAX else n for n in found]
+    done = _cast_list(found, target)
     if done is not None:
         return done
     for one in found:
-        if _exactly([one], target) is None:
+        if _cast_list([one], target) is None:
             what = "an empty value" if one != one else str(one)[:40]
             raise RowError(f"holds {what}, which {spec.type} cannot hold: the model's input is {spec}")
     raise AssertionError("each value fits, and all together do not")
 
 
-def _exactly(numbers: list[int | float], target: np.dtype[Any]) -> Array | None:
+def _cast_list(numbers: list[int | float], target: np.dtype[Any]) -> Array | None:
     """As `cast`. A list with one float and large integers must not become floats."""
-    whole = all(isinstance(number, int) for number in numbers)
-    if whole and numbers and target.kind in "iu":  # numpy makes floats of a list of 0 and 2**63
+    all_ints = all(isinstance(number, int) for number in numbers)
+    if all_ints and numbers and target.kind in "iu":  # numpy makes floats of a list of 0 and 2**63
         low, high = np.iinfo(target).min, np.iinfo(target).max
         return np.array(numbers, target) if low <= min(numbers) and max(numbers) <= high else None
     try:
-        array = np.asarray(numbers, np.float64 if target.kind == "f" or not whole else None)
+        array = np.asarray(numbers, np.float64 if target.kind == "f" or not all_ints else None)
     except OverflowError:
         return None
     return cast(array, target) if array.dtype.kind in "biuf" else None
 
 
-def _number(item: object, spec: TensorSpec) -> int | float:
+def _to_number(item: object, spec: TensorSpec) -> int | float:
     found = number(item) if isinstance(item, str) else math.nan if item is None else item
     if isinstance(found, int | float):
         return found
     if spec.meaning == IMAGE and isinstance(item, str):
-        raise RowError(f"holds {_what(item)}, the model takes images: send the images, not their names")
-    raise RowError(f"holds {_what(item)}, the model's input is {spec}")
+        raise RowError(f"holds {_describe(item)}, the model takes images: send the images, not their names")
+    raise RowError(f"holds {_describe(item)}, the model's input is {spec}")
 
 
-def _what(item: object) -> str:
+def _describe(item: object) -> str:
     """A value in an error."""
     if isinstance(item, str):
         return f"the text {item[:40]!r}"

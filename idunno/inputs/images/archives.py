@@ -20,11 +20,11 @@ from idunno.inputs.common.rows import MEMBER_BYTES_MAX, Bad, Budget, Chunk, Enco
 from idunno.inputs.images.members import choose, from_tar, from_zip, is_table, is_user_file, valid
 
 MEMBERS_MAX: Final = 1_000_000
-"""In one archive: their index takes about 150 MB in the model process."""
+"""The limit of an archive's members. Their index takes about 150 MB in the model process."""
 TAR_GZ_BYTES_MAX: Final = 8 * 1024**3
-"""A .tar.gz after decompression: it has no index and is read from its start."""
+"""The size limit of a decompressed .tar.gz. It has no index, and is read from its start."""
 INDEX_BYTES_MAX: Final = 64 * 1024 * 1024
-"""For a zip's own index, which is read at once: MEMBERS_MAX members with names of 20 bytes."""
+"""The size limit of a zip's index, which is read at once: MEMBERS_MAX names of 20 bytes."""
 
 _UTF8: Final = 0x800  # the flag of a zip member whose name is UTF-8
 _METHODS: Final = {9: "deflate64", 12: "bzip2", 14: "LZMA", 93: "zstd", 95: "XZ"}
@@ -104,7 +104,7 @@ def only_table(archive: zipfile.ZipFile) -> IO[bytes] | None:
     files = [member for member in archive.infolist() if is_user_file(_readable(member))]
     if len(files) != 1 or not is_table(files[0].filename):
         return None
-    if why := _obstacle(files[0]):
+    if why := _why_unreadable(files[0]):
         raise InvalidArgument(f"{_readable(files[0])} in the zip archive {why}")
     return archive.open(files[0])
 
@@ -113,7 +113,7 @@ def _readable(member: zipfile.ZipInfo) -> str:
     return from_zip(member.filename, is_utf8=bool(member.flag_bits & _UTF8))
 
 
-def _obstacle(member: zipfile.ZipInfo) -> str:
+def _why_unreadable(member: zipfile.ZipInfo) -> str:
     """Why the member cannot be extracted; "" if it can."""
     if member.flag_bits & 0x1:
         return "is encrypted: archive it without a password"
@@ -154,10 +154,10 @@ class ZipArchive:
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         members = self._members[first:last]
-        return Chunk([name for name, _ in members], (self._one(member, budget) for _, member in members))
+        return Chunk([name for name, _ in members], (self._read_member(member, budget) for _, member in members))
 
-    def _one(self, member: zipfile.ZipInfo, budget: Budget) -> EncodedImage | Bad:
-        if why := _obstacle(member):
+    def _read_member(self, member: zipfile.ZipInfo, budget: Budget) -> EncodedImage | Bad:
+        if why := _why_unreadable(member):
             return Bad(why)
         if member.file_size > MEMBER_BYTES_MAX:
             return Bad(f"has {member.file_size} bytes, more than {MEMBER_BYTES_MAX}")
@@ -230,9 +230,9 @@ class TarArchive:
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         members = self._members[first:last]
-        return Chunk([m.name for m in members], (self._one(m, budget) for m in members))
+        return Chunk([m.name for m in members], (self._read_member(m, budget) for m in members))
 
-    def _one(self, member: _TarMember, budget: Budget) -> EncodedImage | Bad:
+    def _read_member(self, member: _TarMember, budget: Budget) -> EncodedImage | Bad:
         if member.size > MEMBER_BYTES_MAX:
             return Bad(f"has {member.size} bytes or is sparse: at most {MEMBER_BYTES_MAX} are read")
         if self._compressed:

@@ -17,15 +17,14 @@ from PIL import Image, JpegImagePlugin, TiffImagePlugin, UnidentifiedImageError,
 from idunno.inputs.common.values import RowError
 
 PIXELS_MAX: Final = 64 * 1024 * 1024
-"""Of a decoded image: 192 MB as RGB."""
+"""The limit for a decoded image: 192 MB as RGB."""
 JPEG_PIXELS_MAX: Final = 8 * PIXELS_MAX
-"""Of a JPEG that can be decoded at a reduced size: photos of phones have up to 200 million."""
+"""The limit for a JPEG that can be decoded at a reduced size. Phone photos reach 200 million."""
 FORMATS: Final = ("PNG", "JPEG", "WEBP", "GIF", "BMP", "TIFF")
 """The formats that are tried. Pillow knows forty more, and each is one more decoder to attack."""
-SHARP: Final = 3
-"""A reduced JPEG keeps at least this many times the needed pixels per edge, so that the difference
-is invisible."""
-STRIP: Final = 4 * 1024 * 1024
+OVERSAMPLING: Final = 3
+"""A reduced JPEG keeps at least this multiple of the needed edge, so no difference is visible."""
+STRIP_PIXELS: Final = 4 * 1024 * 1024
 """Pixels that are converted at once where a conversion needs several copies."""
 
 Resize: TypeAlias = Callable[[int, int], tuple[int, int]]
@@ -36,7 +35,7 @@ _SUBFILE: Final = 0x00FE
 _PHOTOMETRIC: Final = 0x0106
 _BITS: Final = 0x0102
 _PLANES: Final = 0x011C
-_UPRIGHT: Final = {
+_TRANSPOSES: Final = {
     2: Image.Transpose.FLIP_LEFT_RIGHT,
     3: Image.Transpose.ROTATE_180,
     4: Image.Transpose.FLIP_TOP_BOTTOM,
@@ -46,8 +45,8 @@ _UPRIGHT: Final = {
     8: Image.Transpose.ROTATE_90,
 }
 """EXIF's orientations, and what turns each of them upright."""
-_SIDEWAYS: Final = tuple(_UPRIGHT[n] for n in (5, 6, 7, 8))
-_BROKEN: Final = (
+_SIDEWAYS: Final = tuple(_TRANSPOSES[n] for n in (5, 6, 7, 8))
+_DECODE_ERRORS: Final = (
     OSError,
     ValueError,
     SyntaxError,
@@ -60,7 +59,7 @@ _BROKEN: Final = (
     struct.error,
 )
 """What Pillow's decoders raise for files that are truncated or forged."""
-_OTHERS: Final = (
+_NON_IMAGES: Final = (
     (b"%PDF", "is a PDF: save its pages as PNG"),
     (b"8BPS", "is a Photoshop document: save it as PNG"),
     (b"gimp xcf", "is a GIMP document: export it as PNG"),
@@ -87,13 +86,13 @@ def decode(content: bytes, mode: str, resize: Resize | None = None) -> Image.Ima
         if opened.width * opened.height > PIXELS_MAX:
             _reduce(opened, content, resize)
         opened.load()
-        turn, image = _turn(opened), _eight_bits(opened, mode)
+        turn, image = _find_transpose(opened), _eight_bits(opened, mode)
         return image if turn is None else image.transpose(turn)
     except UnidentifiedImageError:
-        raise RowError(_unreadable(content)) from None
+        raise RowError(_why_unreadable(content)) from None
     except Image.DecompressionBombError:
         raise RowError(f"has more than {PIXELS_MAX} pixels: make it smaller") from None
-    except _BROKEN as error:
+    except _DECODE_ERRORS as error:
         raise RowError(f"is an image that cannot be decoded: {error}") from None
 
 
@@ -134,8 +133,8 @@ def _reduce(image: Image.Image, content: bytes, resize: Resize | None) -> None:
         and width * height <= JPEG_PIXELS_MAX
         and _one_scan(image, content)
     ):
-        needed = resize(height, width)[::-1] if _turn(image) in _SIDEWAYS else resize(width, height)
-        image.draft(None, (needed[0] * SHARP, needed[1] * SHARP))
+        needed = resize(height, width)[::-1] if _find_transpose(image) in _SIDEWAYS else resize(width, height)
+        image.draft(None, (needed[0] * OVERSAMPLING, needed[1] * OVERSAMPLING))
     if image.width * image.height > PIXELS_MAX:
         raise RowError(f"has {width} x {height} pixels, more than {PIXELS_MAX}: make it smaller")
 
@@ -149,16 +148,16 @@ def _one_scan(image: JpegImagePlugin.JpegImageFile, content: bytes) -> bool:
     return colours == image.layers and not image.info.get("progressive")
 
 
-def _turn(image: Image.Image) -> Image.Transpose | None:
-    """What turns the image upright."""
+def _find_transpose(image: Image.Image) -> Image.Transpose | None:
+    """The transposition that makes the image upright."""
     content = image.info.get("exif")
     if not content:
         return None
     exif = Image.Exif()
     try:
         exif.load(content)
-        return _UPRIGHT.get(exif.get(_ORIENTATION, 1))
-    except _BROKEN:  # as in viewers, broken EXIF is ignored
+        return _TRANSPOSES.get(exif.get(_ORIENTATION, 1))
+    except _DECODE_ERRORS:  # as in viewers, broken EXIF is ignored
         return None
 
 
@@ -192,7 +191,7 @@ def _check_tiff(tags: TiffImagePlugin.ImageFileDirectory_v2) -> None:
 
 def _by_strips(image: Image.Image, convert: Callable[[Image.Image], Image.Image]) -> Image.Image:
     """`convert` in parts, so that its copies take little memory."""
-    high = max(1, STRIP // image.width)
+    high = max(1, STRIP_PIXELS // image.width)
     made: Image.Image | None = None
     for top in range(0, image.height, high):
         part = convert(image.crop((0, top, image.width, min(top + high, image.height))))
@@ -230,9 +229,9 @@ def _on_white(part: Image.Image) -> Image.Image:
     return white
 
 
-def _unreadable(content: bytes) -> str:
+def _why_unreadable(content: bytes) -> str:
     begin = content[:16].lstrip()
-    for magic, text in _OTHERS:
+    for magic, text in _NON_IMAGES:
         if begin.startswith(magic):
             return text
     return f"is not a readable image ({', '.join(FORMATS)}, HEIC)"

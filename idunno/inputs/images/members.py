@@ -13,14 +13,14 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.archive_names import wanted
 from idunno.inputs.common.detection import GZIP_SUFFIX, kind_of_name
 
-_SYSTEM: Final = frozenset({"thumbs.db", "ehthumbs.db", "desktop.ini", "icon\r", "@eadir", "$recycle.bin"})
+_SYSTEM_NAMES: Final = frozenset({"thumbs.db", "ehthumbs.db", "desktop.ini", "icon\r", "@eadir", "$recycle.bin"})
 """Files and folders that Windows, macOS and network disks add, in lower case."""
-_BESIDE: Final = frozenset(
+_SIDECARS: Final = frozenset(
     {"txt", "csv", "tsv", "json", "jsonl", "xml", "html", "htm", "md", "yaml", "yml", "toml", "ini", "log", "db"}
     | {"xmp", "aae", "lnk", "url", "md5", "sha256", "py", "ipynb", "nfo"}
 )
 """The extensions of text files, tables and sidecar files that accompany images."""
-_NAMED: Final = 5
+_NAMES_SHOWN: Final = 5
 """How many skipped files a warning names."""
 
 
@@ -54,12 +54,14 @@ def choose(names: Sequence[str]) -> tuple[list[int], str]:
     Raises InvalidArgument for an archive of only text files and tables.
     """
     files = [place for place, name in enumerate(names) if is_user_file(name)]
-    inputs = [place for place in files if _ending(names[place]) not in _BESIDE]
+    inputs = [place for place in files if _extension(names[place]) not in _SIDECARS]
     if len(inputs) == len(files):
         return inputs, ""
     chosen = set(inputs)
     others = [names[place] for place in files if place not in chosen]
-    named = ", ".join(others[:_NAMED]) + (f" and {len(others) - _NAMED} more" if len(others) > _NAMED else "")
+    named = ", ".join(others[:_NAMES_SHOWN]) + (
+        f" and {len(others) - _NAMES_SHOWN} more" if len(others) > _NAMES_SHOWN else ""
+    )
     if not inputs:
         raise InvalidArgument(f"the archive holds no images, only {named}: give a table by itself, or alone in a zip")
     return inputs, f"skipped files that are not images: {named}"
@@ -67,7 +69,7 @@ def choose(names: Sequence[str]) -> tuple[list[int], str]:
 
 def is_user_file(name: str) -> bool:
     """Whether the user added the file, not their operating system."""
-    return wanted(name) and not name.endswith("/") and _SYSTEM.isdisjoint(name.lower().split("/"))
+    return wanted(name) and not name.endswith("/") and _SYSTEM_NAMES.isdisjoint(name.lower().split("/"))
 
 
 def is_table(name: str) -> bool:
@@ -75,5 +77,5 @@ def is_table(name: str) -> bool:
     return name.lower().endswith(GZIP_SUFFIX) or kind_of_name(name) not in (None, "image", "zip", "tar", "npz")
 
 
-def _ending(name: str) -> str:
+def _extension(name: str) -> str:
     return name.rpartition("/")[2].rpartition(".")[2].lower()

@@ -23,9 +23,9 @@ from idunno.models.signature import RESAMPLES, ImagePreprocessing, TensorSpec
 
 CHANNELS: Final = {"RGB": 3, "BGR": 3, "L": 1}
 SIDE_MIN: Final = 8
-"""Of an image in an input without a channel axis: [N, 4] takes four numbers, not 2 x 2 pixels."""
+"""The shortest image side in an input without a channel axis: [N, 4] is not 2 x 2 pixels."""
 SIDE_MAX: Final = 16_384
-"""Of a preprocessed image."""
+"""The longest side of a preprocessed image."""
 
 _Shape: TypeAlias = tuple[str, int | None, int | None, int | None]
 """An image input's layout, channels, height and width. None: any number."""
@@ -113,14 +113,14 @@ def _shape(spec: TensorSpec, layout: str = "") -> _Shape | None:
             return "CHW", None, height, width
         case (height, width) if layout in ("", "HW") and min(height or SIDE_MIN, width or SIDE_MIN) >= SIDE_MIN:
             return "HW", 1, height, width
-        case (int() as pixels,) if layout in ("", "flat") and _side(pixels) >= SIDE_MIN:
-            return "flat", 1, _side(pixels), _side(pixels)
+        case (int() as pixels,) if layout in ("", "flat") and _square_side(pixels) >= SIDE_MIN:
+            return "flat", 1, _square_side(pixels), _square_side(pixels)
         case _:
             return None
 
 
-def _side(pixels: int) -> int:
-    """Of a square with so many pixels; 0: there is none."""
+def _square_side(pixels: int) -> int:
+    """The side of a square with this many pixels; 0: there is none."""
     side = math.isqrt(pixels)
     return side if side * side == pixels else 0
 
@@ -130,21 +130,21 @@ def preprocess(content: bytes, spec: TensorSpec, rule: ImagePreprocessing) -> Ar
 
     Raises RowError, and InvalidArgument for a rule that cannot fit the input.
     """
-    rule = _settled(rule, spec)
-    image = decode(content, "L" if rule.channels == "L" else "RGB", partial(_resized, rule))
-    size = _resized(rule, image.width, image.height)
+    rule = _complete_rule(rule, spec)
+    image = decode(content, "L" if rule.channels == "L" else "RGB", partial(_target_size, rule))
+    size = _target_size(rule, image.width, image.height)
     if size[0] * size[1] > PIXELS_MAX:
         raise RowError(f"has {image.width} x {image.height} pixels and would become {size[0]} x {size[1]}: crop it")
     if image.size != size:
         image = image.resize(size, Image.Resampling(RESAMPLES.index(rule.resample)))
     if rule.letterbox is not None:
-        image = _middle(image, rule.letterbox, rule.fill)
+        image = _center_crop(image, rule.letterbox, rule.fill)
     if rule.crop is not None:
-        image = _middle(image, rule.crop, 0, down=rule.crop_down)
-    return _row(np.asarray(image), spec, rule)
+        image = _center_crop(image, rule.crop, 0, down=rule.crop_down)
+    return _to_row(np.asarray(image), spec, rule)
 
 
-def _resized(rule: ImagePreprocessing, width: int, height: int) -> tuple[int, int]:
+def _target_size(rule: ImagePreprocessing, width: int, height: int) -> tuple[int, int]:
     """The (width, height) of an image after the rule's first step."""
     if rule.size is not None:
         high, wide = rule.size
@@ -165,10 +165,10 @@ def _resized(rule: ImagePreprocessing, width: int, height: int) -> tuple[int, in
     return (new_short, new_long) if width <= height else (new_long, new_short)
 
 
-def _middle(image: Image.Image, size: tuple[int, int], fill: int, *, down: bool = False) -> Image.Image:
+def _center_crop(image: Image.Image, size: tuple[int, int], fill: int, *, down: bool = False) -> Image.Image:
     """A center crop to (height, width), padded with `fill` where the image is smaller."""
     height, width = size
-    left, top = _start(image.width - width, down=down), _start(image.height - height, down=down)
+    left, top = _crop_offset(image.width - width, down=down), _crop_offset(image.height - height, down=down)
     if image.width >= width and image.height >= height:
         return image.crop((left, top, left + width, top + height))
     framed = Image.new(image.mode, (width, height), fill if image.mode == "L" else (fill, fill, fill))
@@ -176,7 +176,7 @@ def _middle(image: Image.Image, size: tuple[int, int], fill: int, *, down: bool 
     return framed
 
 
-def _start(rest: int, *, down: bool) -> int:
+def _crop_offset(rest: int, *, down: bool) -> int:
     """The offset of a center crop for a margin of `rest` pixels, negative for padding. An odd
     margin is rounded as Hugging Face does (`down`), or as torchvision does."""
     if down:
@@ -184,7 +184,7 @@ def _start(rest: int, *, down: bool) -> int:
     return round(rest / 2) if rest >= 0 else -(-rest // 2)
 
 
-def _row(pixels: Array, spec: TensorSpec, rule: ImagePreprocessing) -> Array:
+def _to_row(pixels: Array, spec: TensorSpec, rule: ImagePreprocessing) -> Array:
     """The pixels in the input's type, values and layout."""
     planes = pixels[np.newaxis] if pixels.ndim == 2 else pixels.transpose(2, 0, 1)
     if rule.channels == "BGR":
@@ -206,7 +206,7 @@ def _row(pixels: Array, spec: TensorSpec, rule: ImagePreprocessing) -> Array:
 
 
 @lru_cache(maxsize=64)
-def _settled(rule: ImagePreprocessing, spec: TensorSpec) -> ImagePreprocessing:
+def _complete_rule(rule: ImagePreprocessing, spec: TensorSpec) -> ImagePreprocessing:
     return settle(rule, spec)
 
 

@@ -21,8 +21,7 @@ INDEX_EVERY: Final = 1024
 
 
 class Npy:
-    """kind "npy": the first axis is the batch axis; memory mapped, so a task reads only its
-    part."""
+    """kind "npy": rows are on the first axis. Memory mapped, so a task reads only its part."""
 
     note = ""
 
@@ -67,7 +66,7 @@ class Records:
     def _parse(self, lines: Iterator[bytes]) -> Iterator[object]:
         raise NotImplementedError
 
-    def _from(self, number: int) -> Iterator[object]:
+    def _lines_from(self, number: int) -> Iterator[object]:
         """Records from `number`, a multiple of INDEX_EVERY that the index has reached; extends the
         index."""
         at = self._offsets[number // INDEX_EVERY]
@@ -92,14 +91,14 @@ class Records:
 
     def count(self) -> int:
         if self._count is None:
-            for _ in self._from((len(self._offsets) - 1) * INDEX_EVERY):
+            for _ in self._lines_from((len(self._offsets) - 1) * INDEX_EVERY):
                 pass
             assert self._count is not None
         return self._count
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         start = min(first // INDEX_EVERY, len(self._offsets) - 1) * INDEX_EVERY
-        records = islice(self._from(start), first - start, last - start)
+        records = islice(self._lines_from(start), first - start, last - start)
         return Chunk(list(range(first, last)), records)
 
     def close(self) -> None:

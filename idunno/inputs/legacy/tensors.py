@@ -21,7 +21,7 @@ from idunno.inputs.common.rows import Array, Bad, EncodedImage
 from idunno.inputs.common.values import RowError
 
 PIXELS_MAX: Final = 64 * 1024 * 1024
-"""Of one image: 192 MB as RGB. This is checked before anything is decoded."""
+"""The limit for one image: 192 MB as RGB. This is checked before anything is decoded."""
 FORMATS: Final = ("PNG", "JPEG", "WEBP", "GIF", "BMP", "TIFF")
 """The formats that are tried. Pillow knows forty more, and each is one more decoder to attack."""
 
@@ -30,8 +30,7 @@ Image.MAX_IMAGE_PIXELS = PIXELS_MAX
 
 @dataclass(frozen=True, slots=True)
 class Input:
-    """One input of a model. `shape` is that of a row, without the batch axis. None stands for any
-    length."""
+    """A model input. `shape` is that of a row, without the batch axis; None is any length."""
 
     name: str
     dtype: np.dtype[Any]
@@ -39,8 +38,7 @@ class Input:
 
     @property
     def row_bytes(self) -> int:
-        """The size of one row in bytes. A dynamic axis counts as 224, the side of a common
-        image."""
+        """The bytes of one row. A dynamic axis counts as 224, the side of a common image."""
         return max(1, self.dtype.itemsize) * math.prod(224 if n is None else max(1, n) for n in self.shape)
 
     def __str__(self) -> str:

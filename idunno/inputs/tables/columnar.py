@@ -19,14 +19,14 @@ from idunno.models.signature import TEXT, Signature
 
 BATCH_ROWS: Final = 4096
 """Rows that are converted to Python values at a time."""
-MISSING: Final = "this worker has no pyarrow, which reads Parquet, Feather and Arrow: install idunno[tables] there"
-UNFIT: Final = (
+NO_PYARROW: Final = "this worker has no pyarrow, which reads Parquet, Feather and Arrow: install idunno[tables] there"
+WRONG_PYARROW: Final = (
     "the worker's pyarrow is incompatible with the model's packages: name a compatible one in requirements.txt"
 )
 
 
 class Columnar:
-    """A file of columns. `parts` are its row groups or record batches."""
+    """A columnar file, read by row group or record batch."""
 
     def __init__(self, file: IO[bytes], signature: Signature) -> None:
         try:
@@ -35,13 +35,13 @@ class Columnar:
             import pyarrow.parquet
         except ImportError as error:
             is_missing = error.name == "pyarrow" and isinstance(error, ModuleNotFoundError)
-            raise Unavailable(MISSING if is_missing else UNFIT) from error
+            raise Unavailable(NO_PYARROW if is_missing else WRONG_PYARROW) from error
         self._file = file
         self._errors = (pyarrow.ArrowException, OSError, ValueError)
         start = file.tell()
         magic = file.read(6)
         file.seek(start)
-        with self._readable():
+        with self._input_errors():
             if magic.startswith(b"PAR1"):
                 self._parquet: Any = pyarrow.parquet.ParquetFile(file)
                 schema = self._parquet.schema_arrow
@@ -49,31 +49,31 @@ class Columnar:
                 sizes = [self._parquet.metadata.row_group(group).num_rows for group in groups]
             else:
                 self._parquet = None
-                content = pyarrow.py_buffer(_mapped(file))
+                content = pyarrow.py_buffer(_map_file(file))
                 if magic.startswith(ARROW_STREAM):
-                    schema, batches = _stream(pyarrow.ipc.open_stream(content))
+                    schema, batches = _read_stream(pyarrow.ipc.open_stream(content))
                     self._batch, sizes = batches.__getitem__, [batch.num_rows for batch in batches]
                 else:
                     reader = pyarrow.ipc.open_file(content)
                     self._batch, schema = reader.get_batch, reader.schema
                     # The index has no row counts, so one column is decompressed to count them.
                     first = pyarrow.ipc.open_file(content, options=pyarrow.ipc.IpcReadOptions(included_fields=[0]))
-                    sizes = [first.get_batch(at).num_rows for at in range(first.num_record_batches)]
+                    sizes = [first.get_batch(position).num_rows for position in range(first.num_record_batches)]
         self._starts = [0, *accumulate(sizes)]
         if not self.count():
             raise InvalidArgument("the input has no rows")
-        self._ahead: tuple[int, Iterator[dict[str, object]]] = (-1, iter(()))  # the next row, and those from it on
-        with self._readable():
-            index = _index(schema)
+        self._cursor: tuple[int, Iterator[dict[str, object]]] = (-1, iter(()))  # the next row, and those from it on
+        with self._input_errors():
+            index = _index_columns(schema)
             self._columns = [name for name in schema.names if name not in index]
             head = list(islice(self._rows(0), HEAD_ROWS))
         self._objects = Objects(head, signature)
         self.note = self._objects.note
-        whole = {name for name in self._columns if all(_is_whole(row[name]) for row in head)}
-        self._whole = whole if any(spec.type == TEXT for spec in signature.inputs) else set()
+        ints = {name for name in self._columns if all(_is_integral(row[name]) for row in head)}
+        self._int_columns = ints if any(spec.type == TEXT for spec in signature.inputs) else set()
 
     @contextmanager
-    def _readable(self) -> Iterator[None]:
+    def _input_errors(self) -> Iterator[None]:
         """Report pyarrow's errors as errors in the file."""
         try:
             yield
@@ -88,33 +88,33 @@ class Columnar:
     def _rows(self, first: int) -> Iterator[dict[str, object]]:
         """All rows from `first` on."""
         part = bisect_right(self._starts, first) - 1
-        at = self._starts[part]
+        position = self._starts[part]
         for number in range(part, len(self._starts) - 1):
             for batch in self._batches(number):
-                if at + batch.num_rows > first:
-                    yield from batch.slice(max(0, first - at)).to_pylist()
-                at += batch.num_rows
+                if position + batch.num_rows > first:
+                    yield from batch.slice(max(0, first - position)).to_pylist()
+                position += batch.num_rows
 
     def _batches(self, number: int) -> Iterator[Any]:
         if self._parquet is not None:
             yield from self._parquet.iter_batches(row_groups=[number], columns=self._columns, batch_size=BATCH_ROWS)
         else:
             batch = self._batch(number).select(self._columns)
-            yield from (batch.slice(at, BATCH_ROWS) for at in range(0, batch.num_rows, BATCH_ROWS))
+            yield from (batch.slice(position, BATCH_ROWS) for position in range(0, batch.num_rows, BATCH_ROWS))
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         last = min(last, first + max(1, CELLS_AT_ONCE // max(1, len(self._columns))))
-        at, rows = self._ahead
-        if at != first:
+        position, rows = self._cursor
+        if position != first:
             rows = self._rows(first)
-        with self._readable():
-            found = [self._objects.to_row(self._shown(row)) for row in islice(rows, last - first)]
-        self._ahead = (first + len(found), rows)
+        with self._input_errors():
+            found = [self._objects.to_row(self._restore_ints(row)) for row in islice(rows, last - first)]
+        self._cursor = (first + len(found), rows)
         return Chunk(list(range(first, first + len(found))), found)
 
-    def _shown(self, row: dict[str, object]) -> dict[str, object]:
+    def _restore_ints(self, row: dict[str, object]) -> dict[str, object]:
         """pandas turns integers into floats if one is missing: as text, 3.0 is 3."""
-        for name in self._whole:
+        for name in self._int_columns:
             cell = row[name]
             if isinstance(cell, float) and cell.is_integer():
                 row[name] = int(cell)
@@ -124,14 +124,14 @@ class Columnar:
         self._file.close()
 
 
-def _mapped(file: IO[bytes]) -> bytes | mmap.mmap:
+def _map_file(file: IO[bytes]) -> bytes | mmap.mmap:
     try:
         return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
     except io.UnsupportedOperation:  # it was compressed, and is in memory
         return file.read()
 
 
-def _stream(reader: Any) -> tuple[Any, list[Any]]:
+def _read_stream(reader: Any) -> tuple[Any, list[Any]]:
     """The schema and the batches of a stream. Raises InvalidArgument if it is too large."""
     batches, size = [], 0
     for batch in reader:
@@ -142,11 +142,11 @@ def _stream(reader: Any) -> tuple[Any, list[Any]]:
     return reader.schema, batches
 
 
-def _is_whole(cell: object) -> bool:
+def _is_integral(cell: object) -> bool:
     return cell is None or (isinstance(cell, float) and (cell != cell or cell.is_integer()))
 
 
-def _index(schema: Any) -> set[str]:
+def _index_columns(schema: Any) -> set[str]:
     """The columns that are pandas' index."""
     found = (schema.pandas_metadata or {}).get("index_columns", [])
     return {name for name in found if isinstance(name, str) and name.startswith("__index_level_")}

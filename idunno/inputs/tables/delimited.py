@@ -9,23 +9,23 @@ from contextlib import suppress
 from typing import IO, Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.cells import Marks
+from idunno.inputs.common.cells import Notation
+from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, MEMBER_BYTES_MAX, Bad, Budget, Chunk, Table
-from idunno.inputs.common.wanted_columns import Wanted
-from idunno.inputs.tables.dialects import BLANKS, NONE, POINTS, choose
+from idunno.inputs.tables.dialects import BLANKS, NO_SEP, POINT_HINT, detect_dialect
 
 HEAD_BYTES: Final = 1024 * 1024
 """The sample for format detection has this size or HEAD_ROWS lines, and at least three lines."""
 
 
-IN_QUOTES: Final = (
+QUOTED_ERROR: Final = (
     "is in quotation marks, which may belong to the text or to the table: write the name of the column, text, into the "
     "first line, or use .jsonl"
 )
 
 
-class _Wrong(list[str]):
+class _Malformed(list[str]):
     """A line that is not a valid record. It has no cells."""
 
     def __init__(self, why: str) -> None:
@@ -36,7 +36,7 @@ class _Wrong(list[str]):
 class Delimited(RecordFile):
     """A text table. `file` holds UTF-8, or bytes of another encoding in cells of text."""
 
-    def __init__(self, file: IO[bytes], want: Wanted) -> None:
+    def __init__(self, file: IO[bytes], want: ColumnSpec) -> None:
         start = file.tell()
         head: list[bytes] = []
         size = 0
@@ -48,34 +48,34 @@ class Delimited(RecordFile):
                 raise InvalidArgument(f"a line of the input has more than {MEMBER_BYTES_MAX} bytes")
             head.append(line)
             size += len(line)
-        whole = not file.read(1)
-        choice = choose([_shown(line) for line in head], want, whole=whole)
-        self._dialect, self._layout = choice.dialect, choice.layout
-        self.note = choice.layout.note
-        self._texts = [place for at, place in enumerate(self._layout.places) if want.is_text(at)]
+        at_eof = not file.read(1)
+        detection = detect_dialect([_decode_sample(line) for line in head], want, at_eof=at_eof)
+        self._dialect, self._layout = detection.dialect, detection.layout
+        self.note = detection.layout.note
+        self._text_columns = [index for i, index in enumerate(self._layout.indices) if want.is_text(i)]
         width = self._layout.width
-        self._above = [record for record in choice.above if len(record) == width > 1] if self._texts else []
-        self._odd = False  # whether the lines of the record are not all UTF-8
-        self._watch = "." if self._layout.marks.unsure else '"' if self._dialect.unquoted else ""
-        self._seen = False  # whether the record's lines have something that the sample left ambiguous
-        super().__init__(file, start + sum(map(len, head[: choice.lines])))
+        self._headers = [record for record in detection.above if len(record) == width > 1] if self._text_columns else []
+        self._saw_non_utf8 = False  # in the current record
+        self._suspect = "." if self._layout.notation.is_ambiguous else '"' if self._dialect.unquoted else ""
+        self._saw_suspect = False  # the current record has `_suspect`, which the sample left ambiguous
+        super().__init__(file, start + sum(map(len, head[: detection.lines])))
 
-    def _text(self, lines: Iterator[bytes]) -> Iterator[str]:
+    def _decode_lines(self, lines: Iterator[bytes]) -> Iterator[str]:
         for line in lines:
             try:
                 yield str(line, "utf-8")
             except UnicodeDecodeError:
-                self._odd = True
-                yield _decoded(line)
+                self._saw_non_utf8 = True
+                yield _decode(line)
 
-    def _watched(self, lines: Iterator[str]) -> Iterator[str]:
+    def _scan(self, lines: Iterator[str]) -> Iterator[str]:
         for line in lines:
-            if self._watch in line:
-                self._seen = True
+            if self._suspect in line:
+                self._saw_suspect = True
             yield line
 
-    def _records(self, lines: Iterator[bytes]) -> Iterator[bool]:
-        quotes, several = self._dialect.quotes, self._layout.width > 1
+    def _skip_records(self, lines: Iterator[bytes]) -> Iterator[bool]:
+        quotes, has_columns = self._dialect.quotes, self._layout.width > 1
         escapes = quotes and self._dialect.backslash
         empty = b' \t\r\n"' + self._dialect.separator.encode()
         # All three are numbers: Python finds b'"' in a line ten times as slowly as 34.
@@ -83,44 +83,44 @@ class Delimited(RecordFile):
         separator = 0 if self._dialect.separator == BLANKS else self._dialect.separator.encode()[0]
         for line in lines:
             if (quotes and quote in line) or (escapes and backslash in line):
-                for cells in self._parsed(line, lines):
-                    if isinstance(cells, _Wrong):
+                for cells in self._parse_from(line, lines):
+                    if isinstance(cells, _Malformed):
                         yield True
                     elif not self._is_skipped(cells):
-                        yield any(cells) or (not several and bool(cells))  # "" is an empty text
-            elif separator in line or not several or _decoded(line).strip():
+                        yield any(cells) or (not has_columns and bool(cells))  # "" is an empty text
+            elif separator in line or not has_columns or _decode(line).strip():
                 yield bool(line.strip(empty))
 
-    def _parsed(self, line: bytes, lines: Iterator[bytes]) -> Iterator[list[str]]:
+    def _parse_from(self, line: bytes, lines: Iterator[bytes]) -> Iterator[list[str]]:
         """The records from `line` on, up to one that ends with the last line that was taken.
 
         An unclosed quotation mark invalidates its own line, and shifts no other.
         """
-        self._odd = self._seen = True
+        self._saw_non_utf8 = self._saw_suspect = True
         with suppress(csv.Error):  # usually a record has one line
-            yield next(self._dialect.reader((_decoded(line),)), [])
+            yield next(self._dialect.reader((_decode(line),)), [])
             return
-        again = deque((line,))
-        self._at -= len(line)
-        while again:
+        pending = deque((line,))
+        self._offset -= len(line)
+        while pending:
             taken: list[bytes] = []
-            source = self._taken(again, lines, taken)
-            self._odd = self._seen = True
+            source = self._take_lines(pending, lines, taken)
+            self._saw_non_utf8 = self._saw_suspect = True
             try:
-                cells = next(self._dialect.reader(map(_decoded, source)), [])
+                cells = next(self._dialect.reader(map(_decode, source)), [])
             except csv.Error as error:
-                again.extendleft(reversed(taken[1:]))
-                self._at -= sum(map(len, taken[1:]))
-                cells = _Wrong(str(error).replace(repr(NONE), "the end of the line"))
+                pending.extendleft(reversed(taken[1:]))
+                self._offset -= sum(map(len, taken[1:]))
+                cells = _Malformed(str(error).replace(repr(NO_SEP), "the end of the line"))
             yield cells
 
-    def _taken(self, again: deque[bytes], lines: Iterator[bytes], taken: list[bytes]) -> Iterator[bytes]:
-        """Lines for one record. `self._at` is where the next one begins."""
-        while again:
-            taken.append(again.popleft())
-            self._at += len(taken[-1])
+    def _take_lines(self, pending: deque[bytes], lines: Iterator[bytes], taken: list[bytes]) -> Iterator[bytes]:
+        """Lines for one record. `self._offset` is where the next one begins."""
+        while pending:
+            taken.append(pending.popleft())
+            self._offset += len(taken[-1])
             yield taken[-1]
-            if self._dialect.alone:
+            if self._dialect.per_line:
                 return
         for line in lines:
             taken.append(line)
@@ -132,28 +132,28 @@ class Delimited(RecordFile):
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         rows = None
-        if not self._dialect.alone:
+        if not self._dialect.per_line:
             with suppress(csv.Error):  # then each record is parsed alone
-                text = self._text(self._from(first))
-                rows = self._rows(self._dialect.reader(self._watched(text) if self._watch else text), last - first)
+                text = self._decode_lines(self._lines_from(first))
+                rows = self._rows(self._dialect.reader(self._scan(text) if self._suspect else text), last - first)
         if rows is None:
-            lines = self._from(first)
-            rows = self._rows((cells for line in lines for cells in self._parsed(line, lines)), last - first)
-        self._next = (first + len(rows), self._at)
-        return Chunk(list(range(first, first + len(rows))), Table(rows, written=True))
+            lines = self._lines_from(first)
+            rows = self._rows((cells for line in lines for cells in self._parse_from(line, lines)), last - first)
+        self._next = (first + len(rows), self._offset)
+        return Chunk(list(range(first, first + len(rows))), Table(rows, all_text=True))
 
-    def _rows(self, records: Iterator[list[str]], most: int) -> list[list[object] | Bad]:
-        width, places = self._layout.width, self._layout.places
-        all_cells = places == tuple(range(width))
-        plain, watch = self._layout.marks != Marks() or self._dialect.unquoted, self._watch
+    def _rows(self, records: Iterator[list[str]], limit: int) -> list[list[object] | Bad]:
+        width, indices = self._layout.width, self._layout.indices
+        all_cells = indices == tuple(range(width))
+        converts, suspect = self._layout.notation != Notation() or self._dialect.unquoted, self._suspect
         rows: list[list[object] | Bad] = []
-        most = min(most, max(1, CELLS_AT_ONCE // width))
-        while len(rows) < most:
+        limit = min(limit, max(1, CELLS_AT_ONCE // width))
+        while len(rows) < limit:
             cells = next(records, None)
             if cells is None:
                 break
             if len(cells) != width:
-                if isinstance(cells, _Wrong):
+                if isinstance(cells, _Malformed):
                     rows.append(Bad(f"is not a valid record: {cells.why}"))
                     continue
                 if self._is_skipped(cells):
@@ -163,41 +163,41 @@ class Delimited(RecordFile):
                         rows.append(Bad(f"has {len(cells)} cells, the others have {width}"))
                         continue
                     cells = [""]
-            if self._odd:
-                self._odd = False
-                if any(not _is_utf8(cells[place]) for place in self._texts):
+            if self._saw_non_utf8:
+                self._saw_non_utf8 = False
+                if any(not _is_utf8(cells[index]) for index in self._text_columns):
                     rows.append(Bad("is not UTF-8: save the file as CSV UTF-8"))
                     continue
-            if cells in self._above:  # with numeric columns it would fail to parse
+            if cells in self._headers:  # with numeric columns it would fail to parse
                 rows.append(Bad("repeats the header, as in concatenated files"))
-            elif plain and (self._seen or not watch):
-                self._seen = False
-                rows.append(self._plain(cells))
+            elif converts and (self._saw_suspect or not suspect):
+                self._saw_suspect = False
+                rows.append(self._convert(cells))
             else:
-                rows.append(cells if all_cells else [cells[place] for place in places])  # type: ignore[arg-type]
+                rows.append(cells if all_cells else [cells[index] for index in indices])  # type: ignore[arg-type]
         return rows
 
-    def _plain(self, cells: list[str]) -> list[object] | Bad:
+    def _convert(self, cells: list[str]) -> list[object] | Bad:
         """The cells that the model gets, with numbers in plain notation."""
         if self._dialect.unquoted and _is_quoted(cells[0]):
-            return Bad(IN_QUOTES)
+            return Bad(QUOTED_ERROR)
         found: list[object] = []
-        for place in self._layout.places:
-            cell = cells[place]
-            if place not in self._texts:
-                number = self._layout.marks.plain(cell)
-                if number is None and self._layout.marks.unsure and "." in cell:
-                    return Bad(f"holds {cell[:40]!r}, which {POINTS}")
+        for index in self._layout.indices:
+            cell = cells[index]
+            if index not in self._text_columns:
+                number = self._layout.notation.to_plain(cell)
+                if number is None and self._layout.notation.is_ambiguous and "." in cell:
+                    return Bad(f"holds {cell[:40]!r}, which {POINT_HINT}")
                 if number is None:
                     return Bad(
-                        f"holds {cell[:40]!r}, the other numbers have a {self._layout.marks.decimal!r} before decimals"
+                        f"holds {cell[:40]!r}, the other numbers have a {self._layout.notation.decimal!r} before decimals"
                     )
                 cell = number
             found.append(cell)
         return found
 
 
-def _shown(line: bytes) -> str:
+def _decode_sample(line: bytes) -> str:
     """A sample line, decoded leniently: numbers and column names are readable in any encoding."""
     try:
         return line.decode()
@@ -205,7 +205,7 @@ def _shown(line: bytes) -> str:
         return line.decode("cp1252", "replace")
 
 
-def _decoded(line: bytes) -> str:
+def _decode(line: bytes) -> str:
     return line.decode("utf-8", "surrogateescape")
 
 

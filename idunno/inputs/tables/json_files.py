@@ -10,20 +10,19 @@ from typing import IO, Any, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.decompression import whole
+from idunno.inputs.common.decompression import read_all
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, Bad, Budget, Chunk
 from idunno.inputs.tables.objects import Objects, rows
 from idunno.models.signature import Signature
 
 HEAD_BYTES: Final = 1024 * 1024
-AT_ONCE_BYTES: Final = 16 * 1024 * 1024
+EAGER_BYTES_MAX: Final = 16 * 1024 * 1024
 """The most bytes of lines to decode at once; their values take up to ten times as much. Larger
 chunks are decoded lazily."""
 _BLANKS: Final = re.compile(r"\s*")
 _JSON_START: Final = re.compile(rb"""\{|(\[\s*)+([{"']|-?[\d.]+[, ]\s*-?[\d.])|\[[ \r]*\n""")
-"""The start of a file that is meant as JSON, valid or not. "[deleted]" and "[1] See" begin plain
-text."""
+"""The start of valid or damaged JSON. It does not match text like "[deleted]" or "[1] See"."""
 _COMMENTED: Final = re.compile(rb"((//[^\n]*\n|/\*[^\0]*?\*/)\s*)[{\[]")
 
 
@@ -38,7 +37,7 @@ class JsonLines(RecordFile):
         super().__init__(file, file.tell())
         head: list[object] = []
         size = 0
-        for line in self._lines(self._at):
+        for line in self._lines(self._offset):
             if line.strip():
                 head.append(_value(line))
                 size += len(line)
@@ -49,18 +48,18 @@ class JsonLines(RecordFile):
         self._objects = Objects(head, signature)
         self.note = self._objects.note
 
-    def _records(self, lines: Iterator[bytes]) -> Iterator[bool]:
+    def _skip_records(self, lines: Iterator[bytes]) -> Iterator[bool]:
         for line in lines:
             if line.strip():
                 yield True
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         to_row = self._objects.to_row
-        lines = list(islice((line for line in self._from(first) if line.strip()), last - first))
-        self._next = (first + len(lines), self._at)
+        lines = list(islice((line for line in self._lines_from(first) if line.strip()), last - first))
+        self._next = (first + len(lines), self._offset)
         values = (to_row(_value(line)) for line in lines)
         ids: list[int | str] = list(range(first, first + len(lines)))
-        return Chunk(ids, values if sum(map(len, lines)) > AT_ONCE_BYTES else list(values))
+        return Chunk(ids, values if sum(map(len, lines)) > EAGER_BYTES_MAX else list(values))
 
 
 def _value(line: bytes) -> Any:
@@ -79,7 +78,7 @@ class JsonDocument:
     note = ""
 
     def __init__(self, file: IO[bytes], signature: Signature) -> None:
-        content = whole(file, "JSON document", "save it with one row a line, as .jsonl")
+        content = read_all(file, "JSON document", "save it with one row a line, as .jsonl")
         values = _values(content)
         found = rows(values[0], signature) if len(values) == 1 else values
         if not found:

@@ -10,85 +10,85 @@ from operator import itemgetter
 from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.column_matching import ColumnSpec, check_tokenized, column_spec, fold_name, match_columns
 from idunno.inputs.common.rows import Bad
-from idunno.inputs.common.shapes import is_one, shape_of
-from idunno.inputs.common.wanted_columns import Wanted, check_tokens, find, spelled, wanted
+from idunno.inputs.common.shapes import is_one_row, shape_of
 from idunno.models.columns import listed
-from idunno.models.signature import IMAGE, Signature, TensorSpec, row_size, takes_whole
+from idunno.models.signature import IMAGE, Signature, TensorSpec, row_size, takes_raw
 
 WRAPPERS: Final = ("instances", "inputs", "data", "rows", "records", "dataframe_records", "dataframe_split")
 """The keys that wrap rows in TensorFlow Serving, MLflow, pandas and others."""
-BESIDE: Final = frozenset(
+SIBLING_KEYS: Final = frozenset(
     ("signature_name", "parameters", "schema", "index", "columns", "names", "name", "count", "total")
 )
-"""Keys that may accompany them."""
+"""Keys that may accompany a wrapper key."""
 
 
 class Objects:
-    """Turns the objects of a file into rows: by the inputs' names, or with the wanted cells in
-    their order."""
+    """Converts JSON objects to rows: dicts by input name, or the expected cells in order."""
 
     def __init__(self, head: Sequence[object], signature: Signature) -> None:
         self.note = ""
         self._inputs = tuple(spec.name for spec in signature.inputs)
         self._by_input = len(self._inputs) > 1
-        self._whole = takes_whole(signature)
-        if self._whole:
+        self._is_raw = takes_raw(signature)
+        if self._is_raw:
             return
         names: dict[str, None] = {}
         records = [value for value in head if isinstance(value, dict) and value]
-        self._spelled: dict[str, str] = {}  # the original of each normalized name
+        self._originals: dict[str, str] = {}  # the original of each normalized name
         for record in sorted(records, key=len, reverse=True):  # one that omits missing values does not show the order
-            names.update(dict.fromkeys(self._respelled(record) if record.keys() - names.keys() else record))
-            if len(names) > len(self._spelled):
-                self._spelled = {spelled(name): name for name in reversed(names)}
-        self._known = tuple(names)
+            names.update(dict.fromkeys(self._respell(record) if record.keys() - names.keys() else record))
+            if len(names) > len(self._originals):
+                self._originals = {fold_name(name): name for name in reversed(names)}
+        self._fields = tuple(names)
         self._keys: tuple[str, ...] = self._inputs
-        want = wanted(signature)
+        want = column_spec(signature)
         if not records:
             return
         if len(names) == 1 and [spec.meaning for spec in signature.inputs] == [IMAGE]:
-            self._keys = self._known  # as {"b64": ...}: whatever its name, it holds the image
+            self._keys = self._fields  # as {"b64": ...}: whatever its name, it holds the image
         elif not set(self._inputs) <= names.keys():
             if self._by_input and not want.names:
-                check_tokens(self._known, self._inputs)
+                check_tokenized(self._fields, self._inputs)
                 raise InvalidArgument(
-                    f"the input has {listed(self._known)}, the model's inputs are {listed(self._inputs)}"
+                    f"the input has {listed(self._fields)}, the model's inputs are {listed(self._inputs)}"
                 )
             self._by_input = False
-            self._keys, self.note = _columns(records, self._known, want)
+            self._keys, self.note = _select_keys(records, self._fields, want)
         self._get = itemgetter(*self._keys)
-        whole = [record for record in records if all(key in record for key in self._keys)]
-        if whole:  # a name that only incomplete records have may be a misspelling
-            self._known = tuple(dict.fromkeys(name for record in whole for name in record))
+        complete = [record for record in records if all(key in record for key in self._keys)]
+        if complete:  # a name that only incomplete records have may be a misspelling
+            self._fields = tuple(dict.fromkeys(name for record in complete for name in record))
 
     def to_row(self, value: object) -> object:
         """The value that the model gets for an object; any other value stays as it is."""
-        if self._whole or not isinstance(value, dict):
+        if self._is_raw or not isinstance(value, dict):
             return value
         try:
             cells = self._get(value)
         except (KeyError, AttributeError):
-            value = self._respelled(value)
-            if value.keys() - set(self._known) or not value:
-                return Bad(f"has the fields {listed(list(value))}, the others have {listed(self._known)}")
+            value = self._respell(value)
+            if value.keys() - set(self._fields) or not value:
+                return Bad(f"has the fields {listed(list(value))}, the others have {listed(self._fields)}")
             cells = tuple(value.get(key) for key in self._keys)
             cells = cells[0] if len(self._keys) == 1 else cells
         if len(self._keys) == 1:
             return cells
         return dict(zip(self._inputs, cells, strict=True)) if self._by_input else list(cells)
 
-    def _respelled(self, record: dict[str, Any]) -> dict[str, Any]:
-        """The record with the names of the others, if it has them in another spelling: "Age" for
-        "age"."""
+    def _respell(self, record: dict[str, Any]) -> dict[str, Any]:
+        """Spell the record's keys as the other records do: "Age" becomes "age"."""
         found: dict[str, Any] = {}
         for name, cell in record.items():
-            usual = self._spelled.get(spelled(name), name)
+            usual = self._originals.get(fold_name(name), name)
             found[name if usual in record else usual] = cell
         return found
 
 
-def _columns(records: Sequence[dict[str, Any]], names: Sequence[str], want: Wanted) -> tuple[tuple[str, ...], str]:
+def _select_keys(
+    records: Sequence[dict[str, Any]], names: Sequence[str], want: ColumnSpec
+) -> tuple[tuple[str, ...], str]:
     """The keys that the model expects, in its order, and a note."""
     nested = [name for name in names if any(isinstance(record.get(name), list | dict) for record in records)]
     if nested and not want.names:
@@ -98,14 +98,14 @@ def _columns(records: Sequence[dict[str, Any]], names: Sequence[str], want: Want
             f"the input has lists in {listed(nested)} and other fields beside them: omit what does not belong to "
             f"{want.model}"
         )
-    found = find(names, want)
-    return tuple(names[place] for place in found.places), found.note
+    found = match_columns(names, want)
+    return tuple(names[index] for index in found.indices), found.note
 
 
 def rows(value: object, signature: Signature) -> list[object]:
     """The rows of a JSON document. Raises InvalidArgument."""
-    if takes_whole(signature):
-        return _whole_rows(value, signature)
+    if takes_raw(signature):
+        return _raw_rows(value, signature)
     if isinstance(value, dict):
         return _rows_of_object(value, signature)
     if not isinstance(value, list):
@@ -117,7 +117,7 @@ def rows(value: object, signature: Signature) -> list[object]:
     return [value] if _is_row(value, signature.inputs[0]) else value
 
 
-def _whole_rows(value: object, signature: Signature) -> list[object]:
+def _raw_rows(value: object, signature: Signature) -> list[object]:
     """The same for a model that takes any value. Only for a tabular one are wrappers removed."""
     meaning = signature.inputs[0].meaning
     if isinstance(value, dict) and meaning == "columns":
@@ -133,12 +133,12 @@ def _is_row(value: object, spec: TensorSpec) -> bool:
     size = row_size(spec)
     if size is not None and size > 1 and isinstance(value, list) and all(isinstance(one, int | float) for one in value):
         return True  # a single number cannot be a row, so the list has the wrong length
-    return is_one(shape_of(value), spec.row_shape)
+    return is_one_row(shape_of(value), spec.row_shape)
 
 
 def _rows_of_object(value: dict[str, Any], signature: Signature) -> list[object]:
     specs = signature.inputs
-    if all(spec.name in value for spec in specs) and not takes_whole(signature):
+    if all(spec.name in value for spec in specs) and not takes_raw(signature):
         parts = {spec.name: value[spec.name] for spec in specs}
         if all(isinstance(part, dict) for part in value.values()):
             return _by_index(value, signature)
@@ -146,7 +146,7 @@ def _rows_of_object(value: dict[str, Any], signature: Signature) -> list[object]
             return [parts]
         return _transposed(parts)
     for name in WRAPPERS:
-        if name in value and isinstance(value[name], list | dict) and value.keys() - {name} <= BESIDE:
+        if name in value and isinstance(value[name], list | dict) and value.keys() - {name} <= SIBLING_KEYS:
             inner = value[name]
             columns = value.get("columns")
             if isinstance(columns, list) and isinstance(inner, list):
@@ -160,8 +160,8 @@ def _rows_of_object(value: dict[str, Any], signature: Signature) -> list[object]
                 return [{name: cell for name, cell in row.items() if name not in index} for row in inner]
             return rows(inner, signature)
     kinds = {type(part) for part in value.values()}
-    single = len(specs) == row_size(specs[0]) == 1 and not takes_whole(signature)
-    if single and len(value) > 1 and _counts(list(value)) and not kinds & {dict, list}:
+    single = len(specs) == row_size(specs[0]) == 1 and not takes_raw(signature)
+    if single and len(value) > 1 and _are_numbers(list(value)) and not kinds & {dict, list}:
         return list(value.values())  # one column of pandas, by its index
     if kinds == {dict}:
         return _by_index(value, signature)
@@ -169,7 +169,7 @@ def _rows_of_object(value: dict[str, Any], signature: Signature) -> list[object]
         return _transposed(value)
     if kinds == {list} and len(value) == 1:
         (part,) = value.values()
-        if not is_one(shape_of(part), specs[0].row_shape):
+        if not is_one_row(shape_of(part), specs[0].row_shape):
             return _transposed(value)
     return [value]
 
@@ -187,14 +187,14 @@ def _transposed(columns: Mapping[str, Any]) -> list[object]:
 
 def _by_index(value: dict[str, Any], signature: Signature) -> list[object]:
     """pandas' objects of objects: rows inside columns, or columns inside rows."""
-    want = wanted(signature)
+    want = column_spec(signature)
     inner = list(next(iter(value.values())))
     if any(not isinstance(part, dict) or part.keys() != set(inner) for part in value.values()):
         return list(value.values())  # rows by their names, each with its own fields
     columns = _fits(list(value), want)
     index = _fits(inner, want)
     if columns and index:  # both are names, or both are numbers
-        columns, index = not _counts(list(value)) or _counts(inner), not _counts(inner)
+        columns, index = not _are_numbers(list(value)) or _are_numbers(inner), not _are_numbers(inner)
         if columns and index:
             raise InvalidArgument(
                 f"the input has objects by {listed(list(value))} of objects by {listed(inner)}, and either may be the "
@@ -205,13 +205,13 @@ def _by_index(value: dict[str, Any], signature: Signature) -> list[object]:
     return [{name: part[row] for name, part in value.items()} for row in inner]
 
 
-def _fits(names: list[str], want: Wanted) -> bool:
+def _fits(names: list[str], want: ColumnSpec) -> bool:
     try:
-        find(names, want)
+        match_columns(names, want)
     except InvalidArgument:
         return False
     return True
 
 
-def _counts(names: list[str]) -> bool:
+def _are_numbers(names: list[str]) -> bool:
     return all(name.isdecimal() for name in names)

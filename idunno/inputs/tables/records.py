@@ -12,22 +12,22 @@ from itertools import islice
 from typing import IO, Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.cells import TRUTH, is_empty, is_missing, is_number, number
+from idunno.inputs.common.cells import BOOLEANS, is_empty, is_missing, is_number, number
+from idunno.inputs.common.column_matching import ColumnSpec, column_spec, has_expected_name, is_index, match_columns
 from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Reader, Table
-from idunno.inputs.common.wanted_columns import Wanted, find, is_index, names_some, wanted
 from idunno.inputs.tables.layout import Record, is_blank
 from idunno.models.columns import listed
 from idunno.models.signature import Signature
 
 HEAD_BYTES: Final = 1024 * 1024
-_ZERO_IN_FRONT: Final = re.compile(r"\s*0\d+\s*")
+_LEADING_ZERO: Final = re.compile(r"\s*0\d+\s*")
 
 
 class Records:
     """`head`: the table's first records. `reader` opens the table for the given columns."""
 
-    def __init__(self, head: Sequence[Record], signature: Signature, reader: Callable[[Wanted], Reader]) -> None:
-        self._want = _columns([record for record in head if not is_blank(record)], signature)
+    def __init__(self, head: Sequence[Record], signature: Signature, reader: Callable[[ColumnSpec], Reader]) -> None:
+        self._want = _infer_columns([record for record in head if not is_blank(record)], signature)
         self._source = reader(self._want)
         self.note = self._source.note
 
@@ -37,54 +37,54 @@ class Records:
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         chunk = self._source.read(first, last, budget)
         assert isinstance(chunk.rows, Table)
-        return Chunk(chunk.ids, [row if isinstance(row, Bad) else self._value(row) for row in chunk.rows.rows])
+        return Chunk(chunk.ids, [row if isinstance(row, Bad) else self._to_row(row) for row in chunk.rows.rows])
 
     def close(self) -> None:
         self._source.close()
 
-    def _value(self, row: Sequence[object]) -> object:
+    def _to_row(self, row: Sequence[object]) -> object:
         want = self._want
         cells: list[object] = []
-        for place, cell in enumerate(row):
-            if is_empty(cell) if want.is_text(place) else is_missing(cell):
+        for index, cell in enumerate(row):
+            if is_empty(cell) if want.is_text(index) else is_missing(cell):
                 cells.append(None)
-            elif want.is_text(place) or not isinstance(cell, str):
+            elif want.is_text(index) or not isinstance(cell, str):
                 cells.append(cell)
             elif (found := number(cell)) is None:
-                column = want.names[place] if want.names else place + 1
+                column = want.names[index] if want.names else index + 1
                 return Bad(f"holds the text {cell[:40]!r} in column {column}, where the first rows have numbers")
             else:
-                cells.append(bool(found) if cell.strip().lower() in TRUTH else found)
+                cells.append(bool(found) if cell.strip().lower() in BOOLEANS else found)
         return dict(zip(want.names, cells, strict=True)) if want.names else cells
 
 
-def _columns(records: Sequence[Record], signature: Signature) -> Wanted:
+def _infer_columns(records: Sequence[Record], signature: Signature) -> ColumnSpec:
     """Raises InvalidArgument."""
     if not records:
         raise InvalidArgument("the input has no rows")
-    want = wanted(signature)
+    want = column_spec(signature)
     width = max(map(len, records[: HEAD_ROWS // 20]), key=[len(record) for record in records].count)
     records = [record for record in records if len(record) == width]  # without titles
     top = ["" if cell is None else str(cell).strip() for cell in records[0]]
-    named = names_some(top, want) if want.names else not any(map(is_number, top))
-    names, places = want.names, tuple(range(len(want.names) or width))
-    if named and names:
-        places = find(top, want).places
-    elif named:
-        places = tuple(place for place, name in enumerate(top) if name and not (place == 0 and is_index(name)))
-        names = tuple(top[place] for place in places)
+    has_header = has_expected_name(top, want) if want.names else not any(map(is_number, top))
+    names, indices = want.names, tuple(range(len(want.names) or width))
+    if has_header and names:
+        indices = match_columns(top, want).indices
+    elif has_header:
+        indices = tuple(index for index, name in enumerate(top) if name and not (index == 0 and is_index(name)))
+        names = tuple(top[index] for index in indices)
         if len(set(names)) < len(names):
             raise InvalidArgument(f"several columns have the same name ({listed(top)}): give each a unique name")
-    elif len(places) != width:
+    elif len(indices) != width:
         raise InvalidArgument(f"the input has {width} columns ({listed(top)}), the model expects {listed(names, 9)}")
-    texts = tuple(any(_is_text(record[place]) for record in records[named:]) for place in places)
-    return Wanted(want.model, want.inputs, len(places), texts if len(set(texts)) > 1 else texts[:1], names)
+    mask = tuple(any(_is_text(record[index]) for record in records[has_header:]) for index in indices)
+    return ColumnSpec(want.model, want.inputs, len(indices), mask if len(set(mask)) > 1 else mask[:1], names)
 
 
 def _is_text(cell: object) -> bool:
     if not isinstance(cell, str):
         return not (cell is None or isinstance(cell, int | float))
-    return not (is_number(cell) or is_missing(cell)) or _ZERO_IN_FRONT.fullmatch(cell) is not None
+    return not (is_number(cell) or is_missing(cell)) or _LEADING_ZERO.fullmatch(cell) is not None
 
 
 def head_of_text(file: IO[bytes]) -> list[list[str]]:

@@ -10,36 +10,36 @@ from typing import IO, Final
 import python_calamine as calamine
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, whole
+from idunno.inputs.common.column_matching import ColumnSpec
+from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, read_all
 from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Table
-from idunno.inputs.common.wanted_columns import Wanted
 from idunno.inputs.tables.layout import Layout, detect_layout, is_blank
 from idunno.inputs.tables.sheet_formats import shown_with_zeros
 from idunno.models.columns import listed
 
 CELLS_MAX: Final = 20_000_000
-"""In a sheet, empty ones included: about 1 GB as Python values."""
+"""The limit of cells in a sheet, empty ones included: about 1 GB as Python values."""
 
 
 class Sheet:
     """The only sheet of a workbook that the model can use."""
 
-    def __init__(self, file: IO[bytes], want: Wanted) -> None:
-        content = whole(file, "workbook", "save it as .csv")
+    def __init__(self, file: IO[bytes], want: ColumnSpec) -> None:
+        content = read_all(file, "workbook", "save it as .csv")
         file.close()
-        name, grid, layout = _only(_sheets(content), want)
+        name, grid, layout = _choose_sheet(_read_sheets(content), want)
         self.note = layout.note
         # A user may have touched the last cell that a sheet can have.
-        end = next(at for at in range(len(grid.records), 0, -1) if not is_blank(grid.records[at - 1]))
+        end = next(i for i in range(len(grid.records), 0, -1) if not is_blank(grid.records[i - 1]))
         records = grid.records[layout.first : end]
         if grid.fill_merged(layout):
             self.note = "; ".join(filter(None, (self.note, "merged cells were repeated in each of their rows")))
         _check_zeros(content, name, grid, layout, want)
         rows: list[list[object] | Bad] = []
-        texts = [want.is_text(at) for at in range(len(layout.places))]
+        text_mask = [want.is_text(i) for i in range(len(layout.indices))]
         for record in records:
-            cells = [record[place] for place in layout.places]
-            rows.append([_shown(cell) if text else cell for cell, text in zip(cells, texts, strict=True)])
+            cells = [record[index] for index in layout.indices]
+            rows.append([_as_shown(cell) if text else cell for cell, text in zip(cells, text_mask, strict=True)])
         self._rows = rows
 
     def count(self) -> int:
@@ -62,29 +62,28 @@ class _Grid:
     merged: Sequence[tuple[tuple[int, int], tuple[int, int]]]  # the first and last cells of each
 
     def fill_merged(self, layout: Layout) -> bool:
-        """Copy the value of merged cells to each of their rows below the header. Returns whether
-        there are any."""
+        """Copy merged cells to each of their data rows. Returns whether there were any."""
         top, left = self.start
-        places = frozenset(layout.places)
+        indices = frozenset(layout.indices)
         found = False
         for (first, column), (last, _) in self.merged:
-            place = column - left
-            if place in places and first - top >= layout.first:
+            index = column - left
+            if index in indices and first - top >= layout.first:
                 for record in self.records[first - top + 1 : last - top + 1]:
-                    record[place] = self.records[first - top][place]
+                    record[index] = self.records[first - top][index]
                     found = True
         return found
 
 
-def _check_zeros(content: bytes, name: str, grid: _Grid, layout: Layout, want: Wanted) -> None:
+def _check_zeros(content: bytes, name: str, grid: _Grid, layout: Layout, want: ColumnSpec) -> None:
     """Raises InvalidArgument for a number in a string column whose leading zeros come only from its
     format: models that were trained on a text file know 01067, and others 1067."""
     top, left = grid.start
-    places = {place + left for at, place in enumerate(layout.places) if want.is_text(at)}
-    if not places or not content.startswith(b"PK"):
+    indices = {index + left for i, index in enumerate(layout.indices) if want.is_text(i)}
+    if not indices or not content.startswith(b"PK"):
         return
     for row, column, text in shown_with_zeros(content, name):
-        if column in places and row - top >= layout.first:
+        if column in indices and row - top >= layout.first:
             raise InvalidArgument(
                 f"the sheet shows {text}, but the cell holds the number {int(text)}, and the model takes text: save the "
                 "sheet as .csv to give what it shows"
@@ -94,17 +93,17 @@ def _check_zeros(content: bytes, name: str, grid: _Grid, layout: Layout, want: W
 def head_of_workbook(file: IO[bytes]) -> list[list[object]]:
     """The first records of the first sheet. `file` stays where it is."""
     start = file.tell()
-    sheets = _sheets(whole(file, "workbook", "save it as .csv"))
+    sheets = _read_sheets(read_all(file, "workbook", "save it as .csv"))
     file.seek(start)
     return next(iter(sheets.values())).records[:HEAD_ROWS]
 
 
-def _shown(cell: object) -> object:
+def _as_shown(cell: object) -> object:
     """Sheets hold all numbers as floats: 3.0 is shown as 3."""
     return int(cell) if isinstance(cell, float) and cell.is_integer() else cell
 
 
-def _sheets(content: bytes) -> dict[str, _Grid]:
+def _read_sheets(content: bytes) -> dict[str, _Grid]:
     """The visible sheets with anything in them."""
     if content.startswith(b"PK"):
         try:
@@ -137,19 +136,19 @@ def _sheets(content: bytes) -> dict[str, _Grid]:
     return found
 
 
-def _only(sheets: dict[str, _Grid], want: Wanted) -> tuple[str, _Grid, Layout]:
+def _choose_sheet(sheets: dict[str, _Grid], want: ColumnSpec) -> tuple[str, _Grid, Layout]:
     found: dict[str, Layout] = {}
     errors: list[str] = []
     for name, grid in sheets.items():
         try:
             found[name] = detect_layout(
-                [[_shown(cell) for cell in record] for record in grid.records[:HEAD_ROWS]], want
+                [[_as_shown(cell) for cell in record] for record in grid.records[:HEAD_ROWS]], want
             )
         except InvalidArgument as error:
             errors.append(f"{name}: {error}" if len(sheets) > 1 else str(error))
-    right = [name for name in found if found[name].right >= 0.5] or list(found)
-    if len(right) > 1:
-        raise InvalidArgument(f"the model can use each of the sheets {listed(right)}: save the intended one as .csv")
-    if not right:
+    usable = [name for name in found if found[name].valid_fraction >= 0.5] or list(found)
+    if len(usable) > 1:
+        raise InvalidArgument(f"the model can use each of the sheets {listed(usable)}: save the intended one as .csv")
+    if not usable:
         raise InvalidArgument("; ".join(errors[:3]))
-    return right[0], sheets[right[0]], found[right[0]]
+    return usable[0], sheets[usable[0]], found[usable[0]]

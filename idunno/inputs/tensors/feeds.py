@@ -17,38 +17,38 @@ from unicodedata import normalize
 import numpy as np
 
 from idunno.inputs.common import values
-from idunno.inputs.common.cells import TRUTH
+from idunno.inputs.common.cells import BOOLEANS
 from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common.rows import Array, Bad, Chunk, EncodedImage, Table
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.preprocessing import preprocess
 from idunno.inputs.tensors import raw_inputs
 from idunno.models.columns import MISSING_MARKERS
-from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec, row_size, takes_whole
+from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec, row_size, takes_raw
 
-_WHOLE: Final = re.compile(r"(-?\d+)(\.0+)?")
+_INTEGER: Final = re.compile(r"(-?\d+)(\.0+)?")
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
     """Rows whose parts have the same shapes, so that they can be run together."""
 
-    places: Sequence[int]  # in the chunk
-    rows: dict[str, Array]  # by input: one row for each place, on axis 0
-    whole: dict[str, Array]  # by input without a batch axis: the value that all places share
+    indices: Sequence[int]  # the rows' positions in the chunk
+    rows: dict[str, Array]  # by input: one row for each index, on axis 0
+    shared: dict[str, Array]  # by input without a batch axis: the value that all rows share
 
 
 def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     """The rows of `chunk` as arrays, and the invalid rows by position."""
-    if takes_whole(signature):
-        places, rows, bad = raw_inputs.read(chunk, signature)
-        return [Group(places, {signature.inputs[0].name: rows}, {})] if places else [], bad
-    groups, bad = _feeds(chunk, signature)
-    markers = MISSING_MARKERS if isinstance(chunk.rows, Table) and chunk.rows.written else frozenset(("",))
+    if takes_raw(signature):
+        indices, rows, bad = raw_inputs.read(chunk, signature)
+        return [Group(indices, {signature.inputs[0].name: rows}, {})] if indices else [], bad
+    groups, bad = _convert(chunk, signature)
+    markers = MISSING_MARKERS if isinstance(chunk.rows, Table) and chunk.rows.all_text else frozenset(("",))
     for spec in signature.inputs:
         if spec.missing is not None or spec.numbers or spec.truths or spec.bare:
             for group in groups:
-                arrays = group.whole if spec.batch_axis is None else group.rows
+                arrays = group.shared if spec.batch_axis is None else group.rows
                 arrays[spec.name] = _in_model_spelling(arrays[spec.name], markers, spec)
     return groups, bad
 
@@ -56,15 +56,15 @@ def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Ba
 def _in_model_spelling(texts: Array, markers: Collection[str], spec: TensorSpec) -> Array:
     """The strings in the model's spelling."""
     cells: list[str] = texts.reshape(-1).tolist()
-    words = {cell: _word(cell, markers, spec) for cell in set(cells)}  # usually a few
+    words = {cell: _respell(cell, markers, spec) for cell in set(cells)}  # usually a few
     if all(cell == word for cell, word in words.items()):
         return texts
-    made: Array = np.empty(texts.size, object)
-    made[:] = [words[cell] for cell in cells]
-    return made.reshape(texts.shape)
+    result: Array = np.empty(texts.size, object)
+    result[:] = [words[cell] for cell in cells]
+    return result.reshape(texts.shape)
 
 
-def _word(cell: str, markers: Collection[str], spec: TensorSpec) -> str:
+def _respell(cell: str, markers: Collection[str], spec: TensorSpec) -> str:
     """A cell without table formatting, and with the model's spelling of missing values, integers (1
     or 1.0) and booleans."""
     if spec.bare:
@@ -73,46 +73,46 @@ def _word(cell: str, markers: Collection[str], spec: TensorSpec) -> str:
             cell = cell[2:-1]
     if spec.missing is not None and cell in markers:
         return spec.missing
-    if spec.truths and cell.lower() in TRUTH:
-        return spec.truths[TRUTH[cell.lower()]]
-    if spec.numbers and (found := _WHOLE.fullmatch(cell)):
+    if spec.truths and cell.lower() in BOOLEANS:
+        return spec.truths[BOOLEANS[cell.lower()]]
+    if spec.numbers and (found := _INTEGER.fullmatch(cell)):
         return found[1] + spec.numbers.removeprefix("1")
     return cell
 
 
-def _feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
+def _convert(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     rows = chunk.rows
     specs = signature.inputs
     if isinstance(rows, Table):
-        return _table(rows, signature)
+        return _convert_table(rows, signature)
     if isinstance(rows, np.ndarray | list) and len(rows):
-        together = _together(rows, specs)
-        if together is not None:
-            return [Group(range(len(rows)), together, {})], {}
-    return _one_by_one(enumerate(rows), signature)
+        arrays = _convert_all(rows, specs)
+        if arrays is not None:
+            return [Group(range(len(rows)), arrays, {})], {}
+    return _convert_each(enumerate(rows), signature)
 
 
-def _table(table: Table, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
+def _convert_table(table: Table, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     specs = signature.inputs
-    places = [place for place, row in enumerate(table.rows) if not isinstance(row, Bad)]
+    indices = [index for index, row in enumerate(table.rows) if not isinstance(row, Bad)]
     good = [row for row in table.rows if not isinstance(row, Bad)]
     if good and len(set(map(len, good))) == 1:
-        together = _columns(good, specs, written=table.written)
-        if together is not None:
-            bad = {place: row for place, row in enumerate(table.rows) if isinstance(row, Bad)}
-            return [Group(places, together, {})], bad
-    return _one_by_one(((place, _cells(row, specs)) for place, row in enumerate(table.rows)), signature)
+        arrays = _convert_columns(good, specs, all_text=table.all_text)
+        if arrays is not None:
+            bad = {index: row for index, row in enumerate(table.rows) if isinstance(row, Bad)}
+            return [Group(indices, arrays, {})], bad
+    return _convert_each(((index, _split_cells(row, specs)) for index, row in enumerate(table.rows)), signature)
 
 
-def _columns(
-    rows: Sequence[Sequence[object]], specs: Sequence[TensorSpec], *, written: bool
+def _convert_columns(
+    rows: Sequence[Sequence[object]], specs: Sequence[TensorSpec], *, all_text: bool
 ) -> dict[str, Array] | None:
     """Rows of one length for all inputs; None if each must be inspected."""
     found: dict[str, Array] = {}
     try:
-        for spec, part in zip(specs, _parts_of_cells(len(rows[0]), specs), strict=True):
+        for spec, part in zip(specs, _cell_slices(len(rows[0]), specs), strict=True):
             cells = rows if len(specs) == 1 else [row[part] for row in rows]
-            array = None if spec.batch_axis is None else values.table(cells, spec, written=written)
+            array = None if spec.batch_axis is None else values.table(cells, spec, all_text=all_text)
             if array is None:
                 return None
             found[spec.name] = array.reshape(len(rows), *values.fit(_shape(array.shape[1]), spec))
@@ -121,12 +121,12 @@ def _columns(
     return found
 
 
-def _cells(row: Sequence[object] | Array | Bad, specs: Sequence[TensorSpec]) -> object:
+def _split_cells(row: Sequence[object] | Array | Bad, specs: Sequence[TensorSpec]) -> object:
     """A table's cells as a value for each input."""
     if isinstance(row, Bad):
         return row
     try:
-        parts = _parts_of_cells(len(row), specs)
+        parts = _cell_slices(len(row), specs)
     except RowError as error:
         return Bad(str(error))
     cells = [row[part] if _shape(part.stop - part.start) else row[part.start] for part in parts]
@@ -138,21 +138,21 @@ def _shape(width: int) -> tuple[int, ...]:
     return () if width == 1 else (width,)
 
 
-def _parts_of_cells(width: int, specs: Sequence[TensorSpec]) -> list[slice]:
+def _cell_slices(width: int, specs: Sequence[TensorSpec]) -> list[slice]:
     """Which cells of a row belong to which input. One input may take any number."""
     sizes = [row_size(spec) for spec in specs]
     rest = width - sum(size or 0 for size in sizes)
     if sizes.count(None) > 1 or rest < 0 or (rest and None not in sizes):
         raise RowError(f"has {width} values, the model's inputs are {', '.join(map(str, specs))}")
     parts: list[slice] = []
-    at = 0
+    first = 0
     for size in sizes:
-        parts.append(slice(at, at + (rest if size is None else size)))
-        at = parts[-1].stop
+        parts.append(slice(first, first + (rest if size is None else size)))
+        first = parts[-1].stop
     return parts
 
 
-def _together(rows: Array | list[object], specs: Sequence[TensorSpec]) -> dict[str, Array] | None:
+def _convert_all(rows: Array | list[object], specs: Sequence[TensorSpec]) -> dict[str, Array] | None:
     """Rows of one shape for all inputs; None if each must be inspected."""
     parts: list[Array | list[object]] = [rows]
     if isinstance(rows, list) and isinstance(rows[0], dict):
@@ -164,7 +164,7 @@ def _together(rows: Array | list[object], specs: Sequence[TensorSpec]) -> dict[s
         return None
     found: dict[str, Array] = {}
     for part, spec in zip(parts, specs, strict=True):
-        array = None if spec.batch_axis is None else _stacked(part, spec)
+        array = None if spec.batch_axis is None else _stack(part, spec)
         if array is None:
             return None
         try:
@@ -174,7 +174,7 @@ def _together(rows: Array | list[object], specs: Sequence[TensorSpec]) -> dict[s
     return found
 
 
-def _stacked(rows: Array | list[object], spec: TensorSpec) -> Array | None:
+def _stack(rows: Array | list[object], spec: TensorSpec) -> Array | None:
     """Rows of one input as one array in its type; None if each must be inspected."""
     if spec.type == TEXT:
         if not isinstance(rows, list):
@@ -191,37 +191,36 @@ def _stacked(rows: Array | list[object], spec: TensorSpec) -> Array | None:
     return values.cast(array, values.type_of(spec)) if array.dtype.kind in "biuf" else None
 
 
-def _one_by_one(rows: Iterable[tuple[int, object]], signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
+def _convert_each(rows: Iterable[tuple[int, object]], signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     specs = signature.inputs
     bad: dict[int, Bad] = {}
     groups: dict[object, tuple[list[int], list[list[Array]]]] = {}
-    for place, value in rows:
+    for index, value in rows:
         try:
             parts = _split(value, specs)
-            arrays = [_array(part, spec, signature) for part, spec in zip(parts, specs, strict=True)]
+            arrays = [_convert_row(part, spec, signature) for part, spec in zip(parts, specs, strict=True)]
         except RowError as error:
-            bad[place] = Bad(str(error))
+            bad[index] = Bad(str(error))
             continue
-        places, members = groups.setdefault(tuple(map(_alike, arrays, specs)), ([], []))
-        places.append(place)
+        indices, members = groups.setdefault(tuple(map(_group_key, arrays, specs)), ([], []))
+        indices.append(index)
         members.append(arrays)
     found = []
-    for places, members in groups.values():
+    for indices, members in groups.values():
         columns = dict(zip(specs, zip(*members, strict=True), strict=True))
         stacked = {spec.name: np.stack(column) for spec, column in columns.items() if spec.batch_axis is not None}
-        whole = {spec.name: column[0] for spec, column in columns.items() if spec.batch_axis is None}
-        found.append(Group(places, stacked, whole))
+        shared = {spec.name: column[0] for spec, column in columns.items() if spec.batch_axis is None}
+        found.append(Group(indices, stacked, shared))
     return found, bad
 
 
-def _alike(array: Array, spec: TensorSpec) -> object:
-    """Arrays for which this is equal may go together."""
+def _group_key(array: Array, spec: TensorSpec) -> object:
     if spec.batch_axis is not None:
         return array.shape
     return array.shape, tuple(array.reshape(-1)) if array.dtype.kind == "O" else array.tobytes()
 
 
-def _array(value: object, spec: TensorSpec, signature: Signature) -> Array:
+def _convert_row(value: object, spec: TensorSpec, signature: Signature) -> Array:
     """One row of an input. Raises RowError."""
     if spec.meaning == IMAGE and isinstance(value, str):
         with suppress(RowError):  # any other string gets the usual error
@@ -247,6 +246,6 @@ def _split(value: object, specs: Sequence[TensorSpec]) -> list[object]:
     if len(names) == 1:
         return [value]
     if isinstance(value, list | np.ndarray) and len(value) and not isinstance(value[0], list | np.ndarray):  # a row
-        return _split(_cells(value, specs), specs)
+        return _split(_split_cells(value, specs), specs)
     what = "is an image" if isinstance(value, EncodedImage) else "has one value"
     raise RowError(f"{what}, the model's inputs are {', '.join(names)}: use an object with these names")

@@ -15,9 +15,9 @@ import msgspec
 import numpy as np
 
 from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.column_matching import ColumnSpec, column_spec, match_columns
 from idunno.inputs.common.rows import Array, Bad, Chunk, EncodedImage, Table
 from idunno.inputs.common.values import RowError
-from idunno.inputs.common.wanted_columns import Wanted, find, wanted
 from idunno.inputs.images.decoding import decode
 from idunno.models.columns import listed
 from idunno.models.signature import IMAGE, Signature
@@ -29,27 +29,26 @@ PIXELS_KEPT: Final = 32_000_000
 def read(chunk: Chunk, signature: Signature) -> tuple[list[int], Array, dict[int, Bad]]:
     """The positions of the valid rows, those rows, and the invalid ones by position."""
     readers: dict[str, Callable[[object], object]] = {
-        "columns": partial(_record, wanted(signature)),
-        "file": _file,
+        "columns": partial(_read_record, column_spec(signature)),
+        "file": _read_file,
         IMAGE: _Images().read,
     }
-    reader = readers.get(signature.inputs[0].meaning, _value)
+    reader = readers.get(signature.inputs[0].meaning, _read_value)
     good: dict[int, object] = {}
     bad: dict[int, Bad] = {}
-    for place, row in enumerate(chunk.rows.rows if isinstance(chunk.rows, Table) else chunk.rows):
+    for index, row in enumerate(chunk.rows.rows if isinstance(chunk.rows, Table) else chunk.rows):
         try:
             if isinstance(row, Bad):
                 raise RowError(row.error)
-            good[place] = reader(row.tolist() if isinstance(row, np.ndarray | np.generic) else row)
+            good[index] = reader(row.tolist() if isinstance(row, np.ndarray | np.generic) else row)
         except RowError as error:
-            bad[place] = Bad(str(error))
+            bad[index] = Bad(str(error))
     rows = _with_all_columns(list(good.values())) if signature.inputs[0].meaning == "columns" else good.values()
     return list(good), np.fromiter(rows, object, len(good)), bad
 
 
 def _with_all_columns(rows: list[object]) -> list[object]:
-    """A column that only some rows leave out has missing values there, also if each is run
-    alone."""
+    """Fill the columns that only some rows omit, so that a row run alone has them too."""
     headers = dict.fromkeys(tuple(row) for row in rows if isinstance(row, dict))
     if len(headers) < 2:
         return rows
@@ -57,21 +56,21 @@ def _with_all_columns(rows: list[object]) -> list[object]:
     return [empty | row if isinstance(row, dict) else row for row in rows]
 
 
-def _value(row: object) -> object:
+def _read_value(row: object) -> object:
     if isinstance(row, EncodedImage):
         raise RowError("is a file or an image, and the model takes JSON values or the rows of a table")
     return row
 
 
-def _record(want: Wanted, row: object) -> object:
+def _read_record(want: ColumnSpec, row: object) -> object:
     """An object with the columns that the model names. Without names, an object or a list."""
-    if not isinstance(_value(row), dict | list):
+    if not isinstance(_read_value(row), dict | list):
         row = [row]
     if not want.names:
         return row
     if isinstance(row, dict):
         cells = list(row.values())
-        row = [cells[place] for place in _places(tuple(row), want)]
+        row = [cells[index] for index in _column_indices(tuple(row), want)]
     assert isinstance(row, list)
     if len(row) != len(want.names):
         raise RowError(f"has {len(row)} values, the model expects {listed(want.names, 9)}")
@@ -79,14 +78,14 @@ def _record(want: Wanted, row: object) -> object:
 
 
 @lru_cache(maxsize=16)
-def _places(names: tuple[str, ...], want: Wanted) -> tuple[int, ...]:
+def _column_indices(names: tuple[str, ...], want: ColumnSpec) -> tuple[int, ...]:
     try:
-        return find(names, want).places
+        return match_columns(names, want).indices
     except InvalidArgument as error:
         raise RowError(str(error).removeprefix("the input ")) from None
 
 
-def _file(row: object) -> bytes:
+def _read_file(row: object) -> bytes:
     if isinstance(row, EncodedImage):
         return row.content
     if isinstance(row, bytes):
@@ -104,7 +103,7 @@ def _file(row: object) -> bytes:
 
 def from_base64(text: str) -> bytes:
     """The file in a string, which may be a data URL. Raises RowError."""
-    return _file({"b64": text.rpartition("base64,")[2]})
+    return _read_file({"b64": text.rpartition("base64,")[2]})
 
 
 class _Images:
@@ -116,7 +115,7 @@ class _Images:
             row = from_base64(row)
         if not isinstance(row, EncodedImage | bytes | dict):
             raise RowError("holds numbers, the model takes images: send image files")
-        content = _file(row)
+        content = _read_file(row)
         image = decode(content, "RGB")
         self._pixels += image.width * image.height
         return image if self._pixels <= PIXELS_KEPT else content

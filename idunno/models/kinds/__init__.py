@@ -71,7 +71,7 @@ def kind(name: str) -> Kind:
             f"{', '.join(sorted([*BUILT_IN, *plugins()]))}. A plug-in must be installed on every node"
         )
     try:
-        found = named(where)
+        found = import_object(where)
     except Exception as error:
         raise InvalidArgument(f"the plug-in {where} cannot be imported: {error!r}; fix it or remove it") from error
     if not isinstance(found, Kind) or found.name != name:
@@ -79,7 +79,7 @@ def kind(name: str) -> Kind:
     return found
 
 
-def named(where: str) -> Any:
+def import_object(where: str) -> Any:
     """Import the object at "module:name"."""
     module, _, name = where.partition(":")
     return getattr(import_module(module), name)
@@ -94,8 +94,7 @@ def plugins() -> dict[str, str]:
 
 
 def find_model(path: Path, api: str = "") -> FoundModel:
-    """The model at `path`, a file or a folder. `api`: its entry point. Raises InvalidArgument,
-    OSError."""
+    """The model in a file or folder. `api`: its entry point. Raises InvalidArgument, OSError."""
     path.stat()  # first, so that a missing file is reported as missing
     notes: list[str] = []
     for one in _kinds(notes):

@@ -16,7 +16,7 @@ from idunno.base.errors import InvalidArgument
 
 PIECE: Final = 1024 * 1024
 OVERLAP: Final = 256
-"""Between two chunks, so that a short string is complete in one of them."""
+"""The bytes that two chunks share, so that a short string is complete in one of them."""
 MEMBER_BYTES_MAX: Final = 64 * 1024 * 1024
 """The most that is read of a metadata file in an archive."""
 DAMAGED: Final = (zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, lzma.LZMAError, EOFError)
@@ -43,12 +43,12 @@ def pieces(path: Path) -> Iterator[bytes]:
     start, last = head(path, 8), b""
     opened = next((how for magic, how in _COMPRESSED.items() if start.startswith(magic)), None)
     with readable(path), opened(path) if opened else open(path, "rb") as file:
-        for piece in _inflated(file) if start[:1] == b"\x78" else iter(lambda: file.read(PIECE), b""):
+        for piece in _decompress(file) if start[:1] == b"\x78" else iter(lambda: file.read(PIECE), b""):
             yield last + piece
             last = piece[-OVERLAP:]
 
 
-def _inflated(file: IO[bytes]) -> Iterator[bytes]:
+def _decompress(file: IO[bytes]) -> Iterator[bytes]:
     stream = zlib.decompressobj()
     while not stream.eof and (compressed := stream.unconsumed_tail or file.read(PIECE)):
         yield stream.decompress(compressed, PIECE)

@@ -18,7 +18,7 @@ WORKAROUNDS: Final = {
     ".ipynb": "save the model in the notebook, and deploy that file",
     **dict.fromkeys((".zip", ".tar", ".gz", ".tgz"), "extract it, and deploy the folder"),
 }
-"""By file suffix."""
+"""Advice for a file of no known kind, by its suffix."""
 
 
 def refusal(path: Path) -> str:

@@ -2,10 +2,10 @@
 #
 # Rule 1: the signature specifies each batch axis, and whether rows may be batched. While that is
 #         undecided, rows run one at a time. As soon as two have different outputs, the
-#         batch-invariance check decides. Before that it could show nothing.
+#         batch-invariance check decides. Equal outputs would show nothing.
 # Rule 2: a model with a fixed batch size gets exactly that many rows in each call. A short batch is
 #         padded by repeating its last row.
-# Rule 3: code that takes a table gets each request whole, so that its response matches the model's
+# Rule 3: code that takes a table gets a request unsplit, so that its response matches the model's
 #         own library, and does not depend on what earlier rows have shown. The only exception is a
 #         model that returns its outputs in another order.
 from __future__ import annotations
@@ -38,13 +38,13 @@ from idunno.runner.interface.model import (
     RowOutput,
     Watcher,
     named_outputs,
-    spread,
+    sample_indices,
 )
 
 ROWS_MAX: Final = 4_096
-"""In one call, however small the rows are: their outputs are briefly Python values of about 1 KB
-each. More of them overflow the CPU cache, and take a quarter longer."""
-FILES: Final = (".toml", ".json", ".txt", ".yaml", ".yml")
+"""The limit of rows in one call, however small they are. Each output is briefly a Python value of
+about 1 KB. More of them overflow the CPU cache, and take a quarter longer."""
+METADATA_SUFFIXES: Final = (".toml", ".json", ".txt", ".yaml", ".yml")
 INCONCLUSIVE_MAX: Final = 3
 """After this many checks without a verdict, a process stays at one row a call."""
 SLOW_S: Final = 3.0
@@ -53,7 +53,7 @@ SLOW_S: Final = 3.0
 T = TypeVar("T")
 Call: TypeAlias = Callable[[int, int], T]
 """Runs the rows [first, last) of a group in one call."""
-Output: TypeAlias = Callable[[T, int], list[Any]]
+RowGetter: TypeAlias = Callable[[T, int], list[Any]]
 """The outputs of one row in the result of a call: none if the model rejected it."""
 
 
@@ -64,17 +64,17 @@ class BatchedModel(ABC):
     watcher: Watcher | None = None
     before_call: Callable[[], None] | None = None
     _rows_max: int
-    _inconclusive = 0
-    _measured: frozenset[str] = frozenset()
+    _inconclusive_checks = 0
+    _axes_to_measure: frozenset[str] = frozenset()
     """The outputs whose batch axis the model does not declare."""
 
     @abstractmethod
-    def _run(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
+    def _run(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[Any]:
         """The outputs of a run, in the signature's order. Raises BatchRejected."""
 
     @abstractmethod
-    def _json_outputs(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
-        """The same as a JSON value for each row."""
+    def _json_outputs(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[object]:
+        """As `_run`, with a JSON value for each row."""
 
     def settle(self, signature: Signature) -> None:
         self.signature = signature if signature.merged is not None else self._with_merging(signature)
@@ -99,13 +99,13 @@ class BatchedModel(ABC):
 
         def predict(first: int, last: int) -> list[object]:
             rows = {name: array[first:last] for name, array in group.rows.items()}
-            return self._json_outputs(rows, group.whole, last - first)
+            return self._json_outputs(rows, group.shared, last - first)
 
-        def output(results: list[RowOutput | Bad], at: int) -> list[object]:
-            return [one.output] if isinstance(one := results[at], RowOutput) else []
+        def output(results: list[RowOutput | Bad], i: int) -> list[object]:
+            return [one.output] if isinstance(one := results[i], RowOutput) else []
 
-        in_calls = self._whole if is_request and self.signature.whole else self._in_calls
-        calls = in_calls(group, lambda first, last: rejections.each(predict, first, last), output)
+        run = self._run_unsplit if is_request and self.signature.whole else self._run_in_calls
+        calls = run(group, lambda first, last: rejections.predict_rows(predict, first, last), output)
         results = calls[0] if len(calls) == 1 else [one for call in calls for one in call]
         if self.watcher is not None:
             self.watcher(self.signature, group, lambda row: named_outputs(self.signature, results[row]))
@@ -115,18 +115,18 @@ class BatchedModel(ABC):
         raise ModelFailed("this kind of model cannot stream")
 
     def tensors(self, group: Group) -> list[Array | list[Any]]:
-        count = len(group.places)
+        count = len(group.indices)
 
         def call(first: int, last: int) -> list[Array | list[Any]]:
             rows, size = group.rows, last - first
             if size < count:
                 rows = {name: array[first:last] for name, array in rows.items()}
-            results, ran = self._run(rows, group.whole, size), self.signature.batch or size
+            results, ran = self._run(rows, group.shared, size), self.signature.batch or size
             specs = self.signature.outputs
             return [outputs.by_row(one, spec, ran)[:size] for one, spec in zip(results, specs, strict=True)]
 
-        in_calls = self._whole if self.signature.whole else self._in_calls
-        parts = in_calls(group, call, lambda columns, at: [column[at] for column in columns])
+        run = self._run_unsplit if self.signature.whole else self._run_in_calls
+        parts = run(group, call, lambda columns, i: [column[i] for column in columns])
         columns = parts[0]
         if len(parts) > 1:
             columns = [[value for part in column for value in part] for column in zip(*parts, strict=True)]
@@ -138,26 +138,26 @@ class BatchedModel(ABC):
             )
         return columns
 
-    def _in_places(self, groups: Sequence[Group], bad: Mapping[int, Bad], count: int) -> list[RowOutput | Bad]:
+    def _predict_in_order(self, groups: Sequence[Group], bad: Mapping[int, Bad], count: int) -> list[RowOutput | Bad]:
         """The outputs for a chunk of `count` rows, in its order."""
-        if groups and groups[0].places == range(count):  # the usual case, in less time
+        if groups and groups[0].indices == range(count):  # a fast path for the usual case
             return self.predict_group(groups[0], is_request=False)
         results: list[RowOutput | Bad] = [Bad("has no output")] * count
-        for place, error in bad.items():
-            results[place] = Bad(one_line(error.error))
+        for index, error in bad.items():
+            results[index] = Bad(one_line(error.error))
         for group in groups:
-            for place, result in zip(group.places, self.predict_group(group, is_request=False), strict=True):
-                results[place] = result
+            for index, result in zip(group.indices, self.predict_group(group, is_request=False), strict=True):
+                results[index] = result
         return results
 
-    def _given(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> dict[str, Array]:
+    def _prepare_inputs(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> dict[str, Array]:
         """The inputs of a call, in the model's layout. Raises what `before_call` raises."""
         if self.before_call is not None:
             self.before_call()
         given = {}
         for spec in self.signature.inputs:
             if spec.batch_axis is None:
-                given[spec.name] = whole[spec.name]
+                given[spec.name] = shared[spec.name]
                 continue
             array = rows[spec.name]
             if count < self.signature.batch:
@@ -172,86 +172,77 @@ class BatchedModel(ABC):
     def check(self, group: Group, *, add_missing: bool = False) -> None:
         if self.signature.batched is not None:
             return
-        rows = invariance.take(group.rows, range(min(len(group.places), CHECK_ROWS)))
-        add_missing = add_missing and self.signature.why != invariance.DIED
+        rows = invariance.take(group.rows, range(min(len(group.indices), CHECK_ROWS)))
+        add_missing = add_missing and self.signature.why != invariance.LOAD_CRASHED
         with suppress(BatchRejected):  # rows that the model rejects alone are ignored
-            self.signature = invariance.check(
-                self.signature,
-                self._run,
-                rows,
-                group.whole,
-                time.perf_counter,
-                None,
-                self._measured,
-                add_missing=add_missing,
-            )
+            arguments = self.signature, self._run, rows, group.shared, time.perf_counter
+            self.signature = invariance.check(*arguments, measured=self._axes_to_measure, add_missing=add_missing)
 
-    def keeps_apart(self, group: Group) -> bool:
-        signature = self.signature
-        return not signature.batched or (signature.missing_apart and bool(missing_values.incomplete(group.rows).any()))
+    def has_unbatched_rows(self, group: Group) -> bool:
+        batched, missing_apart = self.signature.batched, self.signature.missing_apart
+        return not batched or (missing_apart and bool(missing_values.missing_mask(group.rows).any()))
 
-    def _whole(self, group: Group, call: Call[T], output: Output[T]) -> list[T]:
-        """The result of one call for all rows, unless they turn out to come back in another
-        order."""
-        count, began_s = len(group.places), time.perf_counter()
+    def _run_unsplit(self, group: Group, call: Call[T], output: RowGetter[T]) -> list[T]:
+        """Run all rows in one call, unless the model turns out to reorder its outputs."""
+        count, began_s = len(group.indices), time.perf_counter()
         try:
             result = call(0, count)
         except BatchRejected:
             if count == 1 or self.signature.batched:
                 raise
-            return self._in_calls(group, call, output)  # it may take only one row a call
+            return self._run_in_calls(group, call, output)  # it may take only one row a call
         if count > 1 and self._may_check and time.perf_counter() - began_s < SLOW_S:
-            self._check_if_apart(group, {at: output(result, at) for at in spread(count)})
-        return [result] if self.signature.whole else self._in_calls(group, call, output)
+            self._check_if_distinct(group, {i: output(result, i) for i in sample_indices(count)})
+        return [result] if self.signature.whole else self._run_in_calls(group, call, output)
 
-    def _in_calls(self, group: Group, call: Call[T], output: Output[T]) -> list[T]:
+    def _run_in_calls(self, group: Group, call: Call[T], output: RowGetter[T]) -> list[T]:
         """The results for all rows, in as few calls as the signature allows."""
-        count, was_merged = len(group.places), self.signature.merged
+        count, was_merged = len(group.indices), self.signature.merged
         done: list[T] = []
         if self.signature.batched is None:
-            if self._measured and not self.signature.why.startswith(invariance.INCONCLUSIVE):
+            if self._axes_to_measure and not self.signature.why.startswith(invariance.INCONCLUSIVE):
                 self.check(group)  # no output can be read before its axes are known
-            done = self._until_checked(group, call, output)
+            done = self._run_until_checked(group, call, output)
         # A check may just have shown that these rows, perhaps of several requests, interact.
         is_batched = self.signature.batched and self.signature.merged == was_merged
         if is_batched and self.signature.missing_apart:
-            return done + [call(first, last) for first, last in missing_values.runs(group.rows, len(done))]
+            return done + [call(first, last) for first, last in missing_values.call_ranges(group.rows, len(done))]
         step = (self.signature.batch or count) if is_batched else 1
         return done + [call(first, min(first + step, count)) for first in range(len(done), count, step)]
 
-    def _until_checked(self, group: Group, call: Call[T], output: Output[T]) -> list[T]:
+    def _run_until_checked(self, group: Group, call: Call[T], output: RowGetter[T]) -> list[T]:
         """The results of the first rows, each run alone, until a check has a verdict."""
         done: list[T] = []
         first: dict[int, list[Any]] = {}  # the first row that the model took
-        while len(done) < len(group.places) and self._may_check:
-            at, began_s = len(done), time.perf_counter()
-            done.append(call(at, at + 1))
-            found = output(done[at], 0)
+        while len(done) < len(group.indices) and self._may_check:
+            i, began_s = len(done), time.perf_counter()
+            done.append(call(i, i + 1))
+            found = output(done[i], 0)
             if first and time.perf_counter() - began_s < SLOW_S:
-                self._check_if_apart(group, first | {at: found})
-            first = first or ({at: found} if found else {})
+                self._check_if_distinct(group, first | {i: found})
+            first = first or ({i: found} if found else {})
         return done
 
     @property
     def _may_check(self) -> bool:
-        return self.signature.batched is None and self._inconclusive < INCONCLUSIVE_MAX
+        return self.signature.batched is None and self._inconclusive_checks < INCONCLUSIVE_MAX
 
-    def _check_if_apart(self, group: Group, outputs: Mapping[int, list[Any]]) -> None:
+    def _check_if_distinct(self, group: Group, outputs: Mapping[int, list[Any]]) -> None:
         """Run the check if two of these rows have different outputs, with those two first."""
-        good = [at for at, found in outputs.items() if found]
-        other = next((at for at in good[1:] if _differ(outputs[good[0]], outputs[at])), None)
+        good = [i for i, found in outputs.items() if found]
+        other = next((i for i in good[1:] if _differ(outputs[good[0]], outputs[i])), None)
         if other is not None:
-            places = list(dict.fromkeys([good[0], other, *spread(len(group.places))]))
-            self._inconclusive += 1  # also if the request times out meanwhile
-            self.check(Group(places, invariance.take(group.rows, places), group.whole))
-            self._inconclusive -= self.signature.batched is not None
+            indices = list(dict.fromkeys([good[0], other, *sample_indices(len(group.indices))]))
+            self._inconclusive_checks += 1  # also if the request times out meanwhile
+            self.check(Group(indices, invariance.take(group.rows, indices), group.shared))
+            self._inconclusive_checks -= self.signature.batched is not None
 
 
 def _differ(one: list[Any], other: list[Any]) -> bool:
     with suppress(ValueError):  # arrays have no truth value
         if one == other:  # the usual case, in a hundredth of the time
             return False
-    return Baseline([one, other]).tells_rows_apart
+    return Baseline([one, other]).has_distinct_rows
 
 
 def rows_max(signature: Signature) -> int:
@@ -265,11 +256,11 @@ def _row_bytes(spec: TensorSpec) -> int:
     return type_of(spec).itemsize * math.prod(224 if n is None else max(1, n) for n in spec.row_shape)
 
 
-def small_files(folder: str) -> dict[str, bytes]:
+def metadata_files(folder: str) -> dict[str, bytes]:
     """The metadata files beside the model."""
     found = {}
     for entry in os.scandir(folder):
-        if entry.name.endswith(FILES) and entry.is_file() and entry.stat().st_size <= FILE_BYTES_MAX:
+        if entry.name.endswith(METADATA_SUFFIXES) and entry.is_file() and entry.stat().st_size <= FILE_BYTES_MAX:
             with open(entry.path, "rb") as file:
                 found[entry.name] = file.read()
     return found

@@ -13,10 +13,9 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 
 TOLERANCE: Final = 1e-3
-"""Relative to a field's largest value. A batch is summed in another order than a single row."""
-TOLERANCE_HALF: Final = 1e-2
-"""For float16."""
-EXACT: Final = 1e-5
+"""Relative to a field's largest value. Needed because batching changes the order of sums."""
+TOLERANCE_FLOAT16: Final = 1e-2
+TOLERANCE_EQUAL: Final = 1e-5
 """Also relative to the largest value. Outputs that differ by less are equal."""
 ROUNDING: Final = 1e-7
 """Relative to the largest value of all fields, since a field may hold only their rounding errors.
@@ -38,37 +37,37 @@ class Baseline:
         self._rounding = ROUNDING * min(max(self._largest.values(), default=0.0), 1.0)
         self._stable: dict[Path, Array] | None = None  # by field: the values that are not random
 
-    def ignore_random(self, again: Sequence[Any]) -> None:
-        """Compare only what is the same in `again`, a second run of each row alone."""
+    def ignore_random(self, rerun: Sequence[Any]) -> None:
+        """Compare only what is the same in `rerun`, a second run of each row alone."""
         by_path: dict[Path, list[Array]] = {}
-        for row, other in zip(self._rows, again, strict=True):
-            for path, equal in self._equal(row, dict(_fields(other)), EXACT):
+        for row, other in zip(self._rows, rerun, strict=True):
+            for path, equal in self._equal(row, dict(_fields(other)), TOLERANCE_EQUAL):
                 by_path.setdefault(path, []).append(equal)
         # A random value may repeat by chance in one row, but hardly in all.
-        self._stable = {path: _in_all(found) for path, found in by_path.items()}
+        self._stable = {path: _intersect(found) for path, found in by_path.items()}
 
     @property
     def is_all_random(self) -> bool:
         return self._stable is not None and not any(map(np.any, self._stable.values()))
 
     @property
-    def tells_rows_apart(self) -> bool:
-        """If it does not, rows that change places go unnoticed."""
-        return any(self._differ(self._rows[0], row, EXACT) for row in self._rows[1:])
+    def has_distinct_rows(self) -> bool:
+        """If all rows have equal outputs, reordered outputs go unnoticed."""
+        return any(self._differ(self._rows[0], row, TOLERANCE_EQUAL) for row in self._rows[1:])
 
     def differs_from(self, outputs: Sequence[Any]) -> bool:
-        """`outputs`: of the same rows in the same order."""
+        """`outputs` belong to the same rows in the same order."""
         pairs = zip(self._rows, outputs, strict=True)
         return any(self._differ(row, dict(_fields(other)), self._tolerance) for row, other in pairs)
 
     def is_reordered_in(self, outputs: Sequence[Any]) -> bool:
         """Whether these are the outputs of the rows, but in another order."""
-        left = [dict(_fields(value)) for value in outputs]
+        unmatched = [dict(_fields(value)) for value in outputs]
         for row in self._rows:
-            at = next((at for at, other in enumerate(left) if not self._differ(row, other, self._tolerance)), None)
-            if at is None:
+            i = next((i for i, other in enumerate(unmatched) if not self._differ(row, other, self._tolerance)), None)
+            if i is None:
                 return False
-            del left[at]
+            del unmatched[i]
         return self.differs_from(outputs)
 
     def _differ(self, one: Fields, other: Fields, tolerance: float) -> bool:
@@ -82,8 +81,8 @@ class Baseline:
             if first is None or second is None or first.shape != second.shape:
                 yield path, np.asarray(False)
             elif "f" in (kinds := {first.dtype.kind, second.dtype.kind}) and kinds <= set("biuf"):
-                most = max(tolerance * self._largest.get(path, 0.0), self._rounding)
-                yield path, np.asarray(np.isclose(first, second, rtol=0, atol=most, equal_nan=True))
+                atol = max(tolerance * self._largest.get(path, 0.0), self._rounding)
+                yield path, np.asarray(np.isclose(first, second, rtol=0, atol=atol, equal_nan=True))
             else:
                 yield path, np.asarray(first == second)
 
@@ -94,13 +93,13 @@ def _fields(value: Any, path: Path = ()) -> Iterator[tuple[Path, Array]]:
         for name, item in value.items():
             yield from _fields(item, (*path, name))
     elif isinstance(value, list) and not all(isinstance(item, int | float) for item in value):
-        for at, item in enumerate(value):
-            yield from _fields(item, (*path, at))
+        for i, item in enumerate(value):
+            yield from _fields(item, (*path, i))
     else:
         yield path, np.asarray(math.nan if value is None else value)
 
 
-def _in_all(masks: Sequence[Array]) -> Array:
+def _intersect(masks: Sequence[Array]) -> Array:
     """Where all masks are true: by position if they have one shape, else as a whole."""
     is_one_shape = len({mask.shape for mask in masks}) == 1
     return np.asarray(np.all(masks if is_one_shape else list(map(np.all, masks)), axis=0))

@@ -18,8 +18,8 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.common.rows import Array
@@ -35,29 +35,28 @@ from idunno.models.signature import (
     Signature,
     TensorSpec,
 )
-from idunno.runner.batching.comparison import TOLERANCE, TOLERANCE_HALF, Baseline
-from idunno.runner.batching.missing_values import incomplete, with_missing_values
-from idunno.runner.batching.rejections import lacks_memory
+from idunno.runner.batching.comparison import TOLERANCE, TOLERANCE_FLOAT16, Baseline
+from idunno.runner.batching.missing_values import missing_mask, with_missing_values
+from idunno.runner.batching.rejections import is_oom
 from idunno.runner.interface.model import CHUNK_BYTES
-from idunno.runner.interface.outputs import parts
+from idunno.runner.interface.outputs import split_rows
 
 CHECK_S: Final = 2.0
 SOLO_SHARE: Final = 0.25
-"""Of CHECK_S, for running rows alone. They are run up to three times more."""
+"""The share of CHECK_S for running rows alone. Up to three more runs of them follow."""
 ROWS: Final = 8
-BUT_RANDOM: Final = ", apart from random fields"
-DIED: Final = f"{UNTRIED}: the first process that loaded the model died"
+RANDOM_SUFFIX: Final = ", apart from random fields"
+LOAD_CRASHED: Final = f"{UNTRIED}: the first process that loaded the model died"
 INCONCLUSIVE: Final = "the check was inconclusive"
 """The prefix of `why` if rows were compared without a verdict. The outputs' axes are then known."""
 ATTEMPTS: Final = 6
 """Fixed-size batches to try with other neighbours. Integers are often equal by chance."""
 LENGTHS: Final = (4, 32, 224, 1)
-"""Tried for dynamic axes until one works: short sequences, small images, typical images."""
+"""Dynamic axis lengths, tried until one works: short sequences, small images, typical images."""
 
 Arrays: TypeAlias = Mapping[str, Array]
 Run: TypeAlias = Callable[[Arrays, Arrays, int], list[Any]]
-"""Makes one call. Takes rows by input, values without a batch axis, and the row count. Raises
-ModelFailed."""
+"""Calls the model with rows by input, shared values and the row count. Raises ModelFailed."""
 
 
 class OutOfTime(Exception):
@@ -68,9 +67,9 @@ def check(
     signature: Signature,
     run: Run,
     rows: Arrays,
-    whole: Arrays,
+    shared: Arrays,
     clock: Callable[[], float],
-    crowd: Arrays | None = None,
+    outliers: Arrays | None = None,
     measured: Collection[str] = (),
     *,
     add_missing: bool,
@@ -81,30 +80,30 @@ def check(
     `add_missing`: also try missing values that the rows do not have. A model may hang on them, so
     do not use it while a request waits.
     """
-    lacking = incomplete(rows)
-    complete = np.flatnonzero(~lacking).tolist()
+    has_missing = missing_mask(rows)
+    complete = np.flatnonzero(~has_missing).tolist()
     if signature.merged or len(complete) < 2:
-        return _compare(signature, run, rows, whole, clock, crowd, measured)
-    found = _compare(signature, run, take(rows, complete), whole, clock, crowd, measured)
-    if found.batched is None and lacking.any():
-        return _compare(signature, run, rows, whole, clock, crowd, measured)
-    # What seems random may be state, such as a running mean, which a NaN would spoil for good.
-    add_missing = add_missing and not found.why.endswith(BUT_RANDOM)
-    if not found.batched or not (add_missing or lacking.any()):
+        return _compare(signature, run, rows, shared, clock, outliers, measured)
+    found = _compare(signature, run, take(rows, complete), shared, clock, outliers, measured)
+    if found.batched is None and has_missing.any():
+        return _compare(signature, run, rows, shared, clock, outliers, measured)
+    # What seems random may be state, such as a running mean, which a NaN would corrupt permanently.
+    add_missing = add_missing and not found.why.endswith(RANDOM_SUFFIX)
+    if not found.batched or not (add_missing or has_missing.any()):
         return found
-    with _unharmed(run, take(rows, complete[-1:]), whole) if add_missing else nullcontext():
-        second = _compare(found, run, with_missing_values(rows) if add_missing else rows, whole, clock)
-    return msgspec.structs.replace(found, missing_apart=second.batched is False)
+    with _guard_state(run, take(rows, complete[-1:]), shared) if add_missing else nullcontext():
+        second = _compare(found, run, with_missing_values(rows) if add_missing else rows, shared, clock)
+    return replace(found, missing_apart=second.batched is False)
 
 
 @contextmanager
-def _unharmed(run: Run, row: Arrays, whole: Arrays) -> Iterator[None]:
+def _guard_state(run: Run, row: Arrays, shared: Arrays) -> Iterator[None]:
     """End the process if the row has other outputs afterwards: the model has kept a synthetic
     missing value. The next process gets none."""
 
     def outputs() -> list[Any]:
         try:
-            return run(row, whole, 1)
+            return run(row, shared, 1)
         except ModelFailed:
             return []
 
@@ -118,114 +117,114 @@ def _compare(
     signature: Signature,
     run: Run,
     rows: Arrays,
-    whole: Arrays,
+    shared: Arrays,
     clock: Callable[[], float],
-    crowd: Arrays | None = None,
+    outliers: Arrays | None = None,
     measured: Collection[str] = (),
 ) -> Signature:
     """The signature with the verdict on these rows.
 
-    `rows`: two or more; `crowd`: rows with larger values; `measured`: the outputs whose batch axis
-    is not declared. Raises ModelFailed if the model rejects each of the rows alone.
+    `rows`: two or more; `outliers`: rows with larger values; `measured`: the outputs whose batch
+    axis is not declared. Raises ModelFailed if the model rejects each of the rows alone.
     """
-    rows, alone = _alone(run, rows, whole, clock)
+    rows, alone = _run_alone(run, rows, shared, clock)
     count = len(alone)
-    extra = [run(take(crowd, [0]), whole, 1)] if crowd else []
+    extra = [run(take(outliers, [0]), shared, 1)] if outliers else []
     backwards = take(rows, range(count)[::-1])
-    if crowd:
-        backwards = {name: np.concatenate([array, crowd[name]]) for name, array in backwards.items()}
+    if outliers:
+        backwards = {name: np.concatenate([array, outliers[name]]) for name, array in backwards.items()}
     runs: list[tuple[list[Any], int]] = []
     failure = ""
     try:
         for batch in (rows, backwards):
             size = len(next(iter(batch.values())))
-            runs.append((run(batch, whole, size), size))
+            runs.append((run(batch, shared, size), size))
     except ModelFailed as error:
         failure = str(error)
     sizes = [*((results, 1) for results in (*alone, *extra)), *runs]
     specs = tuple(
-        msgspec.structs.replace(
+        replace(
             spec,
-            batch_axis=_axis(spec, [(results[at], size) for results, size in sizes], measure=spec.name in measured),
+            batch_axis=_find_axis(spec, [(results[i], size) for results, size in sizes], measure=spec.name in measured),
         )
-        for at, spec in enumerate(signature.outputs)
+        for i, spec in enumerate(signature.outputs)
     )
-    signature = msgspec.structs.replace(signature, outputs=specs)
-    if lacks_memory(failure):
-        return _decided(signature, None, f"{INCONCLUSIVE}: there was no memory for a batch")
+    signature = replace(signature, outputs=specs)
+    if is_oom(failure):
+        return _with_verdict(signature, None, f"{INCONCLUSIVE}: there was no memory for a batch")
     if failure:
-        # Every user can read the verdict, and only with `crowd` are the rows sure to be synthetic.
-        return _decided(signature, False, failure if crowd else FAILS_TOGETHER)
-    baselines = [_baseline(spec, _ones(alone, at, spec)) for at, spec in enumerate(specs)]
+        # Every user can read the verdict, and only `outliers` ensures that the rows are synthetic.
+        return _with_verdict(signature, False, failure if outliers else FAILS_TOGETHER)
+    baselines = [_baseline(spec, _solo_outputs(alone, i, spec)) for i, spec in enumerate(specs)]
     again: list[list[Any]] = []
     changed, keeps_order = "", True
-    for at, (spec, baseline) in enumerate(zip(specs, baselines, strict=True)):
-        forwards, reverse = (parts(results[at], spec, size)[:count] for results, size in runs)
+    for i, (spec, baseline) in enumerate(zip(specs, baselines, strict=True)):
+        forwards, reverse = (split_rows(results[i], spec, size)[:count] for results, size in runs)
         if not (baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1])):
             continue
         if spec.batch_axis is None:
-            return _decided(signature, False, f"{spec.name} belongs to the whole batch, not to a row")
-        again = again or [run(take(rows, [row]), whole, 1) for row in range(count)]
-        baseline.ignore_random(_ones(again, at, spec))
+            return _with_verdict(signature, False, f"{spec.name} belongs to the whole batch, not to a row")
+        again = again or [run(take(rows, [row]), shared, 1) for row in range(count)]
+        baseline.ignore_random(_solo_outputs(again, i, spec))
         if baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1]):
             changed = changed or spec.name
             keeps_order = keeps_order and not any(map(baseline.is_reordered_in, (forwards, reverse[::-1])))
     if changed:
-        decided = _decided(signature, False, f"{changed} {OF_A_ROW} {INTERACT}")
-        return msgspec.structs.replace(decided, whole=signature.whole and keeps_order)
+        decided = _with_verdict(signature, False, f"{changed} {OF_A_ROW} {INTERACT}")
+        return replace(decided, whole=signature.whole and keeps_order)
     if all(baseline.is_all_random for baseline in baselines):
-        return _decided(signature, False, ALL_RANDOM)
+        return _with_verdict(signature, False, ALL_RANDOM)
     if again:
-        signature = msgspec.structs.replace(signature, merged=False)
-    if not any(baseline.tells_rows_apart for baseline in baselines):
-        return _decided(signature, None, f"{INCONCLUSIVE}: all outputs so far are equal")
-    but = BUT_RANDOM if again else ""
-    return _decided(signature, True, f"rows have the same outputs alone and together{but}")
+        signature = replace(signature, merged=False)
+    if not any(baseline.has_distinct_rows for baseline in baselines):
+        return _with_verdict(signature, None, f"{INCONCLUSIVE}: all outputs so far are equal")
+    suffix = RANDOM_SUFFIX if again else ""
+    return _with_verdict(signature, True, f"rows have the same outputs alone and together{suffix}")
 
 
-def take(rows: Arrays, places: Sequence[int]) -> dict[str, Array]:
-    return {name: array[list(places)] for name, array in rows.items()}
+def take(rows: Arrays, indices: Sequence[int]) -> dict[str, Array]:
+    return {name: array[list(indices)] for name, array in rows.items()}
 
 
-def _alone(run: Run, rows: Arrays, whole: Arrays, clock: Callable[[], float]) -> tuple[Arrays, list[list[Any]]]:
+def _run_alone(run: Run, rows: Arrays, shared: Arrays, clock: Callable[[], float]) -> tuple[Arrays, list[list[Any]]]:
     """The rows that the model takes alone, as many as there is time for, and their outputs. Raises
     ModelFailed if there is none."""
-    ends_s = clock() + SOLO_SHARE * CHECK_S
+    deadline_s = clock() + SOLO_SHARE * CHECK_S
     found: dict[int, list[Any]] = {}
     failures: list[ModelFailed] = []
-    for at in range(len(next(iter(rows.values())))):
-        if at >= 2 and found and clock() >= ends_s:
+    for i in range(len(next(iter(rows.values())))):
+        if i >= 2 and found and clock() >= deadline_s:
             break
         try:
-            found[at] = run(take(rows, [at]), whole, 1)
+            found[i] = run(take(rows, [i]), shared, 1)
         except ModelFailed as error:
             failures.append(error)
     if not found:
         raise failures[0]
-    places = list(found) * (2 if len(found) == 1 else 1)  # a duplicate reveals the outputs' axes
-    return take(rows, places), [found[at] for at in places]
+    indices = list(found) * (2 if len(found) == 1 else 1)  # a duplicate reveals the outputs' axes
+    return take(rows, indices), [found[i] for i in indices]
 
 
-def _ones(alone: Sequence[list[Any]], at: int, spec: TensorSpec) -> list[Any]:
+def _solo_outputs(alone: Sequence[list[Any]], i: int, spec: TensorSpec) -> list[Any]:
     """One output of runs with a single row."""
-    return [parts(results[at], spec, 1)[0] for results in alone]
+    return [split_rows(results[i], spec, 1)[0] for results in alone]
 
 
 def _baseline(spec: TensorSpec, alone: Sequence[Any]) -> Baseline:
-    return Baseline(alone, TOLERANCE_HALF if spec.type == "float16" else TOLERANCE)
+    return Baseline(alone, TOLERANCE_FLOAT16 if spec.type == "float16" else TOLERANCE)
 
 
-def _decided(signature: Signature, batched: bool | None, why: str) -> Signature:
+def _with_verdict(signature: Signature, batched: bool | None, why: str) -> Signature:
     if batched is False:
-        signature = msgspec.structs.replace(signature, merged=False)
-    return msgspec.structs.replace(signature, batched=batched, why=why)
+        signature = replace(signature, merged=False)
+    return replace(signature, batched=batched, why=why)
 
 
-def _axis(spec: TensorSpec, results: Sequence[tuple[Any, int]], *, measure: bool) -> int | None:
+def _find_axis(spec: TensorSpec, results: Sequence[tuple[Any, int]], *, measure: bool) -> int | None:
     """The axis that has the number of rows in every run: the declared one, if it does."""
     dimensions = min(len(_shape(result)) for result, _ in results)
-    places = range(dimensions) if measure else (() if spec.batch_axis is None else (spec.batch_axis,))
-    for axis in places:
+    axes = range(dimensions) if measure else (() if spec.batch_axis is None else (spec.batch_axis,))
+    for axis in axes:
         if axis < dimensions and all(_shape(result)[axis] == size for result, size in results):
             return axis
     return None
@@ -242,24 +241,23 @@ def check_synthetic(signature: Signature, run: Run, measured: Collection[str], c
     """The signature with the verdict on synthetic rows. Their failures are not raised."""
     if all(spec.batch_axis is None for spec in signature.inputs):
         return without_check(signature)
-    ends_s, failure, has_succeeded = clock() + CHECK_S, "", False
+    deadline_s, failure, has_succeeded = clock() + CHECK_S, "", False
 
-    def in_time(rows: Arrays, whole: Arrays, count: int) -> list[Any]:
+    def timed_run(rows: Arrays, shared: Arrays, count: int) -> list[Any]:
         nonlocal has_succeeded
-        if clock() >= ends_s:
+        if clock() >= deadline_s:
             raise OutOfTime
-        results = run(rows, whole, count)
+        results = run(rows, shared, count)
         has_succeeded = True
         return results
 
-    for generator in _guesses(signature):
+    for generator in _generators(signature):
         try:
-            in_time(generator.rows(1), generator.shared(), 1)
+            timed_run(generator.rows(1), generator.shared(), 1)
             started_s = clock()  # the first run of a session takes longer
-            in_time(generator.rows(1), generator.shared(), 1)
-            return _check_with(
-                signature, in_time, generator, measured, clock, (ends_s - clock()) / max(clock() - started_s, 1e-6)
-            )
+            timed_run(generator.rows(1), generator.shared(), 1)
+            calls_left = (deadline_s - clock()) / max(clock() - started_s, 1e-6)
+            return _check_with(signature, timed_run, generator, measured, clock, calls_left)
         except OutOfTime:
             if has_succeeded:
                 return without_check(signature, "it is too slow to be checked while it is loaded")
@@ -272,17 +270,17 @@ def check_synthetic(signature: Signature, run: Run, measured: Collection[str], c
 
 def after_crash(signature: Signature) -> Signature:
     """The signature of a load that skips synthetic rows, because they may have killed a process."""
-    return with_overrides(signature, without_check(signature, DIED))
+    return with_overrides(signature, without_check(signature, LOAD_CRASHED))
 
 
 def without_check(signature: Signature, why: str = "no synthetic rows were tried") -> Signature:
     """The signature if nothing was tried. A fixed batch size is trusted."""
     if all(spec.batch_axis is None for spec in signature.inputs):
-        return _decided(signature, False, "the inputs have no batch axis: a call takes one row")
+        return _with_verdict(signature, False, "the inputs have no batch axis: a call takes one row")
     if signature.batch:
-        unchecked = msgspec.structs.replace(signature, merged=signature.merged and signature.batch == 1)
-        return _decided(unchecked, True, f"a call takes exactly {signature.batch}")
-    return _decided(signature, None, why)
+        unchecked = replace(signature, merged=signature.merged and signature.batch == 1)
+        return _with_verdict(unchecked, True, f"a call takes exactly {signature.batch}")
+    return _with_verdict(signature, None, why)
 
 
 def with_overrides(declared: Signature, checked: Signature) -> Signature:
@@ -297,9 +295,7 @@ def with_overrides(declared: Signature, checked: Signature) -> Signature:
         )
     is_untried = checked.why.startswith(UNTRIED) and "batch" not in declared.sources  # the deployer is warned
     why = checked.why if is_untried else declared.why
-    return msgspec.structs.replace(
-        checked, batched=declared.batched, merged=declared.merged, whole=declared.whole, why=why
-    )
+    return replace(checked, batched=declared.batched, merged=declared.merged, whole=declared.whole, why=why)
 
 
 def _check_with(
@@ -308,63 +304,59 @@ def _check_with(
     generator: _Generator,
     measured: Collection[str],
     clock: Callable[[], float],
-    affordable: float,
+    calls_left: float,
 ) -> Signature:
-    """`affordable`: how many single-row calls fit in the remaining time."""
+    """`calls_left`: how many single-row calls fit in the remaining time."""
     if signature.batch:
-        return _fixed(signature, run, generator, measured)
+        return _check_fixed(signature, run, generator, measured)
     size = sum(array.nbytes for array in generator.rows(1).values())
-    for count, crowded, cost in ((ROWS, True, 5), (ROWS // 2, True, 5), (2, True, 5), (2, False, 3)):
-        if count * cost < affordable and 2 * count * size <= CHUNK_BYTES:
-            rows, whole = generator.rows(count), generator.shared()
-            crowd = generator.rows(count, scale=100) if crowded else None
-            return check(signature, run, rows, whole, clock, crowd, measured, add_missing=signature.batched is None)
-    return _decided(signature, None, "a batch is too large to be tried")
+    for count, has_outliers, cost in ((ROWS, True, 5), (ROWS // 2, True, 5), (2, True, 5), (2, False, 3)):
+        if count * cost < calls_left and 2 * count * size <= CHUNK_BYTES:
+            rows, shared = generator.rows(count), generator.shared()
+            outliers = generator.rows(count, scale=100) if has_outliers else None
+            return check(signature, run, rows, shared, clock, outliers, measured, add_missing=signature.batched is None)
+    return _with_verdict(signature, None, "a batch is too large to be tried")
 
 
-def _fixed(signature: Signature, run: Run, generator: _Generator, measured: Collection[str]) -> Signature:
+def _check_fixed(signature: Signature, run: Run, generator: _Generator, measured: Collection[str]) -> Signature:
     """The batch size is fixed, so no row can be run alone."""
     specs = signature.outputs
     if measured:
-        runs = [
-            run(generator.rows(signature.batch, scale), generator.shared(), signature.batch) for scale in (0, 1, 100)
-        ]
+        size = signature.batch
+        runs = [run(generator.rows(size, scale), generator.shared(), size) for scale in (0, 1, 100)]
         specs = tuple(
-            msgspec.structs.replace(
-                spec,
-                batch_axis=_axis(spec, [(one[at], signature.batch) for one in runs], measure=spec.name in measured),
-            )
-            for at, spec in enumerate(specs)
+            replace(spec, batch_axis=_find_axis(spec, [(one[i], size) for one in runs], measure=spec.name in measured))
+            for i, spec in enumerate(specs)
         )
-    signature = msgspec.structs.replace(signature, outputs=specs)
-    return _moved(signature, run, generator) if signature.batch > 1 else without_check(signature)
+    signature = replace(signature, outputs=specs)
+    return _check_shifted(signature, run, generator) if signature.batch > 1 else without_check(signature)
 
 
-def _moved(signature: Signature, run: Run, generator: _Generator) -> Signature:
+def _check_shifted(signature: Signature, run: Run, generator: _Generator) -> Signature:
     """The signature with the verdict on whether other neighbours or positions change a row."""
-    count, whole = signature.batch, generator.shared()
+    count, shared = signature.batch, generator.shared()
     attempts = ATTEMPTS if generator.size * count * ATTEMPTS <= CHUNK_BYTES else 2
     rows, others = generator.rows(count), generator.rows(count * attempts, scale=100)
-    first = run(rows, whole, count)
+    first = run(rows, shared, count)
     for attempt in range(attempts):
-        kept = range(attempt % 2, count, 2)  # the others are replaced, and all move on by one place
+        kept = range(attempt % 2, count, 2)  # the others are replaced, and all shift by one position
         mixed = {name: array[attempt * count : (attempt + 1) * count].copy() for name, array in others.items()}
         for name, array in mixed.items():
             array[kept] = rows[name][kept]
-        moved = run({name: np.roll(array, 1, axis=0) for name, array in mixed.items()}, whole, count)
-        for at, spec in enumerate(signature.outputs):
-            before, after = parts(first[at], spec, count), parts(moved[at], spec, count)
-            baseline = _baseline(spec, [before[place] for place in kept])
-            outputs = [after[(place + 1) % count] for place in kept]
+        moved = run({name: np.roll(array, 1, axis=0) for name, array in mixed.items()}, shared, count)
+        for i, spec in enumerate(signature.outputs):
+            before, after = split_rows(first[i], spec, count), split_rows(moved[i], spec, count)
+            baseline = _baseline(spec, [before[index] for index in kept])
+            outputs = [after[(index + 1) % count] for index in kept]
             if not baseline.differs_from(outputs):
                 continue
-            again = parts(run(rows, whole, count)[at], spec, count)
-            baseline.ignore_random([again[place] for place in kept])
+            again = split_rows(run(rows, shared, count)[i], spec, count)
+            baseline.ignore_random([again[index] for index in kept])
             if baseline.differs_from(outputs):
                 why = f"{spec.name} of a row changes with the other rows of a batch, or with its position"
-                return _decided(signature, False, why)
-            signature = msgspec.structs.replace(signature, merged=False)
-    return _decided(signature, True, f"a call takes exactly {count}")
+                return _with_verdict(signature, False, why)
+            signature = replace(signature, merged=False)
+    return _with_verdict(signature, True, f"a call takes exactly {count}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -393,9 +385,9 @@ class _Generator:
 
     def shared(self) -> dict[str, Array]:
         """The values of inputs without a batch axis."""
-        whole = [spec for spec in self.signature.inputs if spec.batch_axis is None]
+        specs = [spec for spec in self.signature.inputs if spec.batch_axis is None]
         return {
-            spec.name: np.full(self._lengths(spec), "1" if spec.type == TEXT else 1, type_of(spec)) for spec in whole
+            spec.name: np.full(self._lengths(spec), "1" if spec.type == TEXT else 1, type_of(spec)) for spec in specs
         }
 
     def _lengths(self, spec: TensorSpec) -> tuple[int, ...]:
@@ -420,7 +412,7 @@ class _Generator:
         return rng.integers(0, 256 if spec.meaning == IMAGE and spec.type == "uint8" else 2, shape).astype(dtype)
 
 
-def _guesses(signature: Signature) -> Iterator[_Generator]:
+def _generators(signature: Signature) -> Iterator[_Generator]:
     """Generators to try, until the model accepts the rows of one."""
     specs = signature.inputs
     for digits in (False, True) if any(spec.type == TEXT for spec in specs) else (False,):

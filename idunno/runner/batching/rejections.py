@@ -18,11 +18,11 @@ from idunno.runner.interface.model import BatchRejected, Rejected, RowOutput
 
 ALONE_MAX: Final = 256
 """If one row in a hundred is valid, a sample of this size misses them once in ten batches."""
-MEMORY: Final = ("Failed to allocate memory", "bad_alloc", "out of memory")
+OOM_MESSAGES: Final = ("Failed to allocate memory", "bad_alloc", "out of memory")
 """The out-of-memory messages of onnxruntime and others."""
 
 
-def each(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
+def predict_rows(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
     """The outputs or row errors of the rows [first, last).
 
     `predict` runs a part of them as one batch. Raises BatchRejected if no row seems good.
@@ -32,13 +32,13 @@ def each(predict: Callable[[int, int], Sequence[object]], first: int, last: int)
     except BatchRejected as error:
         count = last - first
         if count == 1:
-            return [_alone(error)]
-        if count > ALONE_MAX and all(_is_rejected(predict, first + at * count // ALONE_MAX) for at in range(ALONE_MAX)):
+            return [_row_error(error)]
+        if count > ALONE_MAX and all(_is_rejected(predict, first + i * count // ALONE_MAX) for i in range(ALONE_MAX)):
             raise
-    return _halves(predict, first, last)
+    return _bisect(predict, first, last)
 
 
-def _halves(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
+def _bisect(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
     found: list[RowOutput | Bad] = []
     parts = [(first, last)]  # the next one is last
     while parts:
@@ -47,24 +47,24 @@ def _halves(predict: Callable[[int, int], Sequence[object]], first: int, last: i
             found += map(RowOutput, predict(first, last))
         except BatchRejected as error:
             if last - first == 1:
-                found.append(_alone(error))
+                found.append(_row_error(error))
             else:
                 middle = (first + last) // 2
                 parts += [(middle, last), (first, middle)]
     return found
 
 
-def _is_rejected(predict: Callable[[int, int], Sequence[object]], at: int) -> bool:
+def _is_rejected(predict: Callable[[int, int], Sequence[object]], i: int) -> bool:
     try:
-        predict(at, at + 1)
+        predict(i, i + 1)
     except BatchRejected:
         return True
     return False
 
 
-def lacks_memory(reason: str) -> bool:
-    return any(word in reason for word in MEMORY)
+def is_oom(reason: str) -> bool:
+    return any(word in reason for word in OOM_MESSAGES)
 
 
-def _alone(error: BatchRejected) -> Rejected:
-    return Rejected(one_line(f"the model rejects this row: {error.reason}"), error.reason, lacks_memory(error.reason))
+def _row_error(error: BatchRejected) -> Rejected:
+    return Rejected(one_line(f"the model rejects this row: {error.reason}"), error.reason, is_oom(error.reason))

@@ -13,19 +13,19 @@ from typing import Final
 from idunno.models.timeouts import Timeouts
 
 LOAD_SHARE: Final = 0.9
-"""Of the load timeout. The process must end before the agent gives up on the model."""
+"""The usable share of the load timeout: the process must end before the agent gives up."""
 
 
 class Watchdog:
     """Create it when the load begins."""
 
     def __init__(self, timeouts: Timeouts) -> None:
-        self._call_s, self._ends_s = timeouts.call_s, time.monotonic() + LOAD_SHARE * timeouts.load_s
+        self._call_s, self._deadline_s = timeouts.call_s, time.monotonic() + LOAD_SHARE * timeouts.load_s
 
     @contextmanager
     def call(self) -> Iterator[None]:
         # Its thread needs no GIL, so it also ends a call that hangs in a library.
-        left_s = max(self._ends_s - time.monotonic(), 0.001)
+        left_s = max(self._deadline_s - time.monotonic(), 0.001)
         faulthandler.dump_traceback_later(min(self._call_s, left_s), file=2, exit=True)
         try:
             yield

@@ -15,33 +15,36 @@ Length: TypeAlias = int | str | None
 """An axis length: fixed, the name of a dynamic length, or unknown."""
 Shape: TypeAlias = Sequence[Length]
 
-NAMES: Final = frozenset(("b", "bs", "n", "batch", "batchsize", "batchdim"))
+BATCH_NAMES: Final = frozenset(("b", "bs", "n", "batch", "batchsize", "batchdim"))
 """Names of the batch axis, ignoring case and underscores."""
-STEPS: Final = frozenset(("t", "time", "timesteps", "steps", "seq", "seqlen", "sequence", "sequencelength", "frames"))
+TIME_NAMES: Final = frozenset(
+    ("t", "time", "timesteps", "steps", "seq", "seqlen", "sequence", "sequencelength", "frames")
+)
 """Names of a sequence axis, likewise: [time, 1, 5] is one sequence."""
-SIDE_MIN: Final = 32
+IMAGE_SIDE_MIN: Final = 32
 """[3, 32, 32] is one image, [3, 4, 5] is a batch of three."""
 
 
 def input_axes(
     inputs: Sequence[Shape], outputs: Sequence[Shape], settings: Mapping[int, int | None] | None = None
 ) -> list[int | None]:
-    """The batch axis of each input, None if it has none. `settings`: the user's, by input
-    position."""
+    """The batch axis of each input, or None. `settings`: user overrides by input position."""
     settings = settings or {}
-    axes = [settings[at] if at in settings else _axis(shape, outputs) for at, shape in enumerate(inputs)]
-    batches = [None if axis is None else _open(shape[axis]) for shape, axis in zip(inputs, axes, strict=True)]
-    free = [at for at in range(len(inputs)) if at not in settings]
+    axes = [settings[i] if i in settings else _guess_axis(shape, outputs) for i, shape in enumerate(inputs)]
+    batches = [None if axis is None else _dynamic(shape[axis]) for shape, axis in zip(inputs, axes, strict=True)]
+    unset = [i for i in range(len(inputs)) if i not in settings]
     if any(batches):
         inner = _names(length for shape, axis in zip(inputs, axes, strict=True) for length in _without(shape, axis))
-        for at in free:
-            axis, shape = axes[at], inputs[at]
+        for i in unset:
+            axis, shape = axes[i], inputs[i]
             # Sequence positions and fixed tables are one value for all rows.
-            if axis is not None and (not _open(shape[axis]) or (shape[axis] in inner and not _is_batch(shape[axis]))):
-                axes[at] = None
+            if axis is not None and (
+                not _dynamic(shape[axis]) or (shape[axis] in inner and not _is_batch(shape[axis]))
+            ):
+                axes[i] = None
     elif len({shape[axis] for shape, axis in zip(inputs, axes, strict=True) if axis is not None}) > 1:
-        for at in free:
-            axes[at] = None
+        for i in unset:
+            axes[i] = None
     return axes
 
 
@@ -49,9 +52,12 @@ def second_axes(inputs: Sequence[Shape], axes: Sequence[int | None]) -> dict[int
     """The second axis of each input for which it is as likely as the first: [?, ?, 5] may be
     batch-major or time-major."""
     return {
-        at: 1
-        for at, (shape, axis) in enumerate(zip(inputs, axes, strict=True))
-        if axis == 0 and len(shape) == 3 and list(map(_open, shape)) == [True, True, False] and not _is_batch(shape[0])
+        i: 1
+        for i, (shape, axis) in enumerate(zip(inputs, axes, strict=True))
+        if axis == 0
+        and len(shape) == 3
+        and list(map(_dynamic, shape)) == [True, True, False]
+        and not _is_batch(shape[0])
     }
 
 
@@ -64,13 +70,13 @@ def fixed_batch(inputs: Sequence[Shape], axes: Sequence[int | None]) -> set[int]
 def output_axis(shape: Shape, names: Collection[str], batch: int) -> tuple[int | None, bool]:
     """The batch axis of an output, and whether its shape shows it.
 
-    `names`: of the batch axis in the inputs; `batch`: its fixed length, or 0.
+    `names`: the batch axis names of the inputs; `batch`: its fixed length, or 0.
     """
     if batch:
-        return (0 if shape and shape[0] == batch else None), bool(shape) and not _open(shape[0])
-    places = [at for at, length in enumerate(shape) if length in names]
+        return (0 if shape and shape[0] == batch else None), bool(shape) and not _dynamic(shape[0])
+    axes = [i for i, length in enumerate(shape) if length in names]
     # A fixed length proves nothing: many exporters write that of their example input.
-    return (places[0], True) if places else (None, False)
+    return (axes[0], True) if axes else (None, False)
 
 
 def batch_names(inputs: Sequence[Shape], axes: Sequence[int | None]) -> set[str]:
@@ -78,16 +84,16 @@ def batch_names(inputs: Sequence[Shape], axes: Sequence[int | None]) -> set[str]
     return _names(lengths)
 
 
-def _axis(shape: Shape, outputs: Sequence[Shape]) -> int | None:
+def _guess_axis(shape: Shape, outputs: Sequence[Shape]) -> int | None:
     """The batch axis of one input, seen alone."""
     if not shape:
         return None
-    named = [at for at, length in enumerate(shape) if _is_batch(length)]
+    named = [i for i, length in enumerate(shape) if _is_batch(length)]
     if len(named) == 1 and not (named[0] and _is_first_of(outputs, shape[0], shape[named[0]])):
         return named[0]
-    if _plain(shape[0]) in STEPS or _is_one_row(shape, outputs):
-        return 1 if len(shape) > 2 and (_open(shape[1]) or shape[1] == 1) else None
-    if _open(shape[0]) or shape[0] == 1:
+    if _normalize(shape[0]) in TIME_NAMES or _is_one_row(shape, outputs):
+        return 1 if len(shape) > 2 and (_dynamic(shape[1]) or shape[1] == 1) else None
+    if _dynamic(shape[0]) or shape[0] == 1:
         return 0
     if not all(isinstance(length, int) for length in shape) or _is_image(shape):
         return None
@@ -104,29 +110,29 @@ def _is_first_of(outputs: Sequence[Shape], first: Length, named: Length) -> bool
 def _is_one_row(shape: Shape, outputs: Sequence[Shape]) -> bool:
     """Whether all lengths are fixed, and no output has as many rows as the input."""
     lengths = [length for output in (shape, *outputs) for length in output]
-    known = bool(outputs) and not any(map(_open, lengths))
+    known = bool(outputs) and not any(map(_dynamic, lengths))
     return known and shape[0] != 1 and all(not output or output[0] != shape[0] for output in outputs)
 
 
 def _is_image(shape: Shape) -> bool:
     sides = shape[1:] if shape[0] == 3 else shape[:2] if shape[-1] == 3 else ()
-    return len(shape) == 3 and bool(sides) and all(isinstance(n, int) and n >= SIDE_MIN for n in sides)
+    return len(shape) == 3 and bool(sides) and all(isinstance(n, int) and n >= IMAGE_SIDE_MIN for n in sides)
 
 
 def _is_batch(length: Length) -> bool:
-    return _plain(length) in NAMES
+    return _normalize(length) in BATCH_NAMES
 
 
-def _plain(name: Length) -> str:
+def _normalize(name: Length) -> str:
     return name.lower().replace("_", "") if isinstance(name, str) else ""
 
 
-def _open(length: Length) -> bool:
+def _dynamic(length: Length) -> bool:
     return not isinstance(length, int) or length <= 0
 
 
 def _without(shape: Shape, axis: int | None) -> list[Length]:
-    return [length for at, length in enumerate(shape) if at != axis]
+    return [length for i, length in enumerate(shape) if i != axis]
 
 
 def _names(lengths: Iterable[Length]) -> set[str]:

@@ -68,7 +68,7 @@ class Model(Protocol):
         also on copies with missing values."""
         ...
 
-    def keeps_apart(self, group: Group) -> bool:
+    def has_unbatched_rows(self, group: Group) -> bool:
         """Whether any of these rows must run alone."""
         ...
 
@@ -110,11 +110,11 @@ class Model(Protocol):
 
 
 CHUNK_BYTES: Final = 128 * 1024 * 1024
-"""Input tensor bytes in one call: 200 images of 3x224x224. Larger batches are split."""
+"""The limit of input tensor bytes per call: 200 images of 3x224x224. Larger batches are split."""
 CHECK_ROWS: Final = 16
 """The most real rows in one batch-invariance check."""
 
 
-def spread(count: int) -> range:
+def sample_indices(count: int) -> range:
     """Evenly spaced rows for a check. Adjacent rows often share the key that a model sorts by."""
     return range(0, count, -(-count // CHECK_ROWS))

@@ -14,7 +14,7 @@ from idunno.inputs.common.rows import Array
 from idunno.models.signature import Signature, TensorSpec, row_size
 
 
-def parts(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
+def split_rows(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
     """An output split into `rows` parts. Raises ModelFailed if it has another number of rows."""
     if spec.batch_axis is None:
         return [result] * rows
@@ -35,10 +35,10 @@ def parts(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
 
 
 def by_row(result: Any, spec: TensorSpec, rows: int) -> Array | list[Any]:
-    """The same as `parts`, as one array if it can be."""
+    """The same as `split_rows`, as one array if it can be."""
     if isinstance(result, np.ndarray) and spec.batch_axis == 0 and result.shape[:1] == (rows,):
         return result
-    return parts(result, spec, rows)
+    return split_rows(result, spec, rows)
 
 
 def values(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
@@ -46,11 +46,11 @@ def values(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
     if isinstance(result, np.ndarray) and spec.batch_axis == 0 and result.shape[:1] == (rows,):
         return result.tolist()  # type: ignore[no-any-return] # much faster than row by row
     if spec.batch_axis is None:
-        return [plain(result)] * rows
-    return [plain(part) for part in parts(result, spec, rows)]
+        return [to_json(result)] * rows
+    return [to_json(part) for part in split_rows(result, spec, rows)]
 
 
-def best(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> list[Any]:
+def top_labels(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> list[Any]:
     """The top labels of an output that has a value for each label, per row or per token."""
     labels, count = signature.labels, signature.top_k
 
@@ -58,7 +58,7 @@ def best(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> list[A
         if values.ndim > 1:
             return [named(part) for part in values]
         first = np.argsort(-values, kind="stable")[:count]
-        return [{"label": labels[at], "score": values[at].item()} for at in first]
+        return [{"label": labels[i], "score": values[i].item()} for i in first]
 
     results = []
     for part in parts:
@@ -69,16 +69,16 @@ def best(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> list[A
         if isinstance(part, np.ndarray) and row_size(spec) == part.size == len(labels):
             part = part.reshape(-1)
         fits = isinstance(part, np.ndarray) and part.shape[-1:] == (len(labels),)
-        results.append(named(part) if fits else plain(part))
+        results.append(named(part) if fits else to_json(part))
     return results
 
 
-def plain(value: Any) -> Any:
+def to_json(value: Any) -> Any:
     """A part of an output as a JSON value."""
     if isinstance(value, np.ndarray | np.generic):
         return value.tolist()
     if isinstance(value, list):
-        return [plain(item) for item in value]
+        return [to_json(item) for item in value]
     if isinstance(value, dict):
-        return {key: plain(item) for key, item in value.items()}
+        return {key: to_json(item) for key, item in value.items()}
     return value

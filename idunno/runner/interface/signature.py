@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import Any, Final, Protocol
 from unicodedata import normalize
 
-import msgspec
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.images.preprocessing import default_rule, settle
@@ -55,9 +55,9 @@ TYPES: Final[Mapping[str, str]] = {
     "tensor(bytes)": BYTES,
 }
 MODEL: Final = "the model"
-MISSING: Final = frozenset(("", "nan", "None")) | IMPUTED_MARKERS
+SAFE_MARKERS: Final = frozenset(("", "nan", "None")) | IMPUTED_MARKERS
 """Unambiguous markers for a missing string. Others, such as NA, may be real categories."""
-SIZES: Final = ("shortest_edge", "longest_edge", "size", "letterbox", "crop")
+SIZE_FIELDS: Final = ("shortest_edge", "longest_edge", "size", "letterbox", "crop")
 """Fields of ImagePreprocessing that mean something only together: they all come from one source."""
 
 
@@ -81,15 +81,15 @@ def signature_of(
     categories: Mapping[str, frozenset[str]] = MappingProxyType({}),
     *,
     kind: str = "onnx",
-    second: bool = False,
-    whole: bool = False,
+    second_axis: bool = False,
+    no_axis: bool = False,
     settings: Parts | None = None,
 ) -> tuple[Signature, frozenset[str]]:
     """The signature before the batch-invariance check, and the outputs whose batch axis must be
     measured.
 
-    `files`: the model's metadata files. `categories`: the known ones of each text input. `second`:
-    use the second axis as the batch axis where it is as likely as the first. `whole`: use none, so
+    `files`: the model's metadata files. `categories`: those of each text input. `second_axis`: take
+    the second axis as the batch axis where it is as likely as the first. `no_axis`: take none, so
     that a call serves one row. `settings`: replaces model.toml. Raises ModelFailed, and
     InvalidArgument for an error in model.toml."""
     for one in inputs:
@@ -102,13 +102,13 @@ def signature_of(
     by_input = _by_position(settings.inputs, inputs, "input")
     by_output = _by_position(settings.outputs, outputs, "output")
     shapes = [one.shape for one in inputs]
-    ends = [one.shape if one.type.startswith("tensor(") else [None] for one in outputs]
+    output_shapes = [one.shape if one.type.startswith("tensor(") else [None] for one in outputs]
     specified_axes = _specified_axes(by_input)
-    axes = batch_axes.input_axes(shapes, ends, specified_axes)
-    if second:
-        axes = batch_axes.input_axes(shapes, ends, batch_axes.second_axes(shapes, axes) | specified_axes)
-    if whole:
-        axes = [specified_axes.get(at) for at in range(len(inputs))]
+    axes = batch_axes.input_axes(shapes, output_shapes, specified_axes)
+    if second_axis:
+        axes = batch_axes.input_axes(shapes, output_shapes, batch_axes.second_axes(shapes, axes) | specified_axes)
+    if no_axis:
+        axes = [specified_axes.get(i) for i in range(len(inputs))]
     fixed = batch_axes.fixed_batch(shapes, axes)
     if len(fixed) > 1:
         raise InvalidArgument(f"{model_toml.NAME}: the inputs' batch axes have the lengths {sorted(fixed)}")
@@ -116,7 +116,7 @@ def signature_of(
     signature = Signature(
         kind=kind,
         inputs=tuple(
-            _input(one, axis, by_input.get(at)) for at, (one, axis) in enumerate(zip(inputs, axes, strict=True))
+            _input_spec(one, axis, by_input.get(i)) for i, (one, axis) in enumerate(zip(inputs, axes, strict=True))
         ),
         outputs=(),
         batch=batch,
@@ -128,38 +128,36 @@ def signature_of(
     )
     names, measured, specs = batch_axes.batch_names(shapes, axes), set[str](), []
     specified_axes = _specified_axes(by_output)
-    for at, one in enumerate(outputs):
+    for i, one in enumerate(outputs):
         axis, shown = (
-            (specified_axes[at], True) if at in specified_axes else batch_axes.output_axis(one.shape, names, batch)
+            (specified_axes[i], True) if i in specified_axes else batch_axes.output_axis(one.shape, names, batch)
         )
         if not shown:
             measured.add(one.name)
         specs.append(_spec(one, axis))
-    signature = msgspec.structs.replace(signature, outputs=tuple(specs))
+    signature = replace(signature, outputs=tuple(specs))
     signature = _with_spellings(_with_parts(signature, settings, files), settings, by_input, categories)
     if (size := len(encode(signature))) > BYTES_MAX:
         raise InvalidArgument(f"the model's labels and names take {size} bytes: the limit is {BYTES_MAX}")
     return signature, frozenset(measured)
 
 
-def in_rows(signature: Signature, rows: int) -> Signature | None:
+def legacy_signature(signature: Signature, rows: int) -> Signature | None:
     """The signature by which the first release read one row as `rows` rows, because all inputs and
     outputs begin with this length. None if it refused them."""
     specs = (*signature.inputs, *signature.outputs)
     if rows < 2 or any(spec.batch_axis is not None or spec.shape[:1] != (rows,) for spec in specs):
         return None
     inputs, outputs = (
-        tuple(msgspec.structs.replace(spec, batch_axis=0) for spec in side)
-        for side in (signature.inputs, signature.outputs)
+        tuple(replace(spec, batch_axis=0) for spec in side) for side in (signature.inputs, signature.outputs)
     )
-    return msgspec.structs.replace(signature, inputs=inputs, outputs=outputs, batch=rows, batched=True)
+    return replace(signature, inputs=inputs, outputs=outputs, batch=rows, batched=True)
 
 
 def _by_position(
     settings: Sequence[TensorSpecParts], specs: Sequence[Argument], what: str
 ) -> dict[int, TensorSpecParts]:
-    """The settings of each input or output, by position. Raises InvalidArgument for an unknown
-    name."""
+    """The settings of each input or output. Raises InvalidArgument for an unknown name."""
     names = [one.name for one in specs]
     found: dict[int, TensorSpecParts] = {}
     for part in settings:
@@ -171,20 +169,18 @@ def _by_position(
         if part.name and part.name not in names:
             raise InvalidArgument(f"{model_toml.NAME}: the model has no {what} {part.name}, only {', '.join(names)}")
         found[names.index(part.name) if part.name else 0] = part
-    for at, part in found.items():
-        axis, axes = part.batch_axis, 1 if specs[at].type.startswith("seq(") else len(specs[at].shape)
+    for i, part in found.items():
+        axis, axes = part.batch_axis, 1 if specs[i].type.startswith("seq(") else len(specs[i].shape)
         if type(axis) is int and axis >= axes:
-            raise InvalidArgument(
-                f"{model_toml.NAME}: batch_axis of {names[at]} is {axis}, but it has only {axes} axes"
-            )
+            raise InvalidArgument(f"{model_toml.NAME}: batch_axis of {names[i]} is {axis}, but it has only {axes} axes")
     return found
 
 
 def _specified_axes(parts: Mapping[int, TensorSpecParts]) -> dict[int, int | None]:
     """By position; None: the user specifies that there is none."""
     return {
-        at: part.batch_axis if type(part.batch_axis) is int else None
-        for at, part in parts.items()
+        i: part.batch_axis if type(part.batch_axis) is int else None
+        for i, part in parts.items()
         if part.batch_axis is not None
     }
 
@@ -194,13 +190,13 @@ def _spec(one: Argument, axis: int | None) -> TensorSpec:
     return TensorSpec(one.name, TYPES.get(one.type, one.type), shape, axis)
 
 
-def _input(one: Argument, axis: int | None, settings: TensorSpecParts | None) -> TensorSpec:
+def _input_spec(one: Argument, axis: int | None, settings: TensorSpecParts | None) -> TensorSpec:
     spec = _spec(one, axis)
     rule = default_rule(spec)
     meaning = IMAGE if rule is not None and rule.layout in ("CHW", "HWC") else "numbers"
     meaning = "text" if spec.type == TEXT else meaning
     if settings is None:
-        return msgspec.structs.replace(spec, meaning=meaning)
+        return replace(spec, meaning=meaning)
     if settings.type not in ("", spec.type) or settings.shape not in (None, spec.row_shape):
         raise InvalidArgument(f"{model_toml.NAME}: the model declares type and shape itself, {spec}: omit them")
     if settings.columns and row_size(spec) not in (None, len(settings.columns)):
@@ -210,7 +206,7 @@ def _input(one: Argument, axis: int | None, settings: TensorSpecParts | None) ->
     if settings.meaning and (settings.meaning == "text") != (spec.type == TEXT):
         meaning = "image" if settings.meaning == IMAGE else settings.meaning
         raise InvalidArgument(f"{model_toml.NAME}: {spec} cannot mean {meaning}")
-    return msgspec.structs.replace(spec, meaning=settings.meaning or meaning, columns=settings.columns)
+    return replace(spec, meaning=settings.meaning or meaning, columns=settings.columns)
 
 
 def _with_spellings(
@@ -219,43 +215,46 @@ def _with_spellings(
     by_input: Mapping[int, TensorSpecParts],
     categories: Mapping[str, frozenset[str]],
 ) -> Signature:
-    """Add the model's spellings of missing values, integers and booleans. Raises
-    InvalidArgument."""
+    """Add the spellings of missing values, integers and booleans. Raises InvalidArgument."""
     specs, sources = list(signature.inputs), dict(signature.sources)
     if settings.missing is not None and not any(spec.type == TEXT for spec in specs):
         raise InvalidArgument(f"{model_toml.NAME}: missing is for text inputs, and the model has none")
-    for at, spec in enumerate(specs):
-        own = by_input[at].missing if at in by_input else None
+    for i, spec in enumerate(specs):
+        own = by_input[i].missing if i in by_input else None
         if own is not None and spec.type != TEXT:
             raise InvalidArgument(f"{model_toml.NAME}: missing is for text inputs, and {spec} is not one")
-        word = settings.missing if own is None else own
+        marker = settings.missing if own is None else own
         words = categories.get(spec.name, frozenset())
         known = words & (MISSING_MARKERS | IMPUTED_MARKERS)
-        if word is None and len(known) == 1 and known <= MISSING:
-            (word,) = known
-        elif word is None and len(known) > 1:
+        if marker is None and len(known) == 1 and known <= SAFE_MARKERS:
+            (marker,) = known
+        elif marker is None and len(known) > 1:
             sources["missing"] = f"{spec.name} knows the categories {', '.join(map(repr, sorted(known)))}"
         if spec.type == TEXT:
-            specs[at] = msgspec.structs.replace(
-                spec, missing=word, numbers=_written(words), truths=_truths(words), bare=_are_bare(words)
+            specs[i] = replace(
+                spec,
+                missing=marker,
+                numbers=_int_spelling(words),
+                truths=_bool_spellings(words),
+                bare=_are_normalized(words),
             )
-    return msgspec.structs.replace(signature, inputs=tuple(specs), sources=sources)
+    return replace(signature, inputs=tuple(specs), sources=sources)
 
 
-def _written(categories: Iterable[str]) -> str:
+def _int_spelling(categories: Iterable[str]) -> str:
     """How integer categories are spelled: pandas writes 1.0 in a column with missing values."""
     numbers = [word for word in categories if re.fullmatch(r"-?\d+(\.\d+)?", word)]
     kinds = {word.partition(".")[2] for word in numbers}
     return "1" if kinds == {""} else "1.0" if kinds == {"0"} else ""
 
 
-def _truths(categories: Iterable[str]) -> tuple[str, ...]:
+def _bool_spellings(categories: Iterable[str]) -> tuple[str, ...]:
     """The categories for false and true, if each has one spelling."""
     found = sorted((word for word in categories if word.lower() in ("false", "true")), key=str.lower)
     return tuple(found) if [word.lower() for word in found] == ["false", "true"] else ()
 
 
-def _are_bare(categories: Collection[str]) -> bool:
+def _are_normalized(categories: Collection[str]) -> bool:
     return bool(categories) and all(word == normalize("NFC", word.strip()) for word in categories)
 
 
@@ -268,8 +267,8 @@ def _with_parts(signature: Signature, settings: Parts, files: Mapping[str, bytes
     }
     if settings.batch is not None:
         sources["batch"] = model_toml.NAME
-    image = _image(signature, configs, settings, sources)
-    labels = settings.labels or (_labels(settings.labels_file, files) if settings.labels_file else ())
+    image = _image_rule(signature, configs, settings, sources)
+    labels = settings.labels or (_read_labels(settings.labels_file, files) if settings.labels_file else ())
     if labels:
         sources["labels"] = settings.labels_file or model_toml.NAME
     elif configs.labels:
@@ -277,11 +276,11 @@ def _with_parts(signature: Signature, settings: Parts, files: Mapping[str, bytes
     top_k = settings.top_k or 0
     if top_k and not labels:
         raise InvalidArgument(f"{model_toml.NAME}: top_k is {top_k}, but there are no labels")
-    return msgspec.structs.replace(signature, picture=image, labels=labels, top_k=top_k, sources=sources)
+    return replace(signature, picture=image, labels=labels, top_k=top_k, sources=sources)
 
 
-def with_right_labels(signature: Signature) -> Signature:
-    """Validate the labels, once the outputs' axes are known.
+def validate_labels(signature: Signature) -> Signature:
+    """Call this once the outputs' axes are known.
 
     Raises InvalidArgument if no output has a value for each label that the user specified. An
     output of unknown width may fit. Labels from a config or the model that fit no output are
@@ -292,14 +291,14 @@ def with_right_labels(signature: Signature) -> Signature:
         return signature
     if source in (CONFIG, MODEL) and not signature.top_k:
         sources = {part: source for part, source in signature.sources.items() if part != "labels"}
-        return msgspec.structs.replace(signature, labels=(), sources=sources)
+        return replace(signature, labels=(), sources=sources)
     raise InvalidArgument(
         f"{source} has {count} labels, but the outputs are {', '.join(map(str, signature.outputs))}: give one for "
         "each value of an output, in their order"
     )
 
 
-def _image(
+def _image_rule(
     signature: Signature, configs: Configs, settings: Parts, sources: dict[str, str]
 ) -> ImagePreprocessing | None:
     """The image preprocessing. None: the model takes no images, or `sources` has the reason."""
@@ -307,7 +306,7 @@ def _image(
     rule = default_rule(spec) or ImagePreprocessing()
     if settings.image:
         sources[IMAGE] = model_toml.NAME
-        rule = _merged(rule, configs.image if spec.meaning == IMAGE else {}, settings.image)
+        rule = _override(rule, configs.image if spec.meaning == IMAGE else {}, settings.image)
     elif spec.meaning != IMAGE or not (configs.image or configs.refusal):
         sources[IMAGE] = DEFAULT
         return default_rule(spec)
@@ -316,7 +315,7 @@ def _image(
         return None
     else:
         sources[IMAGE] = configs.sources[IMAGE]
-        rule = _merged(rule, configs.image)
+        rule = _override(rule, configs.image)
     try:
         rule = settle(rule, spec)
         if {"scale", "mean", STD} & settings.image.keys():
@@ -349,17 +348,17 @@ def _check_scale(rule: ImagePreprocessing) -> None:
         )
 
 
-def _merged(rule: ImagePreprocessing, *sources: Mapping[str, Any]) -> ImagePreprocessing:
+def _override(rule: ImagePreprocessing, *sources: Mapping[str, Any]) -> ImagePreprocessing:
     """`rule` overridden by the sources, of which the last wins. Channels and layout that were
     inferred from the input's shape are reset."""
     given: dict[str, Any] = {}
     for source in sources:
-        sizes = dict.fromkeys(SIZES) if any(key in source for key in SIZES) else {}
+        sizes = dict.fromkeys(SIZE_FIELDS) if any(key in source for key in SIZE_FIELDS) else {}
         given = {**given, **sizes, **source}
-    return msgspec.structs.replace(rule, **{"channels": "", "layout": "", **given}) if given else rule
+    return replace(rule, **{"channels": "", "layout": "", **given}) if given else rule
 
 
-def _labels(name: str, files: Mapping[str, bytes]) -> tuple[str, ...]:
+def _read_labels(name: str, files: Mapping[str, bytes]) -> tuple[str, ...]:
     """The lines of a text file. Raises InvalidArgument."""
     if name not in files:
         raise InvalidArgument(f"{model_toml.NAME}: the model's folder has no file {name} with labels")

@@ -26,7 +26,7 @@ Column: TypeAlias = Array | list[Any]
 Columns: TypeAlias = dict[str, Column]
 """By output name. A sole unnamed output is called ""."""
 CHUNK_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Of one chunk of a stream, as JSON. The process keeps the last chunk of each open stream."""
+"""The size limit of a stream's chunk as JSON. The process keeps each open stream's last chunk."""
 _QUOTED: Final = re.compile(r"""(?<!\w)(['"])(.{1,1000}?)\1(?!\w)""")
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
@@ -39,15 +39,15 @@ class MissingOutput(InvalidOutput):
     """The function returned None."""
 
 
-def batch_of(form: Form, specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> object:
-    first = given[specs[0].name]
+def batch_of(form: Form, specs: Sequence[TensorSpec], arrays: Mapping[str, Array]) -> object:
+    first = arrays[specs[0].name]
     match form:
         case "array":
             return first.copy()
         case "arrays":
-            return {name: array.copy() for name, array in given.items()}
+            return {name: array.copy() for name, array in arrays.items()}
         case "frame":
-            return _frame(specs, given)
+            return _frame(specs, arrays)
         case "values":
             return deepcopy(first.tolist())
         case "texts" | "bytes":
@@ -56,21 +56,20 @@ def batch_of(form: Form, specs: Sequence[TensorSpec], given: Mapping[str, Array]
             return [decode(one, "RGB") if isinstance(one, bytes) else one.copy() for one in first]
 
 
-def column_quoted_in(message: str, specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> str:
-    """The column with a string that an error message quotes; "" unless exactly one of several
-    has."""
+def column_quoted_in(message: str, specs: Sequence[TensorSpec], arrays: Mapping[str, Array]) -> str:
+    """The only one of several columns with a string that the error message quotes, or ""."""
     quoted = {text for _, text in _QUOTED.findall(message)}
-    cells = list(_named_cells(specs, given)) if quoted else []
+    cells = list(_named_cells(specs, arrays)) if quoted else []
     found = {name for name, cell in cells if isinstance(cell, str) and cell in quoted}
     return listed([str(found.pop())]) if len(found) == 1 and len(dict(cells)) > 1 else ""
 
 
-def _named_cells(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> Iterator[tuple[str, object]]:
+def _named_cells(specs: Sequence[TensorSpec], arrays: Mapping[str, Array]) -> Iterator[tuple[str, object]]:
     for spec in specs:
         if spec.type not in (JSON, TEXT) or spec.batch_axis != 0:
             yield spec.name, None
             continue
-        for row in given[spec.name].tolist():
+        for row in arrays[spec.name].tolist():
             if isinstance(row, dict):
                 yield from row.items()
             elif isinstance(row, list):
@@ -88,23 +87,23 @@ def items_of(form: Form, batch: Any) -> Sequence[object]:
 
 def chunk_json(chunk: object) -> bytes:
     """Raises InvalidOutput."""
-    content = msgspec.json.encode(_value(chunk), enc_hook=lambda array: array.tolist())
+    content = msgspec.json.encode(_json_value(chunk), enc_hook=lambda array: array.tolist())
     if len(content) > CHUNK_BYTES_MAX:
         raise InvalidOutput(f"a chunk has more than {CHUNK_BYTES_MAX >> 20} MiB: yield smaller ones")
     return content
 
 
-def _frame(specs: Sequence[TensorSpec], given: Mapping[str, Array]) -> object:
+def _frame(specs: Sequence[TensorSpec], arrays: Mapping[str, Array]) -> object:
     import pandas
 
     if specs[0].type == JSON:
-        frame = pandas.DataFrame(deepcopy(given[specs[0].name].tolist()))
+        frame = pandas.DataFrame(deepcopy(arrays[specs[0].name].tolist()))
         # A missing value is NaN, as in read_csv, even if no other row shows that the column is
         # numeric.
         return frame.astype(dict.fromkeys(frame.columns[frame.isna().all()], float)).fillna(np.nan)
     columns: dict[str, Any] = {}
     for spec in specs:
-        array = given[spec.name].copy()
+        array = arrays[spec.name].copy()
         if spec.type == TEXT and spec.missing is None:
             array[array == ""] = np.nan
         if spec.columns:
@@ -120,32 +119,30 @@ def columns_of(result: Any, count: int) -> Columns:
         raise MissingOutput("predict returned None: it must return an output for each row")
     if hasattr(result, "columns") and hasattr(result, "iloc"):
         result = dict(result.items())
-    elif isinstance(result, tuple) and result and all(np.ndim(_unwrapped(part)) for part in result if part is not None):
-        result = dict(
-            zip(getattr(result, "_fields", (f"output_{at}" for at in range(len(result)))), result, strict=True)
-        )
+    elif isinstance(result, tuple) and result and all(np.ndim(_unwrap(part)) for part in result if part is not None):
+        result = dict(zip(getattr(result, "_fields", (f"output_{i}" for i in range(len(result)))), result, strict=True))
     if isinstance(result, Mapping) and result:
         return {str(name): _column(part, count, f" for {name}") for name, part in result.items()}
     return {"": _column(result, count, "")}
 
 
 def _column(part: Any, count: int, where: str) -> Column:
-    part = _unwrapped(part)
+    part = _unwrap(part)
     if isinstance(part, tuple | Iterator):
         part = list(part)
     if not (isinstance(part, list) or (isinstance(part, np.ndarray) and part.ndim)):
         if count == 1:  # the result of squeeze() on one row
-            return [_value(part)]
+            return [_json_value(part)]
         raise InvalidOutput(f"predict returned one {type(part).__name__}{where}, but got {count} rows")
     if len(part) != count:
         got = "1 row" if count == 1 else f"{count} rows"
         raise InvalidOutput(f"predict returned {len(part)} outputs{where}, but got {got}: it must return one for each")
     if isinstance(part, np.ndarray) and part.dtype.kind in "biuf":
         return part.copy()  # the function may reuse its array
-    return list(map(_value, part))
+    return list(map(_json_value, part))
 
 
-def _unwrapped(value: Any) -> Any:
+def _unwrap(value: Any) -> Any:
     """A tensor, a column of pandas or a sparse matrix as an array; other values as they are."""
     if hasattr(value, "detach"):
         value = value.detach().cpu()
@@ -156,29 +153,29 @@ def _unwrapped(value: Any) -> Any:
     return value
 
 
-def _value(value: Any) -> Any:
+def _json_value(value: Any) -> Any:
     """An output as a JSON value, in which numeric arrays may remain. Raises InvalidOutput."""
     if type(value) is str and not value.isascii() and _SURROGATE.search(value):
         raise InvalidOutput("the model returned a string with a lone surrogate, which JSON cannot hold")
     if value is None or type(value) in (str, int, float, bool):
         return value
     if isinstance(value, list | tuple):
-        return list(map(_value, value))
+        return list(map(_json_value, value))
     if isinstance(value, Mapping):
-        return {str(name): _value(item) for name, item in value.items()}
+        return {str(name): _json_value(item) for name, item in value.items()}
     if isinstance(value, bytes | bytearray):
         return base64.b64encode(value).decode()
     if hasattr(value, "model_dump"):  # pydantic
-        return _value(value.model_dump())
+        return _json_value(value.model_dump())
     if dataclasses.is_dataclass(value):
-        return {field.name: _value(getattr(value, field.name)) for field in dataclasses.fields(value)}
+        return {field.name: _json_value(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if type(value).__name__ in ("NAType", "NaTType"):  # pandas' missing values
         return None
-    value = _unwrapped(value)
+    value = _unwrap(value)
     if isinstance(value, np.ndarray | np.generic):
         if value.dtype.kind in "biuf":
             return value.copy()
-        return _value(value.astype(str).tolist() if value.dtype.kind == "M" else value.tolist())
+        return _json_value(value.astype(str).tolist() if value.dtype.kind == "M" else value.tolist())
     try:
         return msgspec.to_builtins(value.isoformat() if hasattr(value, "isoformat") else value)
     except TypeError:

@@ -18,18 +18,18 @@ from idunno.inputs.common.detection import kind_of_name
 from idunno.inputs.common.rows import Bad, Budget
 from idunno.inputs.formats import open_source
 from idunno.models import model_toml
-from idunno.models.signature import TEXT, UNTRIED, Signature, row_size, rules_of, takes_whole
+from idunno.models.signature import TEXT, UNTRIED, Signature, row_size, rules_of, takes_raw
 from idunno.runner.interface.model import Model
 from idunno.runner.predictor.batches import MissingOutput
 
 EXAMPLE_ROWS: Final = 16
 """How many rows of an example are tried."""
 _CALLS: Final = re.compile(r"unexpected keyword argument|(?<!'NoneType') object is not callable")
-_SHAPES: Final = re.compile(
+_SHAPE_ERRORS: Final = re.compile(
     r"mismatch in its core dimension|not aligned|could not be broadcast|cannot be multiplied|is expecting \d+ features"
 )
 """The messages of numpy, PyTorch and scikit-learn for weights of the wrong shape."""
-_PARSED: Final = (dict, list, str, bytes, int, float)
+_PARSED_TYPES: Final = (dict, list, str, bytes, int, float)
 """The types that code may get when it parses a row."""
 
 
@@ -41,16 +41,16 @@ def is_bug(error: BaseException, signature: Signature) -> bool:
         return _is_misspelt(error)
     if isinstance(error, TypeError):
         return _CALLS.search(str(error)) is not None
-    if takes_whole(signature):
+    if takes_raw(signature):
         return False
     is_fixed = all(spec.type != TEXT and row_size(spec) is not None for spec in signature.inputs)
-    return isinstance(error, MissingOutput) or (is_fixed and _SHAPES.search(str(error)) is not None)
+    return isinstance(error, MissingOutput) or (is_fixed and _SHAPE_ERRORS.search(str(error)) is not None)
 
 
 def _is_misspelt(error: AttributeError) -> bool:
     if error.name is None or error.obj is None or hasattr(error.obj, "iloc"):  # a failed lookup; a column
         return False
-    if type(error.obj) in (*_PARSED, bytearray) and any(hasattr(one, error.name) for one in _PARSED):
+    if type(error.obj) in (*_PARSED_TYPES, bytearray) and any(hasattr(one, error.name) for one in _PARSED_TYPES):
         return False
     return _is_written(error.name, error)
 
@@ -64,7 +64,7 @@ def ignores_input(error: BaseException, predict: Callable[[Any], Any]) -> bool:
     """Whether `predict` raises `error` before it accesses its batch."""
     accesses: list[None] = []
     try:
-        predict(_sealed(accesses))
+        predict(_spy_batch(accesses))
     except (Exception, SystemExit) as again:  # noqa: BLE001 - the model's own code
         # type(batch) bypasses the recording.
         return (
@@ -73,7 +73,7 @@ def ignores_input(error: BaseException, predict: Callable[[Any], Any]) -> bool:
     return False
 
 
-def _sealed(accesses: list[None]) -> object:
+def _spy_batch(accesses: list[None]) -> object:
     """A batch that records each access. The model gets an ordinary exception then, as for any
     bad input: another kind would skip its `except Exception`, and might leave it half
     initialized."""

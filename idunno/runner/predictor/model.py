@@ -25,15 +25,15 @@ from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
 from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
-from idunno.models.kinds import entry_of, kind, named
+from idunno.models.kinds import entry_of, import_object, kind
 from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
-from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_whole
+from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_raw
 from idunno.runner.batching import invariance
-from idunno.runner.batching.batched_model import BatchedModel, rows_max, small_files
+from idunno.runner.batching.batched_model import BatchedModel, metadata_files, rows_max
 from idunno.runner.batching.watchdog import Watchdog
 from idunno.runner.interface import outputs
 from idunno.runner.interface.model import BatchRejected, Model, RowOutput
-from idunno.runner.interface.signature import with_right_labels
+from idunno.runner.interface.signature import validate_labels
 from idunno.runner.predictor import code_errors
 from idunno.runner.predictor.batches import (
     Column,
@@ -49,11 +49,11 @@ from idunno.runner.predictor.batches import (
 )
 from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for
 
-FILES_AT_ONCE: Final = 16
-"""Images or files in one batch. Their size is unknown."""
-UNDECIDED: Final = 64
-"""Rows in one chunk while it is unknown whether they are batched, and so what they cost."""
-THREADS: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
+FILES_MAX: Final = 16
+"""The limit of images or files in one batch. Their size is unknown."""
+UNCHECKED_ROWS_MAX: Final = 64
+"""The limit of rows in one chunk while batching, and so their cost, is undecided."""
+THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
 """Libraries read these when they are imported. Without them each model would take all cores."""
 HINTS: Final[dict[type, str]] = {
     ModuleNotFoundError: "name its package in requirements.txt in the model's folder, and deploy the folder",
@@ -61,7 +61,7 @@ HINTS: Final[dict[type, str]] = {
     PermissionError: "the sandbox lets a model write only below TMPDIR, and gives it no network and no processes",
 }
 COLLECTED_MAX: Final = 1_000_000
-"""Chunks of a stream that is returned whole. An endless one must not take all memory."""
+"""The limit of chunks collected into one response. An endless stream must not take all memory."""
 
 
 def load(kind: Kind, setup: Setup) -> Model:
@@ -69,11 +69,11 @@ def load(kind: Kind, setup: Setup) -> Model:
     if setup.signature is None:
         setup = dataclasses.replace(setup, watchdog=Watchdog(model_toml.timeouts(setup.folder)).call)
     if not kind.runs_code:
-        loaded = named(kind.load)(setup)
+        loaded = import_object(kind.load)(setup)
     else:
-        os.environ.update(dict.fromkeys(THREADS, str(setup.threads)))
+        os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(setup.threads)))
         try:
-            loaded = named(kind.load)(setup)
+            loaded = import_object(kind.load)(setup)
             if getattr(loaded, "form", "") == "frame":
                 import pandas  # noqa: F401 - a deploy fails without it, not the first row
         except IdunnoError:
@@ -94,10 +94,10 @@ def reason(error: BaseException, folder: Path) -> str:
     if isinstance(error, InvalidOutput):
         return str(error)
     text = f"{type(error).__name__}: {error}".removesuffix(": ").replace(f"{folder}/", "")
-    places = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
-    own = [f" ({path.relative_to(folder)} line {line})" for path, line in places if path.is_relative_to(folder)]
+    frames = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    locations = [f" ({path.relative_to(folder)} line {line})" for path, line in frames if path.is_relative_to(folder)]
     hints = [*getattr(error, "__notes__", ()), *filter(None, [HINTS.get(type(error))])]
-    return f"{text}{own[-1] if own else ''}{''.join(f': {hint}' for hint in hints)}"
+    return f"{text}{locations[-1] if locations else ''}{''.join(f': {hint}' for hint in hints)}"
 
 
 class PredictorModel(BatchedModel):
@@ -107,30 +107,30 @@ class PredictorModel(BatchedModel):
         self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
         signature = setup.signature
         if signature is None:
-            signature = self._with_merging(signature_for(kind, predictor, small_files(str(setup.folder))))
+            signature = self._with_merging(signature_for(kind, predictor, metadata_files(str(setup.folder))))
             signature = replace(signature, streams=predictor.stream is not None)
-            if setup.prove and not predictor.stream_only and not takes_whole(signature):
-                signature = self._checked(signature)
+            if setup.prove and not predictor.stream_only and not takes_raw(signature):
+                signature = self._check_synthetic(signature)
             elif signature.batched is None:
                 signature = invariance.without_check(signature) if setup.prove else invariance.after_crash(signature)
-            if setup.prove and not predictor.stream_only and takes_whole(signature) and predictor.try_empty:
-                self._try_whole(signature)
-            signature = with_right_labels(signature)
+            if setup.prove and not predictor.stream_only and takes_raw(signature) and predictor.try_empty:
+                self._try_empty_row(signature)
+            signature = validate_labels(signature)
         self.settle(signature)
-        self._rows_max = FILES_AT_ONCE if predictor.form in (*IMAGE_FORMS, "bytes") else rows_max(signature)
+        self._rows_max = FILES_MAX if predictor.form in (*IMAGE_FORMS, "bytes") else rows_max(signature)
 
     @property
     def rows_max(self) -> int:
-        return min(self._rows_max, UNDECIDED) if self.signature.batched is None else self._rows_max
+        return min(self._rows_max, UNCHECKED_ROWS_MAX) if self.signature.batched is None else self._rows_max
 
     def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
-        return self._in_places(*feeds(chunk, self.signature), len(chunk.ids))
+        return self._predict_in_order(*feeds(chunk, self.signature), len(chunk.ids))
 
     def stream(self, group: Group) -> Generator[bytes, None, None]:
         form, stream = self._predictor.form, self._predictor.stream
         assert stream is not None, "the signature says that the model streams"
         try:
-            chunks = stream(items_of(form, batch_of(form, self.signature.inputs, group.rows | group.whole))[0])
+            chunks = stream(items_of(form, batch_of(form, self.signature.inputs, group.rows | group.shared))[0])
             try:
                 for chunk in chunks:
                     yield chunk_json(chunk)
@@ -144,27 +144,27 @@ class PredictorModel(BatchedModel):
         if note is None:
             return ""
         groups, _ = feeds(read(), self.signature)
-        return next(filter(None, (note(batch_of(form, inputs, group.rows | group.whole)) for group in groups)), "")
+        return next(filter(None, (note(batch_of(form, inputs, group.rows | group.shared)) for group in groups)), "")
 
     def free_memory(self) -> None:
         """A function manages its own memory."""
 
     def _with_merging(self, signature: Signature) -> Signature:
-        known = self._predictor.independent
-        if signature.batched is None and known:
-            signature = replace(signature, batched=True, why=known)
-        is_known = bool(known) or self._predictor.is_graph or "batch" in signature.sources
+        why = self._predictor.independent
+        if signature.batched is None and why:
+            signature = replace(signature, batched=True, why=why)
+        is_independent = bool(why) or self._predictor.is_graph or "batch" in signature.sources
         if signature.batched is False:
             return replace(signature, merged=False)
-        return replace(signature, merged=is_known, whole=not is_known and self._predictor.form == "frame")
+        return replace(signature, merged=is_independent, whole=not is_independent and self._predictor.form == "frame")
 
-    def _call(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> Columns:
+    def _call(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> Columns:
         """Raises BatchRejected."""
-        given = self._given(rows, whole, count)
+        given = self._prepare_inputs(rows, shared, count)
         try:
             batch = batch_of(self._predictor.form, self.signature.inputs, given)
             if self._predictor.stream_only:
-                result: Any = list(map(self._collected, items_of(self._predictor.form, batch)))
+                result: Any = list(map(self._collect_stream, items_of(self._predictor.form, batch)))
             else:
                 result = self._predictor.predict(batch)
             if all(spec.batch_axis is None for spec in self.signature.inputs):
@@ -177,7 +177,7 @@ class PredictorModel(BatchedModel):
             column = column_quoted_in(str(error), self.signature.inputs, given)
             raise BatchRejected(count, f"column {column}: {text}" if column else text) from error
 
-    def _collected(self, item: object) -> object:
+    def _collect_stream(self, item: object) -> object:
         """The whole output of a stream: its strings joined, or else the list of its chunks."""
         assert self._predictor.stream is not None
         found, chunks = [], self._predictor.stream(item)
@@ -187,13 +187,13 @@ class PredictorModel(BatchedModel):
                 if len(found) > COLLECTED_MAX:
                     raise InvalidOutput(f"stream yielded more than {COLLECTED_MAX:,} chunks: request it as a stream")
                 if self.before_call is not None:
-                    self.before_call()  # the timeout is for each chunk, and the request may be over
+                    self.before_call()  # the timeout is for each chunk, and the request may have expired
         finally:
             _close(chunks)
         return "".join(found) if found and all(isinstance(chunk, str) for chunk in found) else found
 
-    def _run(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
-        return self._as_outputs(self._call(rows, whole, count), count)
+    def _run(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[Any]:
+        return self._as_outputs(self._call(rows, shared, count), count)
 
     def _as_outputs(self, columns: Columns, count: int) -> list[Any]:
         names = [spec.name for spec in self.signature.outputs]
@@ -204,43 +204,43 @@ class PredictorModel(BatchedModel):
             raise BatchRejected(count, f"predict returned {found}, but the model's outputs are {', '.join(names)}")
         return [_by_row(columns)]
 
-    def _json_outputs(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
-        columns = self._call(rows, whole, count)
+    def _json_outputs(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[object]:
+        columns = self._call(rows, shared, count)
         return list(_by_row({name: self._values(column[:count]) for name, column in columns.items()}))
 
     def _values(self, column: Column) -> list[Any]:
         """As JSON values, with labels if they are wanted."""
         if self.signature.top_k:
             tensor = as_tensor(column)
-            return outputs.best(list(tensor), spec_of("", tensor, fixed=True), self.signature)
-        return column.tolist() if isinstance(column, np.ndarray) else list(map(outputs.plain, column))
+            return outputs.top_labels(list(tensor), spec_of("", tensor, fixed=True), self.signature)
+        return column.tolist() if isinstance(column, np.ndarray) else list(map(outputs.to_json, column))
 
-    def _checked(self, made: Signature) -> Signature:
+    def _check_synthetic(self, declared: Signature) -> Signature:
         """The signature after the check on synthetic rows, with the outputs that they produced."""
-        self.signature = made
+        self.signature = declared
         seen: Columns = {}
         failures: list[BatchRejected] = []
 
-        def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
+        def run(rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[Any]:
             try:
                 with self._watchdog():
-                    columns = self._call(rows, whole, count)
+                    columns = self._call(rows, shared, count)
             except BatchRejected as error:
                 failures.append(error)
                 raise
             seen.update(columns)
             return [_by_row(columns)]
 
-        checked = invariance.check_synthetic(replace(made, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
+        checked = invariance.check_synthetic(replace(declared, outputs=(ANY_OUTPUT,)), run, (), time.perf_counter)
         if not seen:
             self._refuse_bugs(failures)
-        if checked.why.startswith(UNTRIED) and any(spec.loose for spec in made.inputs):
+        if checked.why.startswith(UNTRIED) and any(spec.loose for spec in declared.inputs):
             checked = replace(checked, why="synthetic rows need a shape, and model.toml specifies none")
-        fixed = all(None not in spec.row_shape for spec in made.inputs)
-        specs = tuple(spec_of(name or made.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
-        return invariance.with_overrides(made, replace(checked, outputs=specs or made.outputs))
+        fixed = all(None not in spec.row_shape for spec in declared.inputs)
+        specs = tuple(spec_of(name or declared.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
+        return invariance.with_overrides(declared, replace(checked, outputs=specs or declared.outputs))
 
-    def _try_whole(self, signature: Signature) -> None:
+    def _try_empty_row(self, signature: Signature) -> None:
         """Look for bugs by passing an empty object, an empty file or a grey image."""
         self.signature, spec = signature, signature.inputs[0]
         row = {} if spec.type == JSON else _grey_image() if spec.meaning == IMAGE else b""
@@ -264,7 +264,7 @@ class PredictorModel(BatchedModel):
         return None
 
     def _refuse_bugs(self, failures: Sequence[BatchRejected]) -> None:
-        """`failures`: of all synthetic rows. Raises ModelFailed."""
+        """`failures`: the errors of all synthetic rows. Raises ModelFailed."""
         causes = [error.__cause__ for error in failures if error.__cause__ is not None]
         if not causes or code_errors.example_of(self._folder) is not None:
             return
@@ -308,5 +308,5 @@ def load_model(
     Raises InvalidArgument for an unknown kind or an error in model.toml, and ModelFailed if the
     model cannot be loaded.
     """
-    of = kind(runtime)
-    return load(of, Setup(Path(folder), *entry_of(Path(folder), of), threads, signature, prove))
+    model_kind = kind(runtime)
+    return load(model_kind, Setup(Path(folder), *entry_of(Path(folder), model_kind), threads, signature, prove))

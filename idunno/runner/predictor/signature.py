@@ -54,7 +54,7 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
     labels = settings.labels or (() if settings.labels_file else tuple(predictor.labels))
     merged = replace(settings, inputs=parts, outputs=(), labels=labels)
     made, _ = signature_of(list(map(_argument, specs)), [_argument(ANY_OUTPUT)], files, kind=kind, settings=merged)
-    inputs = [_merged(spec, settled) for spec, settled in zip(specs, made.inputs, strict=True)]
+    inputs = [_merge_specs(spec, settled) for spec, settled in zip(specs, made.inputs, strict=True)]
     sources = made.sources | {"inputs": model_toml.NAME if settings.inputs else MODEL if predictor.inputs else DEFAULT}
     if labels and not settings.labels:
         sources["labels"] = MODEL
@@ -88,11 +88,11 @@ def _inputs(predictor: Predictor, settings: Parts) -> list[TensorSpec]:
                 f"the model takes arrays by name: specify each below a line [[inputs]] in {model_toml.NAME}, with name, type "
                 "and shape"
             )
-        return [_amended(DEFAULT_INPUTS["array"], part) for part in settings.inputs]
+        return [_with_settings(DEFAULT_INPUTS["array"], part) for part in settings.inputs]
     if len(known) == len(settings.inputs) == 1:
-        return [_amended(known[0], settings.inputs[0])]
+        return [_with_settings(known[0], settings.inputs[0])]
     by_name = {part.name: part for part in settings.inputs}
-    return [_amended(spec, by_name[spec.name]) if spec.name in by_name else spec for spec in known]
+    return [_with_settings(spec, by_name[spec.name]) if spec.name in by_name else spec for spec in known]
 
 
 def _columns(table: TensorSpec, settings: Parts) -> list[TensorSpec]:
@@ -101,10 +101,10 @@ def _columns(table: TensorSpec, settings: Parts) -> list[TensorSpec]:
         name for part in settings.inputs for name in part.columns or [part.name]
     }:
         raise InvalidArgument(f"{model_toml.NAME}: specify the type of each column: {', '.join(table.columns)}")
-    return [_amended(TensorSpec("table", "float64", (None,), 0), part) for part in settings.inputs]
+    return [_with_settings(TensorSpec("table", "float64", (None,), 0), part) for part in settings.inputs]
 
 
-def _amended(spec: TensorSpec, part: TensorSpecParts) -> TensorSpec:
+def _with_settings(spec: TensorSpec, part: TensorSpecParts) -> TensorSpec:
     """The spec with the name, type and shape from model.toml."""
     shape = part.shape
     if shape is None and part.columns and spec.row_shape in ((), (None,)):
@@ -133,7 +133,7 @@ def _parts(specs: Sequence[TensorSpec], settings: Parts) -> tuple[TensorSpecPart
     return tuple(parts.values())
 
 
-def _merged(known: TensorSpec, settled: TensorSpec) -> TensorSpec:
+def _merge_specs(known: TensorSpec, settled: TensorSpec) -> TensorSpec:
     missing = known.missing if settled.missing is None else settled.missing
     return replace(
         known, batch_axis=settled.batch_axis, meaning=settled.meaning, columns=settled.columns, missing=missing

@@ -28,7 +28,7 @@ from idunno.runtimes.python.load import imported
 from idunno.runtimes.sklearn.load import deserialize
 
 NUMBERS: Final = {"ClipperInts": "int32", "ClipperFloats": "float32", "ClipperDoubles": "float64"}
-OTHERS: Final[dict[str, Form]] = {
+ADAPTER_FORMS: Final[dict[str, Form]] = {
     "Dataframe": "frame",
     "Json": "values",
     "String": "texts",
@@ -56,7 +56,7 @@ def load(setup: Setup) -> Predictor:
 
 def _predictor(method: Any) -> Predictor:
     adapter = type(method.adapter).__name__.removesuffix("Input").removesuffix("Handler")
-    if adapter not in NUMBERS and adapter not in OTHERS:
+    if adapter not in NUMBERS and adapter not in ADAPTER_FORMS:
         raise ModelFailed(
             f"{method.api_name} takes {type(method.adapter).__name__}, which is not supported: write a model.py"
         )
@@ -79,7 +79,7 @@ def _predictor(method: Any) -> Predictor:
     if adapter in NUMBERS:
         spec = TensorSpec("input", NUMBERS[adapter], (None, None), 0, loose=True)
         return Predictor(predict, "array", [spec], independent=known)
-    return Predictor(predict, OTHERS[adapter], independent=known)
+    return Predictor(predict, ADAPTER_FORMS[adapter], independent=known)
 
 
 def _artifact(declared: _Declared, folder: Path) -> Any:

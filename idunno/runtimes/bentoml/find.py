@@ -18,15 +18,15 @@ from idunno.models.kinds.requirements import lines_of, merged, pinned, with_pack
 
 BUNDLE: Final = "bentoml.yml"
 BENTO: Final = "bento.yaml"
-PACKAGES: Final = ("env/python/requirements.lock.txt", "env/python/requirements.txt")
-"""In a bento. The first that exists is used."""
+PACKAGE_LISTS: Final = ("env/python/requirements.lock.txt", "env/python/requirements.txt")
+"""A bento's requirements files. The first that exists is used."""
 
 
 def find(path: Path, api: str) -> Found | None:
     if (path / BUNDLE).is_file():
         return _bundle(path, api)
     if (path / BENTO).is_file():
-        texts = {name: (path / name).read_bytes() for name in (BENTO, *PACKAGES) if (path / name).is_file()}
+        texts = {name: (path / name).read_bytes() for name in (BENTO, *PACKAGE_LISTS) if (path / name).is_file()}
         found = Found([*files_in(path), *_models(path, texts[BENTO])])
     elif (archive := only_file(path, lambda one: one.suffix.lower() == ".bento")) is not None:
         found, texts = found_file(path, archive), _texts(archive)
@@ -34,7 +34,7 @@ def find(path: Path, api: str) -> Found | None:
         raise InvalidArgument(f"{path} is a BentoML project: run `bentoml build`, and deploy the bento")
     else:
         return None
-    own = lines_of(next((texts[name] for name in PACKAGES if name in texts), b""))
+    own = lines_of(next((texts[name] for name in PACKAGE_LISTS if name in texts), b""))
     own = [line for line in own if not line.startswith("--")]  # where the builder found them
     needed = merged(own, [pinned("bentoml", yaml_value(texts[BENTO], "bentoml_version"))])
     return replace(found, api=api, requirements=needed)
@@ -71,7 +71,7 @@ def _texts(archive: Path) -> dict[str, bytes]:
         with readable(archive), tarfile.open(archive) as tar:
             for member in tar:
                 name = member.name.removeprefix("./")
-                if name in (BENTO, *PACKAGES) and member.isfile() and (file := tar.extractfile(member)):
+                if name in (BENTO, *PACKAGE_LISTS) and member.isfile() and (file := tar.extractfile(member)):
                     found[name] = file.read(MEMBER_BYTES_MAX)
     except tarfile.TarError:
         found = {}

@@ -30,7 +30,7 @@ from idunno.runtimes.python.load import enter
 
 ALONE: Final = "a BentoML entry point gets each request alone"
 ARRAYS: Final = ("ndarray", "NDArray", "Tensor")
-ONE_EACH: Final[dict[str, Form]] = {"JSON": "values", "Text": "texts", "Image": "images"}
+ONE_ROW_INPUTS: Final[dict[str, Form]] = {"JSON": "values", "Text": "texts", "Image": "images"}
 """The inputs of BentoML 1.0 and 1.1 that hold one row."""
 
 
@@ -48,11 +48,11 @@ def load(setup: Setup) -> Predictor:
 
     enter(folder / "src")
     service = bentoml.load(str(folder))
-    name = _chosen(setup.api, service.apis)
+    name = _choose_api(setup.api, service.apis)
     return _of_runners(service, service.apis[name]) if hasattr(service, "runners") else _of_class(service, name)
 
 
-def _chosen(api: str, apis: Collection[str]) -> str:
+def _choose_api(api: str, apis: Collection[str]) -> str:
     if api not in apis and (api or len(apis) != 1):
         raise ModelFailed(f"the bento has the entry points {', '.join(apis)}: select one with --api")
     return api or next(iter(apis))
@@ -141,12 +141,12 @@ def _of_runners(service: Any, api: Any) -> Predictor:
         return Predictor(lambda batch: function(np.asarray(batch, api.input._dtype)))
     if takes == "PandasDataFrame":
         return Predictor(function, "frame")
-    if takes not in ONE_EACH:
+    if takes not in ONE_ROW_INPUTS:
         raise ModelFailed(
             f"{api.name} takes {takes}, which is not supported: select another with --api, or write a model.py"
         )
     checked = getattr(api.input, "_pydantic_model", None)
-    return _one_each(function if checked is None else lambda item: function(checked(**item)), ONE_EACH[takes])
+    return _one_each(function if checked is None else lambda item: function(checked(**item)), ONE_ROW_INPUTS[takes])
 
 
 def _one_each(function: Callable[[Any], Any], form: Form) -> Predictor:

@@ -49,8 +49,8 @@ _CLASSES: Final = {
 }
 _LISTED: Final = frozenset((library, name) for library, names in _CLASSES.items() for name in names.split())
 _BOOSTING: Final = "GradientBoosting"
-"""In the names of classes whose parts are internals of the library, apart from `init`."""
-_CALLED: Final = ("kernel", "metric", "weights")
+"""Classes with this in their name hold only library internals, apart from `init`."""
+_CALLABLE_PARAMS: Final = ("kernel", "metric", "weights")
 """Parameters that may be a function of the user, which then gets the whole batch."""
 
 
@@ -67,7 +67,7 @@ def _is_listed(step: Any) -> bool:
     library, name = _library(step), type(step).__name__
     if (library, name) == ("sklearn", "FunctionTransformer"):
         return step.func is None and step.inverse_func is None  # a ColumnTransformer's "passthrough"
-    return (library, name) in _LISTED and not any(callable(vars(step).get(key)) for key in _CALLED)
+    return (library, name) in _LISTED and not any(callable(vars(step).get(key)) for key in _CALLABLE_PARAMS)
 
 
 def _steps(value: Any, seen: set[int]) -> Iterator[Any]:

@@ -27,7 +27,7 @@ TYPES: Final = {
     "string": TEXT,
 }
 """Column types. A model with others (dates, lists, objects) gets its cells unconverted."""
-WRAPPED: Final = {"mlflow.sklearn": "sklearn_model", "mlflow.xgboost": "xgb_model", "mlflow.lightgbm": "lgb_model"}
+MODEL_ATTRS: Final = {"mlflow.sklearn": "sklearn_model", "mlflow.xgboost": "xgb_model", "mlflow.lightgbm": "lgb_model"}
 """By flavour: the attribute of MLflow's wrapper that holds the library's model."""
 
 
@@ -50,7 +50,7 @@ def of_folder(folder: Path, *, is_new: bool) -> Predictor:
 def _library_model(model: Any) -> Any:
     """What MLflow's own wrapper calls; None for other flavours. Older releases have no
     `get_raw_model`, and no wrapper for scikit-learn."""
-    wrapper, name = model._model_impl, WRAPPED.get(model.metadata.flavors["python_function"].get("loader_module"))
+    wrapper, name = (model._model_impl, MODEL_ATTRS.get(model.metadata.flavors["python_function"].get("loader_module")))
     return None if name is None else getattr(wrapper, name, wrapper)
 
 

@@ -29,7 +29,7 @@ from idunno.runtimes.python.load import enter
 from idunno.runtimes.sklearn import load as sklearn
 
 DATATYPES: Final = {"b": "BOOL", "i": "INT64", "f": "FP64"}
-"""By numpy's kinds. All others are BYTES."""
+"""MLServer's datatype for each numpy dtype kind. All others are BYTES."""
 
 
 def load(setup: Setup) -> Predictor:

@@ -15,7 +15,7 @@ from idunno.base.disk import Buffer
 from idunno.runtimes.onnx.files import fields, nodes
 
 ENCODERS: Final = frozenset((b"OneHotEncoder", b"LabelEncoder", b"CategoryMapper"))
-PASSING: Final = frozenset(
+RESHAPE_OPS: Final = frozenset(
     (
         *(b"ArrayFeatureExtractor", b"Cast", b"Concat", b"Flatten", b"Gather", b"Identity", b"Reshape", b"Slice"),
         *(b"Split", b"Squeeze", b"StringNormalizer", b"Transpose", b"Unsqueeze", b"Where"),
@@ -31,7 +31,7 @@ _STRING_DATA: Final = 6  # of a tensor
 
 
 def categories_known(
-    content: Buffer, inputs: Iterable[str], passing: Collection[bytes] = PASSING
+    content: Buffer, inputs: Iterable[str], passing: Collection[bytes] = RESHAPE_OPS
 ) -> Mapping[str, frozenset[str]]:
     """The categories of each of these text inputs. `content` is the whole .onnx file."""
     known: dict[str, set[str]] = {name: set() for name in inputs}

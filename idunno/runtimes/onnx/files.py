@@ -17,10 +17,10 @@ from idunno.base.ids import check_file_name
 DATA_FILES_MAX: Final = 900
 """A model in a cluster has at most 1,000 files. Exporters write one, or one for each tensor."""
 DEPTH_MAX: Final = 100
-"""Of nested graphs, the bodies of loops and conditions. Real models have fewer than ten."""
+"""The nesting limit of graphs (the bodies of loops and conditions). Real models stay below ten."""
 
 _TENSOR: Final = "tensor"
-_INSIDE: Final[dict[str, dict[int, str]]] = {
+_TENSOR_FIELDS: Final[dict[str, dict[int, str]]] = {
     "model": {7: "graph", 20: "training", 25: "function"},
     "training": {1: "graph", 2: "graph"},
     "graph": {1: "node", 5: _TENSOR, 15: "sparse"},
@@ -51,7 +51,7 @@ def data_files(content: Buffer) -> list[str]:
     """
     names: dict[str, None] = {}  # keeps their order
     with memoryview(content) as view:
-        for name in _places(view):
+        for name in _data_locations(view):
             if name in names:
                 continue
             names[name] = None
@@ -73,7 +73,7 @@ def _inside(name: str) -> str:
         ) from None
 
 
-def _places(view: memoryview) -> Iterator[str]:
+def _data_locations(view: memoryview) -> Iterator[str]:
     """The location of each tensor that is kept outside the file."""
     todo = [("model", 0, len(view), 0)]
     while todo:
@@ -83,7 +83,7 @@ def _places(view: memoryview) -> Iterator[str]:
             if location is not None:
                 yield location
         elif depth < DEPTH_MAX:
-            inside = _INSIDE[message]
+            inside = _TENSOR_FIELDS[message]
             found = [
                 (inside[number], first, last, depth + (message == "attribute"))
                 for number, _, first, last in fields(view, start, end)
@@ -127,24 +127,24 @@ def nodes(view: memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], l
 
 
 def description(view: memoryview) -> str:
-    return "".join(str(view[at:end], errors="replace") for at, end in _below(view, 0, len(view), _DOC_STRING))
+    return "".join(str(view[at:end], errors="replace") for at, end in _ranges(view, 0, len(view), _DOC_STRING))
 
 
 def first_shape(view: memoryview) -> list[int]:
     """The first input's shape; 0 is a dynamic length. Old models list weights as inputs, too."""
-    weights = {bytes(view[at:end]) for at, end in _below(view, 0, len(view), _GRAPH, _INITIALIZER, _TENSOR_NAME)}
-    for place in _below(view, 0, len(view), _GRAPH, _GRAPH_INPUT):
-        if all(bytes(view[at:end]) not in weights for at, end in _below(view, *place, _INPUT_NAME)):
-            axes = _below(view, *place, *_AXES)
+    weights = {bytes(view[at:end]) for at, end in _ranges(view, 0, len(view), _GRAPH, _INITIALIZER, _TENSOR_NAME)}
+    for place in _ranges(view, 0, len(view), _GRAPH, _GRAPH_INPUT):
+        if all(bytes(view[at:end]) not in weights for at, end in _ranges(view, *place, _INPUT_NAME)):
+            axes = _ranges(view, *place, *_AXES)
             return [sum(value for number, value, _, _ in fields(view, *axis) if number == _LENGTH) for axis in axes]
     return []
 
 
-def _below(view: memoryview, start: int, end: int, *path: int) -> Iterator[tuple[int, int]]:
+def _ranges(view: memoryview, start: int, end: int, *path: int) -> Iterator[tuple[int, int]]:
     """The byte ranges of the nested fields at this path of field numbers."""
     for number, _, first, last in fields(view, start, end):
         if number == path[0]:
-            yield from _below(view, first, last, *path[1:]) if path[1:] else [(first, last)]
+            yield from _ranges(view, first, last, *path[1:]) if path[1:] else [(first, last)]
 
 
 def fields(view: memoryview, start: int, end: int) -> Iterator[tuple[int, int, int, int]]:

@@ -25,10 +25,10 @@ from idunno.inputs.tensors.feeds import feeds
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Signature, TensorSpec
 from idunno.runner.batching import invariance
-from idunno.runner.batching.batched_model import BatchedModel, rows_max, small_files
+from idunno.runner.batching.batched_model import BatchedModel, metadata_files, rows_max
 from idunno.runner.interface import outputs
 from idunno.runner.interface.model import BatchRejected, RowOutput
-from idunno.runner.interface.signature import TYPES, Argument, in_rows, signature_of, with_right_labels
+from idunno.runner.interface.signature import TYPES, Argument, legacy_signature, signature_of, validate_labels
 from idunno.runtimes.onnx import memory
 from idunno.runtimes.onnx.categories import categories_known
 from idunno.runtimes.onnx.errors import reason
@@ -36,10 +36,10 @@ from idunno.runtimes.onnx.files import description
 from idunno.runtimes.onnx.session import open_session
 from idunno.runtimes.onnx.warnings import InputWarnings
 
-_QUIET: Final = ort.RunOptions()
+_QUIET_OPTIONS: Final = ort.RunOptions()
 """A failed run is reported by its exception. onnxruntime would also write it to stderr, and a batch
 may be tried a thousand times (rejections.py)."""
-_QUIET.log_severity_level = 4
+_QUIET_OPTIONS.log_severity_level = 4
 
 
 def load(setup: Setup) -> OnnxModel:
@@ -74,28 +74,30 @@ class OnnxModel(BatchedModel):
         except Exception as error:
             raise ModelFailed(f"{name} cannot be loaded: {reason(error, folder)}") from error
         self._names = [output.name for output in self._session.get_outputs()]
-        self._measured: frozenset[str] = frozenset()
+        self._axes_to_measure: frozenset[str] = frozenset()
         if signature is None or signature.batched is None:
             takes = self._session.get_inputs()
-            arguments = takes, self._session.get_outputs(), small_files(folder), _categories(path, takes)
-            made, self._measured = signature_of(*arguments)
+            arguments = takes, self._session.get_outputs(), metadata_files(folder), _categories(path, takes)
+            made, self._axes_to_measure = signature_of(*arguments)
             if signature is None:
-                signature = self._checked(made, self._measured) if prove else invariance.after_crash(made)
+                signature = (
+                    self._check_synthetic(made, self._axes_to_measure) if prove else invariance.after_crash(made)
+                )
                 if signature.batched is False and made.batched is None:
-                    other, measured = signature_of(*arguments, second=True)
-                    if other.inputs != made.inputs and (checked := self._checked(other, measured)).batched:
+                    other, measured = signature_of(*arguments, second_axis=True)
+                    if other.inputs != made.inputs and (checked := self._check_synthetic(other, measured)).batched:
                         signature = checked
                 if signature.batch > 1 and made.batched is None:
                     if _scales_together(path):
                         why = "dynamic quantization scales by the largest value of a batch, so rows would interact"
                         signature = msgspec.structs.replace(signature, batched=False, merged=False, why=why)
                     elif signature.batched is False:
-                        one, _ = signature_of(*arguments, whole=True)
+                        one, _ = signature_of(*arguments, no_axis=True)
                         if not one.batch:
                             why = f"a call takes one row: {signature.why}"
                             signature = msgspec.structs.replace(one, batched=False, merged=False, why=why)
-                signature = with_right_labels(signature)
-                with _mapped(path) as view:
+                signature = validate_labels(signature)
+                with _map_file(path) as view:
                     text = description(view)[:DESCRIPTION_CHARACTERS_MAX]
                 signature = msgspec.structs.replace(signature, description=text)
         self.settle(signature)
@@ -104,18 +106,18 @@ class OnnxModel(BatchedModel):
     def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
         first = not rules and legacy_feeds.fits(self.signature)
         groups, bad = (legacy_feeds.feeds if first else feeds)(chunk, self.signature)
-        if not groups and (rows := in_rows(self.signature, len(bad))) is not None:
+        if not groups and (rows := legacy_signature(self.signature, len(bad))) is not None:
             model = copy(self)
             model.signature = rows
             return model.predict(chunk, rules)
-        return self._in_places(groups, bad, len(chunk.ids))
+        return self._predict_in_order(groups, bad, len(chunk.ids))
 
     def note(self, read: Callable[[], Chunk]) -> str:
         return self._notes.about(self.signature, read)
 
     @cached_property
     def _notes(self) -> InputWarnings:
-        with _mapped(self._path) as view:
+        with _map_file(self._path) as view:
             return InputWarnings(view, self.signature)
 
     def free_memory(self) -> None:
@@ -123,11 +125,11 @@ class OnnxModel(BatchedModel):
 
     # -- running -----------------------------------------------------------------------------------
 
-    def _json_outputs(self, rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[object]:
-        results = self._run(rows, whole, count)
+    def _json_outputs(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[object]:
+        results = self._run(rows, shared, count)
         ran = self.signature.batch or count
         specs = self.signature.outputs
-        each = outputs.values if not self.signature.top_k else self._labelled
+        each = outputs.values if not self.signature.top_k else self._top_labels
         listed = [each(result, spec, ran)[:count] for result, spec in zip(results, specs, strict=True)]
         if len(listed) == 1:
             return listed[0]
@@ -136,18 +138,18 @@ class OnnxModel(BatchedModel):
             return [{one: value, other: more} for value, more in zip(values, others, strict=True)]
         return [dict(zip(self._names, together, strict=True)) for together in zip(*listed, strict=True)]
 
-    def _labelled(self, result: Any, spec: TensorSpec, rows: int) -> list[Any]:
-        return outputs.best(outputs.parts(result, spec, rows), spec, self.signature)
+    def _top_labels(self, result: Any, spec: TensorSpec, rows: int) -> list[Any]:
+        return outputs.top_labels(outputs.split_rows(result, spec, rows), spec, self.signature)
 
     def _run(
         self,
         rows: Mapping[str, Array],
-        whole: Mapping[str, Array],
+        shared: Mapping[str, Array],
         count: int,
-        options: ort.RunOptions = _QUIET,
+        options: ort.RunOptions = _QUIET_OPTIONS,
     ) -> list[Any]:
         """The outputs of a run, as onnxruntime gives them. Raises BatchRejected."""
-        given = self._given(rows, whole, count)
+        given = self._prepare_inputs(rows, shared, count)
         try:
             return self._session.run(self._names, given, options)  # type: ignore[no-any-return]
         except Exception as error:
@@ -155,7 +157,7 @@ class OnnxModel(BatchedModel):
 
     # -- whether rows may be batched ---------------------------------------------------------------
 
-    def _checked(self, made: Signature, measured: frozenset[str]) -> Signature:
+    def _check_synthetic(self, made: Signature, measured: frozenset[str]) -> Signature:
         """The signature after the check on synthetic rows. Raises InvalidArgument if model.toml
         contradicts the model."""
         self.signature = made  # for `_run`
@@ -164,10 +166,10 @@ class OnnxModel(BatchedModel):
         # A session keeps nothing from run to run, so unlike code it can be stopped without harm.
         timer = threading.Timer(invariance.CHECK_S, setattr, (options, "terminate", True))
 
-        def run(rows: Mapping[str, Array], whole: Mapping[str, Array], count: int) -> list[Any]:
+        def run(rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[Any]:
             try:
                 with self._watchdog():
-                    return self._run(rows, whole, count, options)
+                    return self._run(rows, shared, count, options)
             except ModelFailed:
                 if options.terminate:
                     raise invariance.OutOfTime from None
@@ -192,12 +194,12 @@ def _categories(path: str, inputs: Sequence[Argument]) -> Mapping[str, frozenset
     texts = [one.name for one in inputs if TYPES.get(one.type) == TEXT]
     if not texts:
         return {}
-    with _mapped(path) as view:
+    with _map_file(path) as view:
         return categories_known(view, texts)
 
 
 @contextmanager
-def _mapped(path: str) -> Iterator[memoryview]:
+def _map_file(path: str) -> Iterator[memoryview]:
     with (
         open(path, "rb") as file,
         mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,

@@ -22,18 +22,18 @@ _IDENTITY: Final = (
 
 def session_options() -> ort.SessionOptions:
     """Options for a session whose memory `free_unused` releases."""
-    _smallest()
-    return _sharing()
+    _smallest_session()
+    return _shared_options()
 
 
 def free_unused() -> None:
     """Release all memory that no run is using."""
     options = ort.RunOptions()
     options.add_run_config_entry("memory.enable_memory_arena_shrinkage", "cpu:0")
-    _smallest().run(None, {"x": np.zeros(1, np.float32)}, options)
+    _smallest_session().run(None, {"x": np.zeros(1, np.float32)}, options)
 
 
-def _sharing() -> ort.SessionOptions:
+def _shared_options() -> ort.SessionOptions:
     options = ort.SessionOptions()
     options.intra_op_num_threads = options.inter_op_num_threads = 1
     options.add_session_config_entry("session.use_env_allocators", "1")
@@ -41,12 +41,12 @@ def _sharing() -> ort.SessionOptions:
 
 
 @cache
-def _smallest() -> ort.InferenceSession:
+def _smallest_session() -> ort.InferenceSession:
     """The session of the smallest model. It is created before all others and run once, so that its
     result has a small memory block of its own."""
     kind, where = ort.OrtAllocatorType.ORT_ARENA_ALLOCATOR, ort.OrtMemType.DEFAULT
     memory = ort.OrtMemoryInfo("Cpu", kind, 0, where)
     ort.create_and_register_allocator(memory, ort.OrtArenaCfg(0, -1, -1, -1))  # the defaults
-    session = ort.InferenceSession(_IDENTITY, _sharing(), providers=["CPUExecutionProvider"])
+    session = ort.InferenceSession(_IDENTITY, _shared_options(), providers=["CPUExecutionProvider"])
     session.run(None, {"x": np.zeros(1, np.float32)})
     return session

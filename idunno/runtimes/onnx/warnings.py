@@ -13,12 +13,12 @@ from idunno.inputs.common.rows import Array, Chunk
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.columns import MISSING_MARKERS, listed, new_categories
 from idunno.models.signature import TEXT, Signature, TensorSpec
-from idunno.runtimes.onnx.categories import PASSING, categories_known
+from idunno.runtimes.onnx.categories import RESHAPE_OPS, categories_known
 from idunno.runtimes.onnx.files import fields, nodes
 
-UNCHANGED: Final = PASSING - {b"StringNormalizer"}
+IDENTITY_OPS: Final = RESHAPE_OPS - {b"StringNormalizer"}
 """Operators that leave a string unchanged."""
-FILLING: Final = frozenset((b"Imputer", b"IsNaN"))
+IMPUTER_OPS: Final = frozenset((b"Imputer", b"IsNaN"))
 """Operators that impute missing values."""
 TREES: Final = frozenset((b"TreeEnsembleClassifier", b"TreeEnsembleRegressor"))
 _TRACKS_MISSING: Final = b"nodes_missing_value_tracks_true"
@@ -34,7 +34,7 @@ class InputWarnings:
 
     def __init__(self, model: memoryview, signature: Signature) -> None:
         self._text_inputs = [spec.name for spec in signature.inputs if spec.type == TEXT]
-        known = categories_known(model, self._text_inputs, UNCHANGED)
+        known = categories_known(model, self._text_inputs, IDENTITY_OPS)
         self._known = {name: words for name, words in known.items() if words}
         numbers = [spec for spec in signature.inputs if spec.type.startswith("float") and spec.meaning == "numbers"]
         self._complete = numbers if numbers and _expects_complete(model) else []
@@ -49,10 +49,14 @@ class InputWarnings:
             spec.name: [group.rows[spec.name] for group in groups if spec.name in group.rows]
             for spec in signature.inputs
         }
-        notes = [_unknown(name, words, arrays[name]) for name, words in self._known.items()]
-        notes.append(_without(self._complete, arrays))
+        notes = [_category_note(name, words, arrays[name]) for name, words in self._known.items()]
+        notes.append(_missing_note(self._complete, arrays))
         if self._cuts_words:
-            notes.append(_cut(array for name in self._text_inputs if name not in self._known for array in arrays[name]))
+            notes.append(
+                _split_word_note(
+                    array for name in self._text_inputs if name not in self._known for array in arrays[name]
+                )
+            )
         return "; ".join(filter(None, notes))
 
 
@@ -60,7 +64,7 @@ def _cells(arrays: Iterable[Array]) -> list[str]:
     return [cell for array in arrays for cell in array.reshape(-1).tolist()]
 
 
-def _unknown(name: str, known: frozenset[str], arrays: Iterable[Array]) -> str:
+def _category_note(name: str, known: frozenset[str], arrays: Iterable[Array]) -> str:
     cells = _cells(arrays)
     is_missing = next((cell for cell in cells if cell not in known), None) in MISSING_MARKERS
     return new_categories(
@@ -68,7 +72,7 @@ def _unknown(name: str, known: frozenset[str], arrays: Iterable[Array]) -> str:
     )
 
 
-def _without(specs: Iterable[TensorSpec], arrays: Mapping[str, list[Array]]) -> str:
+def _missing_note(specs: Iterable[TensorSpec], arrays: Mapping[str, list[Array]]) -> str:
     lacking = [spec.name for spec in specs if any(np.isnan(array).any() for array in arrays[spec.name])]
     if not lacking:
         return ""
@@ -77,7 +81,7 @@ def _without(specs: Iterable[TensorSpec], arrays: Mapping[str, list[Array]]) -> 
     )
 
 
-def _cut(arrays: Iterable[Array]) -> str:
+def _split_word_note(arrays: Iterable[Array]) -> str:
     words = (word for cell in _cells(arrays) if not cell.isascii() for word in re.findall(r"\w{2,}", cell))
     word = next((word for word in words if not word.isascii()), None)
     if word is None:
@@ -102,11 +106,10 @@ def _strings_of(model: memoryview, wanted: bytes) -> Iterator[bytes]:
 
 
 def _expects_complete(model: memoryview) -> bool:
-    """Whether the model has trees that were trained without missing values, and nothing that
-    imputes."""
+    """Whether the model has trees trained without missing values, and no imputer."""
     trees = False
     for operator, _, _, attributes in nodes(model):
-        if operator in FILLING:
+        if operator in IMPUTER_OPS:
             return False
         if operator in TREES:
             trees = True

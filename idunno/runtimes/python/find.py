@@ -26,17 +26,17 @@ def find(path: Path, api: str) -> Found | None:
     entries = {"load", function} if api else {"load", function, "stream"}
     if path.is_dir():
         main = path / MODULE
-        if any(path.glob("*.onnx")) and not (main.is_file() and _has(main, {"load", function})):
+        if any(path.glob("*.onnx")) and not (main.is_file() and _defines(main, {"load", function})):
             return None  # the scripts that exported the model
         module = main if main.is_file() and entries & _names(parsed(main)) else None
-        module = module or only_file(path, lambda one: one.suffix == ".py" and _has(one, {"load", function}))
+        module = module or only_file(path, lambda one: one.suffix == ".py" and _defines(one, {"load", function}))
         return None if module is None else found_file(path, module, api=api)
     if path.suffix != ".py":
         return None
     if not entries & _names(parsed(path)):
         raise InvalidArgument(f"{path} has no function {function}(batch): see `idunno docs python-models`")
     found = found_file(path, path, api=api)
-    files = {file.name: file for file in (*_beside(path), *found.files)}
+    files = {file.name: file for file in (*_sibling_files(path), *found.files)}
     return replace(found, files=sorted(files.values(), key=lambda file: file.name != path.name))
 
 
@@ -48,7 +48,7 @@ def parsed(module: Path) -> ast.Module:
         raise InvalidArgument(f"{module} is not valid Python: {error}") from None
 
 
-def _has(module: Path, names: set[str]) -> bool:
+def _defines(module: Path, names: set[str]) -> bool:
     """A broken script may lie beside a model of another kind, and is ignored."""
     try:
         return names <= _names(parsed(module))
@@ -71,7 +71,7 @@ def _names(node: ast.AST) -> set[str]:
     return found
 
 
-def _beside(module: Path) -> Iterator[ModelFile]:
+def _sibling_files(module: Path) -> Iterator[ModelFile]:
     folder = module.parent
     there = {name for name in os.listdir(folder) if not name.startswith(".")} - {model_toml.NAME, REQUIREMENTS}
     there -= {f"{module.stem}.toml", f"{module.stem}.{REQUIREMENTS}"}  # these are uploaded under other names
@@ -80,10 +80,10 @@ def _beside(module: Path) -> Iterator[ModelFile]:
         path = folder / name
         yield from files_in(path, f"{name}/") if path.is_dir() else [model_file(path, name)]
         if path.suffix == ".py":
-            wanted += sorted(set(_named(parsed(path))) & there - set(wanted))
+            wanted += sorted(set(_path_candidates(parsed(path))) & there - set(wanted))
 
 
-def _named(tree: ast.Module) -> Iterator[str]:
+def _path_candidates(tree: ast.Module) -> Iterator[str]:
     """Names in a module that could be files or folders beside it."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):

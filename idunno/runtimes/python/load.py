@@ -39,10 +39,10 @@ _WANTS_STRING: Final = re.compile(r"\bstr(ing)?\b.*\b(numpy\.\w+|bytes-like)|ufu
 
 
 def load(setup: Setup) -> Predictor:
-    return replace(_found(setup), try_empty=True)
+    return replace(_find_predictor(setup), try_empty=True)
 
 
-def _found(setup: Setup) -> Predictor:
+def _find_predictor(setup: Setup) -> Predictor:
     module = imported(setup.entry, setup.folder)
     loader = getattr(module, "load", None)
     model = None if loader is None else waited(loader)(*[setup.folder][: len(inspect.signature(loader).parameters)])
@@ -50,7 +50,7 @@ def _found(setup: Setup) -> Predictor:
     if stream is None:
         return _predictor_of(module, model, setup)
     call, function, parameter = stream
-    is_function = callable(model) and len(_needed(function)) == 1  # `load` has returned `predict`
+    is_function = callable(model) and len(_required_params(function)) == 1  # `load` has returned `predict`
     if setup.api or hasattr(module, "predict") or hasattr(model, "predict") or is_function:
         return replace(_predictor_of(module, model, setup), stream=call)
     found = predictor(call, function, parameter, of_one=True)
@@ -63,7 +63,7 @@ def _stream_of(module: ModuleType, model: Any) -> tuple[Callable[[Any], Iterator
     function = getattr(module, "stream", None)
     if not (inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)):
         return None
-    names = [one.name for one in _needed(function)]
+    names = [one.name for one in _required_params(function)]
     if len(names) not in (1, 2):
         return None
     name = names[0] if names[-1] == "model" else names[-1]
@@ -79,8 +79,8 @@ def _predictor_of(module: ModuleType, model: Any, setup: Setup) -> Predictor:
     predict = getattr(module, setup.api or "predict", None)
     if predict is None:
         predict = getattr(model, setup.api or "predict", model)
-    elif callable(predict) and len(_needed(predict)) == 2:
-        first, second = _needed(predict)
+    elif callable(predict) and len(_required_params(predict)) == 2:
+        first, second = _required_params(predict)
         name = first.name if second.name == "model" else second.name
         return predictor(lambda batch: predict(**{first.name: model, second.name: model, name: batch}), predict, name)
     if not callable(predict) and hasattr(module, "stream"):
@@ -89,9 +89,9 @@ def _predictor_of(module: ModuleType, model: Any, setup: Setup) -> Predictor:
         raise ModelFailed(
             f"{setup.entry.name} has no function predict(batch), and its load returns nothing that has one"
         )
-    if len(_needed(predict)) != 1:
+    if len(_required_params(predict)) != 1:
         raise ModelFailed(f"predict of {setup.entry.name} must take (batch), or (model, batch)")
-    return predictor(predict, predict, _needed(predict)[0].name)
+    return predictor(predict, predict, _required_params(predict)[0].name)
 
 
 def predictor(
@@ -138,7 +138,7 @@ def _with_list(call: Callable[[Any], Any], nested: bool, batch: Any) -> Any:
     return call(batch.tolist() if nested else list(batch))
 
 
-def _needed(function: Callable[..., Any]) -> list[inspect.Parameter]:
+def _required_params(function: Callable[..., Any]) -> list[inspect.Parameter]:
     """The parameters without a default."""
     parameters = inspect.signature(function).parameters.values()
     return [one for one in parameters if one.default is one.empty and one.kind is not one.VAR_KEYWORD]

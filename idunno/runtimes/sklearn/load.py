@@ -83,7 +83,7 @@ def _of_estimator(model: Any, call: Callable[[Any], Any]) -> Predictor:
         if places is None or all(spec.type != TEXT for spec in places.values()):
             return numbers(call, width)
         return Predictor(lambda frame: call(frame.to_numpy(object)), "frame")
-    specs, known = _columns(model, names), dict(_known(_steps(model), names))
+    specs, known = _columns(model, names), dict(_known_categories(_steps(model), names))
     categories = Categories(known)
     note = categories.note if known else None
     if specs is None:
@@ -98,7 +98,7 @@ def _of_estimator(model: Any, call: Callable[[Any], Any]) -> Predictor:
 
 def _takes_texts(model: Any) -> bool:
     try:
-        return bool(np.shape(_applied(model, ["a text", "another one", "a third"]))[0] == 3)
+        return bool(np.shape(_apply_step(model, ["a text", "another one", "a third"]))[0] == 3)
     except Exception:  # noqa: BLE001 - it takes something else
         return False
 
@@ -107,13 +107,13 @@ def _takes_table(steps: Sequence[Any]) -> bool:
     """Whether the first step needs named columns, or passes its rows on to a step that does."""
     first, second = steps[0], steps[:2][-1]
     try:
-        made = _applied(first, np.ones((2, getattr(second, "n_features_in_", 1))))
+        made = _apply_step(first, np.ones((2, getattr(second, "n_features_in_", 1))))
     except Exception as error:  # noqa: BLE001 - numbers of another width, unless it has looked for a name
         return isinstance(error, AttributeError | LookupError) and "out of bounds" not in str(error)
     return hasattr(second, "feature_names_in_") and not hasattr(made, "columns")
 
 
-def _applied(step: Any, batch: Any) -> Any:
+def _apply_step(step: Any, batch: Any) -> Any:
     return step.predict(batch) if hasattr(step, "predict") else step.transform(batch)
 
 
@@ -125,7 +125,7 @@ def _steps(model: Any) -> list[Any]:
     return [inner for _, step in model.steps if step not in (None, "passthrough") for inner in _steps(step)] or [model]
 
 
-def _known(steps: Sequence[Any], names: Sequence[str]) -> Iterator[tuple[str, list[Any]]]:
+def _known_categories(steps: Sequence[Any], names: Sequence[str]) -> Iterator[tuple[str, list[Any]]]:
     """The categories of the columns that reach an encoder unchanged. `names`: the table's name for
     each column that the first step gets, and "" for those that an earlier step has made."""
     first, *others = steps
@@ -137,16 +137,16 @@ def _known(steps: Sequence[Any], names: Sequence[str]) -> Iterator[tuple[str, li
     elif hasattr(first, "transformers_"):
         for label, part, _ in first.transformers_:
             taken = [names[at] for at in getattr(first, "_transformer_to_input_indices", {}).get(label, ())]
-            yield from _known(_steps(part), taken) if taken else ()
+            yield from _known_categories(_steps(part), taken) if taken else ()
             width = first.output_indices_[label].stop - first.output_indices_[label].start
-            is_same = width == len(taken) and (_passes(part) or type(part).__name__ == "SimpleImputer")
+            is_same = width == len(taken) and (_is_passthrough(part) or type(part).__name__ == "SimpleImputer")
             passed += taken if is_same else [""] * width
     elif hasattr(first, "feature_names_in_"):  # an ensemble, whose members may get the same table
         for inner in _estimators(list(vars(first).values())):
             if np.array_equal(getattr(inner, "feature_names_in_", ()), first.feature_names_in_):
-                yield from _known(_steps(inner), names)
+                yield from _known_categories(_steps(inner), names)
     if others and any(passed):
-        yield from _known(others, passed)
+        yield from _known_categories(others, passed)
 
 
 def _estimators(value: Any) -> list[Any]:
@@ -155,7 +155,7 @@ def _estimators(value: Any) -> list[Any]:
     return [value.estimator] if hasattr(value, "calibrators") else [value] if hasattr(value, "fit") else []
 
 
-def _passes(part: Any) -> bool:
+def _is_passthrough(part: Any) -> bool:
     return bool(part == "passthrough" or getattr(part, "func", "") is None)
 
 
@@ -192,9 +192,9 @@ def _of_parts(model: Any, names: Sequence[str], *, passes_numbers: bool) -> dict
         columns = [one if isinstance(one, str) else names[one] for one in chosen]
         if part == "drop" or not columns:
             continue
-        if _passes(part) and not passes_numbers:
+        if _is_passthrough(part) and not passes_numbers:
             return None
-        specs = {name: number_column(name) for name in columns} if _passes(part) else _columns(part, columns)
+        specs = {name: number_column(name) for name in columns} if _is_passthrough(part) else _columns(part, columns)
         if specs is None or any(found.setdefault(name, spec).type != spec.type for name, spec in specs.items()):
             return None
     return found

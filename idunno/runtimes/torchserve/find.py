@@ -15,7 +15,7 @@ from idunno.models.kinds.requirements import lines_of, merged, with_packages
 from idunno.runtimes.pytorch.find import LARGE
 
 MANIFEST: Final = "MAR-INF/MANIFEST.json"
-BROUGHT: Final = {
+PREINSTALLED: Final = {
     "torchvision": rb"torchvision|vision_handler|image_classifier|image_segmenter|object_detector",
     "captum": rb"(import|from) captum",
 }
@@ -35,7 +35,7 @@ def find(path: Path, api: str) -> Found | None:
         code = b"\n".join([model["handler"].encode(), *(text for name, text in texts.items() if name.endswith(".py"))])
     except (ValueError, KeyError, TypeError, AttributeError):
         raise InvalidArgument(f"{path} has no {MANIFEST} with a handler: make it with torch-model-archiver") from None
-    brought = ["torchserve", "torch", "pyyaml", *(name for name, sign in BROUGHT.items() if re.search(sign, code))]
+    brought = ["torchserve", "torch", "pyyaml", *(name for name, sign in PREINSTALLED.items() if re.search(sign, code))]
     needed = merged(lines_of(texts.get(model.get("requirementsFile", ""), b"")), brought)
     notes = [] if any(file.name == REQUIREMENTS for file in found.files) else [LARGE]
     return replace(found, files=with_packages(found.files, needed), notes=[*found.notes, *notes])

@@ -82,7 +82,7 @@ def _outputs(service: Any, batch: Sequence[bytes]) -> list[Any]:
     failures = []
     for bodies in _forms(batch):
         try:
-            return list(map(_output, _handled(service, bodies)))
+            return list(map(_output, _call_handler(service, bodies)))
         except Exception as error:  # noqa: BLE001 - the handler's own code
             if len(batch) > 1:  # one body must not decide in which form the others come
                 return [output for body in batch for output in _outputs(service, [body])]
@@ -91,7 +91,7 @@ def _outputs(service: Any, batch: Sequence[bytes]) -> list[Any]:
 
 
 def _forms(batch: Sequence[bytes]) -> Iterator[list[Any]]:
-    decoded = [_decoded(bytearray(content)) for content in batch]
+    decoded = [_decode_json(bytearray(content)) for content in batch]
     are_bytes = all(isinstance(body, bytearray) for body in decoded)
     yield decoded
     if not are_bytes:
@@ -100,8 +100,8 @@ def _forms(batch: Sequence[bytes]) -> Iterator[list[Any]]:
         yield [content.decode() for content in batch]
 
 
-def _handled(service: Any, bodies: Sequence[Any]) -> list[Any]:
-    """Not by `service.predict`, which hides what a handler raises."""
+def _call_handler(service: Any, bodies: Sequence[Any]) -> list[Any]:
+    """Bypasses `service.predict`, which hides what a handler raises."""
     types = [TYPES.get(type(body), "application/json") for body in bodies]
     context = service.context
     context.request_ids = context.metrics.request_ids = {at: str(at) for at in range(len(bodies))}
@@ -131,10 +131,10 @@ def _output(returned: Any) -> Any:
             returned = returned.decode()
         except UnicodeDecodeError:
             return {"b64": base64.b64encode(returned).decode()}
-    return _decoded(returned)
+    return _decode_json(returned)
 
 
-def _decoded(content: Any) -> Any:
+def _decode_json(content: Any) -> Any:
     """The list or object that a string holds as JSON; everything else as it is."""
     if isinstance(content, str | bytes | bytearray) and content[:64].lstrip()[:1] in ("[", "{", b"[", b"{"):
         try:

@@ -19,8 +19,8 @@ from idunno.sandbox.child import system_calls
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
 _PR_GET_SECCOMP, _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS = 21, 22, 38
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR = 1, 2, 4, 8
-_NOT_MADE: Final = _EXECUTE | 1 << 6 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 15
-"""Programs, devices, sockets and pipes: the node opens what a process leaves behind."""
+_DENIED_RIGHTS: Final = _EXECUTE | 1 << 6 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 15
+"""Executing, and creating devices, sockets or pipes: the node opens what a process leaves."""
 _CAP_DAC_READ_SEARCH: Final = 1 << 2
 
 
@@ -55,24 +55,24 @@ def _landlock_version() -> int:
 
 def _restrict_files(read: Iterable[str], listed: Iterable[str], write: str) -> None:
     version = _landlock_version()
-    known = (1 << (13 if version < 2 else 14 if version < 3 else 15 if version < 5 else 16)) - 1
-    ruleset = _call("syscall", _CREATE_RULESET, struct.pack("Q", known), 8, 0)
+    all_rights = (1 << (13 if version < 2 else 14 if version < 3 else 15 if version < 5 else 16)) - 1
+    ruleset = _call("syscall", _CREATE_RULESET, struct.pack("Q", all_rights), 8, 0)
     rules = [
         *((path, _READ_FILE | _READ_DIR) for path in (*read, "/proc/self")),
         *((path, _READ_DIR) for path in listed),
-        (write, known & ~_NOT_MADE),
+        (write, all_rights & ~_DENIED_RIGHTS),
         (os.devnull, _READ_FILE | _WRITE_FILE),
     ]
     for path, rights in rules:
         try:
-            place = os.open(path, os.O_PATH | os.O_CLOEXEC)
+            fd = os.open(path, os.O_PATH | os.O_CLOEXEC)
         except (FileNotFoundError, NotADirectoryError, PermissionError):
             continue  # the process could not have read it anyway
-        if not stat.S_ISDIR(os.fstat(place).st_mode):
+        if not stat.S_ISDIR(os.fstat(fd).st_mode):
             rights &= _READ_FILE | _WRITE_FILE
-        _call("syscall", _ADD_RULE, ruleset, 1, struct.pack("=Qi", rights, place), 0)
+        _call("syscall", _ADD_RULE, ruleset, 1, struct.pack("=Qi", rights, fd), 0)
         if not path.startswith("/proc/"):  # procfs may forget an inode, and its rule, unless it is held
-            os.close(place)
+            os.close(fd)
     _call("syscall", _RESTRICT_SELF, ruleset, 0)
     os.close(ruleset)
 

@@ -40,8 +40,7 @@ def use_node_packages(path: Sequence[str]) -> None:
 
 
 def import_from_node(module: str, path: Sequence[str]) -> None:
-    """Import the node's module, but let the environment decide which of its dependencies are
-    used."""
+    """Import the node's module, but let the environment override its dependencies."""
     before = set(sys.modules)
     sys.path[:] = path
     importlib.import_module(module)

@@ -27,8 +27,7 @@ umount2 166 39, pivot_root 155 41, chroot 161 51, open_tree 428 428, move_mount 
 mount_setattr 442 442, name_to_handle_at 303 264, open_by_handle_at 304 265"""
 _NETWORK: Final = "socket 41 198, connect 42 203, bind 49 200"
 _ABSENT: Final = "clone3 435 435, openat2 437 437"
-"""Their arguments are in memory, which a filter cannot read. The C library falls back to the older
-calls."""
+"""Calls with arguments in memory, which a filter cannot read. libc falls back to older calls."""
 _UNSUPPORTED: Final = """setxattr 188 5, lsetxattr 189 6, fsetxattr 190 7, setxattrat 463 463, removexattr 197 14,
 lremovexattr 198 15, fremovexattr 199 16, removexattrat 466 466, fallocate 285 47"""
 """As on a file system that lacks them. `fallocate` would fill a disk between two checks."""
@@ -40,8 +39,7 @@ sched_setaffinity 203 122"""
 _IOCTLS: Final = (0x5401, 0x5413, 0x541B, 0x5421, 0x5450, 0x5451)
 """TCGETS, TIOCGWINSZ, FIONREAD, FIONBIO, FIONCLEX, FIOCLEX."""
 _FCNTLS: Final = (8, 10, 15, 1024, 1026)
-"""F_SETOWN, F_SETSIG and F_SETOWN_EX send signals; F_SETLEASE and F_NOTIFY hold up or watch
-others."""
+"""F_SETOWN, F_SETSIG and F_SETOWN_EX signal; F_SETLEASE and F_NOTIFY stall or watch others."""
 _PRCTLS: Final = (1, 4)
 """PR_SET_PDEATHSIG and PR_SET_DUMPABLE would let the process outlive its node, or hide from it."""
 

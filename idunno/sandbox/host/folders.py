@@ -26,10 +26,10 @@ def link(source: str, target: str) -> None:
         _link_file(source, target)
         return
     for folder, _, names in os.walk(source):
-        there = os.path.normpath(os.path.join(target, os.path.relpath(folder, source)))
-        os.makedirs(there, exist_ok=True)
+        destination = os.path.normpath(os.path.join(target, os.path.relpath(folder, source)))
+        os.makedirs(destination, exist_ok=True)
         for name in names:
-            _link_file(os.path.join(folder, name), os.path.join(there, name))
+            _link_file(os.path.join(folder, name), os.path.join(destination, name))
 
 
 def _link_file(source: str, target: str) -> None:
@@ -61,14 +61,14 @@ def take(source: str, target: str, size: int) -> bool:
 
 def entries(folder: str) -> Iterator[tuple[str, os.stat_result]]:
     """Everything below the folder. Raises OSError for a folder that cannot be listed."""
-    left = [folder]
-    while left:
-        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(left.pop()) as found:
+    pending = [folder]
+    while pending:
+        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(pending.pop()) as found:
             for entry in found:
                 with suppress(FileNotFoundError):  # its process has just removed it
                     yield entry.path, entry.stat(follow_symlinks=False)
                 if entry.is_dir(follow_symlinks=False):
-                    left.append(entry.path)
+                    pending.append(entry.path)
 
 
 def stored_bytes(folder: str) -> int:
@@ -84,14 +84,14 @@ def remove(path: str) -> None:
     os.chmod(path, 0o700)
     # Each folder is moved up before it is emptied, so that no path grows long.
     names = (os.path.join(path, f"{os.urandom(8).hex()}-{number}") for number in itertools.count())
-    left = [path]
-    while left:
-        folder = left.pop()
+    pending = [path]
+    while pending:
+        folder = pending.pop()
         for entry in list(os.scandir(folder)):
             if entry.is_dir(follow_symlinks=False):
                 os.chmod(entry.path, 0o700)
-                left.append(next(names))
-                os.rename(entry.path, left[-1])
+                pending.append(next(names))
+                os.rename(entry.path, pending[-1])
             else:
                 os.unlink(entry.path)
         if folder != path:

@@ -15,19 +15,19 @@ from idunno.sandbox.host.folders import stored_bytes
 
 MEMORY_BYTES_PER_S: Final = 6 * 1024**3
 DISK_BYTES_PER_S: Final = 2 * 1024**3
-"""How fast a process can fill them."""
-SOONEST_S: Final = 0.01
+"""How fast a process can fill memory and disk."""
+POLL_MIN_S: Final = 0.01
 BUSY_S: Final = 0.2
 IDLE_S: Final = 1.0
 """The polling intervals for a process that has used CPU time since the last check, or none."""
-DISK_KEPT_BYTES: Final = 1024**3
-"""No process takes the last of the disk, which the node's log needs."""
-DISK_LEAST_BYTES: Final = 16 * 1024**2
-"""A process may always use this much."""
-PRINTED_S: Final = 10.0
+DISK_RESERVE: Final = 1024**3
+"""The free bytes that no process may take, because the node's log needs them."""
+DISK_QUOTA_MIN: Final = 16 * 1024**2
+"""A process may always write this many bytes."""
+PRINT_WINDOW_S: Final = 10.0
 PRINTED_BYTES_MAX: Final = 20_000_000
 PRINTED_LINES_MAX: Final = 200_000
-"""In PRINTED_S. A line for each batch stays below that."""
+"""The limits of printed output in PRINT_WINDOW_S. A line for each batch stays below that."""
 
 
 class Limits(NamedTuple):
@@ -36,7 +36,7 @@ class Limits(NamedTuple):
     threads: int = max(256, 8 * (os.cpu_count() or 1))
 
 
-class Printed:
+class PrintMeter:
     """How much a process has printed lately."""
 
     def __init__(self) -> None:
@@ -45,19 +45,18 @@ class Printed:
     def add(self, data: bytes, now_s: float) -> str:
         """Returns the limit that the process has exceeded, or ""."""
         if now_s >= self._until_s:
-            self._until_s, self._bytes, self._lines = now_s + PRINTED_S, 0, 0
+            self._until_s, self._bytes, self._lines = now_s + PRINT_WINDOW_S, 0, 0
         self._bytes += len(data)
         self._lines += data.count(b"\n")
         if self._bytes > PRINTED_BYTES_MAX:
-            return f"it printed more than {megabytes(PRINTED_BYTES_MAX)} in {PRINTED_S:g} s"
+            return f"it printed more than {megabytes(PRINTED_BYTES_MAX)} in {PRINT_WINDOW_S:g} s"
         if self._lines > PRINTED_LINES_MAX:
-            return f"it printed more than {PRINTED_LINES_MAX:,} lines in {PRINTED_S:g} s"
+            return f"it printed more than {PRINTED_LINES_MAX:,} lines in {PRINT_WINDOW_S:g} s"
         return ""
 
 
 async def exceeded_limit(pid: int, folder: str, limits: Limits) -> str:
-    """Monitor the process, which writes below `folder`, until it must end. Returns why; "" if it is
-    ending by itself."""
+    """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
     while True:
@@ -72,14 +71,14 @@ async def exceeded_limit(pid: int, folder: str, limits: Limits) -> str:
         is_stale = is_stale or ticks != before
         if is_stale and loop.time() >= disk_due_s:
             try:
-                in_files, stored, free = await asyncio.to_thread(_files, pid, folder)
+                in_files, stored, free = await asyncio.to_thread(_file_usage, pid, folder)
             except OSError as error:
                 return f"its folder cannot be measured: {error.strerror}"
-            most = min(limits.disk_bytes, max(DISK_LEAST_BYTES, stored + free - DISK_KEPT_BYTES))
-            if stored > most:
-                why = "sandbox_disk in node.toml" if most == limits.disk_bytes else "the disk is nearly full"
-                return f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(most)} ({why})"
-            is_stale, disk_due_s = False, loop.time() + min(IDLE_S, (most - stored) / DISK_BYTES_PER_S)
+            quota = min(limits.disk_bytes, max(DISK_QUOTA_MIN, stored + free - DISK_RESERVE))
+            if stored > quota:
+                why = "sandbox_disk in node.toml" if quota == limits.disk_bytes else "the disk is nearly full"
+                return f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(quota)} ({why})"
+            is_stale, disk_due_s = False, loop.time() + min(IDLE_S, (quota - stored) / DISK_BYTES_PER_S)
         left = limits.memory_bytes - resident - in_files
         if left < 0:
             return (
@@ -88,7 +87,7 @@ async def exceeded_limit(pid: int, folder: str, limits: Limits) -> str:
             )
         if threads > limits.threads:
             return f"it started {threads} threads, and may have {limits.threads}"
-        await asyncio.sleep(max(SOONEST_S, min(IDLE_S if ticks == before else BUSY_S, left / MEMORY_BYTES_PER_S)))
+        await asyncio.sleep(max(POLL_MIN_S, min(IDLE_S if ticks == before else BUSY_S, left / MEMORY_BYTES_PER_S)))
 
 
 def megabytes(count: int) -> str:
@@ -105,10 +104,9 @@ def _usage(pid: int) -> tuple[int, int, int]:
     return ticks, kilobytes * 1024, int(status[b"Threads"])
 
 
-def _files(pid: int, folder: str) -> tuple[int, int, int]:
-    """The bytes of the process in memory files, its bytes on the disk, and the free bytes of the
-    disk."""
-    nameless: dict[tuple[int, int], tuple[bool, int]] = {}
+def _file_usage(pid: int, folder: str) -> tuple[int, int, int]:
+    """The process's bytes in memory files and on the disk, and the disk's free bytes."""
+    unlinked: dict[tuple[int, int], tuple[bool, int]] = {}
     with suppress(FileNotFoundError, PermissionError):  # the process is ending
         for descriptor in os.listdir(f"/proc/{pid}/fd"):
             with suppress(FileNotFoundError):
@@ -118,8 +116,8 @@ def _files(pid: int, folder: str) -> tuple[int, int, int]:
                 # An input that has left the cache has no name either, but the process has not
                 # written it.
                 if stat.S_ISREG(found.st_mode) and not found.st_nlink and (is_memory or name.startswith(folder)):
-                    nameless[found.st_dev, found.st_ino] = is_memory, found.st_blocks * 512
-    in_memory = sum(size for is_memory, size in nameless.values() if is_memory)
-    on_disk = sum(size for is_memory, size in nameless.values() if not is_memory)
+                    unlinked[found.st_dev, found.st_ino] = is_memory, found.st_blocks * 512
+    in_memory = sum(size for is_memory, size in unlinked.values() if is_memory)
+    on_disk = sum(size for is_memory, size in unlinked.values() if not is_memory)
     disk = os.statvfs(folder)
     return in_memory, on_disk + stored_bytes(folder), disk.f_bavail * disk.f_frsize

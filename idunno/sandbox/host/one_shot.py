@@ -49,7 +49,7 @@ async def finished(
         except TimeoutError:
             raise ModelFailed(f"{failure} within {STEP_S:g} s: {lines.last()}") from None
         if status := sandbox.transport.get_returncode():
-            how = sandbox.passed or (lines.last(after="ERROR: ") if status > 0 else "") or ending(status)
+            how = sandbox.kill_reason or (lines.last(after="ERROR: ") if status > 0 else "") or ending(status)
             raise ModelFailed(f"{failure}: {how}")
         yield sandbox.own
     finally:

@@ -25,14 +25,14 @@ from idunno.ipc.spawn import INHERITED, VARIABLES
 from idunno.sandbox.child import launcher
 from idunno.sandbox.child.readable import holder_of, node_python
 from idunno.sandbox.host import folders
-from idunno.sandbox.host.limits import Limits, Printed, exceeded_limit
+from idunno.sandbox.host.limits import Limits, PrintMeter, exceeded_limit
 
 log = logging.getLogger("idunno.worker")
 
 FOLDER: Final = "sandboxes"
 PRINT_PAUSE_S: Final = 0.003
-"""After each read of what a process prints, so that it cannot keep the node's loop busy. Its pipe
-holds some 250 lines meanwhile."""
+"""The pause after each read of a process's stderr, so that it cannot keep the node's loop busy.
+Its pipe holds some 250 lines meanwhile."""
 _THIS_RUN: Final = os.urandom(4).hex()
 _NUMBERS: Final = itertools.count(1)
 
@@ -46,12 +46,12 @@ class Pipes(asyncio.subprocess.SubprocessStreamProtocol):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(limit=64 * 1024, loop=loop)
         self.exited = asyncio.Event()
-        self.printed: Callable[[bytes], None] = lambda data: None
+        self.on_stderr: Callable[[bytes], None] = lambda data: None
 
     def pipe_data_received(self, fd: int, data: bytes | str) -> None:
         super().pipe_data_received(fd, data)
         if fd == 2 and isinstance(data, bytes):
-            self.printed(data)
+            self.on_stderr(data)
 
     def process_exited(self) -> None:
         super().process_exited()
@@ -63,12 +63,12 @@ class Sandbox:
 
     def __init__(self, folder: str, transport: asyncio.SubprocessTransport, pipes: Pipes, limits: Limits) -> None:
         self.transport, self.pipes = transport, pipes
-        self.given, self.own = f"{folder}/given", f"{folder}/own"
-        self.passed = ""
+        self.given, self.own = f"{folder}/given", f"{folder}/own"  # to read, and to write
+        self.kill_reason = ""
         """The limit for which the process was ended, as a sentence."""
-        self._folder, self._printed = folder, Printed()
-        pipes.printed = self._has_printed
-        self._watch = asyncio.create_task(self._keep_within(limits), name="limits of a process")
+        self._folder, self._print_meter = folder, PrintMeter()
+        pipes.on_stderr = self._on_stderr
+        self._monitor = asyncio.create_task(self._enforce(limits), name="limits of a process")
         self._removal: asyncio.Task[None] | None = None
 
     def kill(self) -> None:
@@ -79,32 +79,32 @@ class Sandbox:
     async def close(self) -> None:
         """End the process, and remove its folder."""
         self.kill()
-        self._watch.cancel()
+        self._monitor.cancel()
         self._removal = self._removal or asyncio.create_task(self._remove(), name="end of a sandbox")
         await asyncio.shield(self._removal)
 
     async def _remove(self) -> None:
         await self.pipes.exited.wait()
-        await asyncio.wait([self._watch])
+        await asyncio.wait([self._monitor])
         self.transport.close()
         await asyncio.to_thread(_remove, self._folder)
 
-    async def _keep_within(self, limits: Limits) -> None:
+    async def _enforce(self, limits: Limits) -> None:
         try:
-            self._end(await exceeded_limit(self.transport.get_pid(), self.own, limits))
+            self._kill_for(await exceeded_limit(self.transport.get_pid(), self.own, limits))
         except Exception:
             log.exception("limits of a process not watched")
-            self._end("its limits could not be watched")
+            self._kill_for("its limits could not be watched")
 
-    def _end(self, passed: str) -> None:
+    def _kill_for(self, kill_reason: str) -> None:
         if not self.pipes.exited.is_set():
-            self.passed = self.passed or passed
+            self.kill_reason = self.kill_reason or kill_reason
             self.kill()
 
-    def _has_printed(self, data: bytes) -> None:
+    def _on_stderr(self, data: bytes) -> None:
         loop, pipe = asyncio.get_running_loop(), self.transport.get_pipe_transport(2)
-        if passed := self._printed.add(data, loop.time()):
-            self._end(passed)
+        if kill_reason := self._print_meter.add(data, loop.time()):
+            self._kill_for(kill_reason)
         if pipe is not None and not pipe.is_closing():
             pipe.pause_reading()  # type: ignore[attr-defined]
             loop.call_later(PRINT_PAUSE_S, lambda: pipe.is_closing() or pipe.resume_reading())  # type: ignore[attr-defined]
@@ -159,10 +159,10 @@ class Sandboxes:
             file_bytes_max=2 * limits.disk_bytes,  # the monitor acts first, with a better message
         )
         # Without the last, joblib warns at each start that it cannot have more processes.
-        places = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0"}
+        overrides = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0"}
         sweeps, self._is_swept = not self._is_swept, True
         try:
-            await asyncio.to_thread(_make, folder, sweeps=sweeps)
+            await asyncio.to_thread(_make_folder, folder, sweeps=sweeps)
             transport, pipes = await loop.subprocess_exec(
                 lambda: Pipes(loop),
                 *(sys.executable, "-I", "-S", "-u", launcher.__file__, module, json.dumps(plan), *arguments),
@@ -170,7 +170,7 @@ class Sandboxes:
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
-                env={**self._variables, **VARIABLES, **places, **(variables or {})},
+                env={**self._variables, **VARIABLES, **overrides, **(variables or {})},
                 cwd=own,
                 start_new_session=True,
             )
@@ -180,7 +180,7 @@ class Sandboxes:
         return Sandbox(folder, transport, pipes, limits)
 
 
-def _make(folder: str, *, sweeps: bool) -> None:
+def _make_folder(folder: str, *, sweeps: bool) -> None:
     """`sweeps`: remove what an earlier process of the node has left."""
     for name in ("given", "own"):
         os.makedirs(f"{folder}/{name}", 0o700)

@@ -451,7 +451,7 @@ class ChildRunner:
             self._hung.cancel()
         channel, was_useful = self._channel, False
         self._in_request = channel is not None and channel.activity.request_since() is not None
-        if self._sandbox.passed or self._in_request:  # there may be no task to report it
+        if self._sandbox.kill_reason or self._in_request:  # there may be no task to report it
             await asyncio.wait(self._tasks[:1], timeout=LAST_LINES_S)
             # The last lines may hold a user's data, which does not belong in the log.
             log.warning("model's process ended", extra={"model": self._model, "error": self._how()})
@@ -478,7 +478,7 @@ class ChildRunner:
         left_s = self._call_s - (0 if since_s is None else loop.time() - since_s)
         if left_s <= 0:
             log.warning("request hangs: model killed", extra={"model": self._model, "seconds": self._call_s})
-            self._sandbox.passed = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout')}"
+            self._sandbox.kill_reason = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout')}"
             self._kill()
         else:
             self._hung = loop.call_later(min(CHECK_S, left_s), self._check_hung)
@@ -507,13 +507,13 @@ class ChildRunner:
         return LAST_LINES + lines if (lines := self._lines.last()) else ""
 
     def _how(self) -> str:
-        return self._sandbox.passed or ending(self.returncode)
+        return self._sandbox.kill_reason or ending(self.returncode)
 
     def _died(self) -> ModelDied | NotReady:
         how = self._how()
         if self._in_request:
             return NotReady(f"model {self._name} died of a request, not of this task: {how}")
-        killed = self.returncode == -signal.SIGKILL and not self._sandbox.passed
+        killed = self.returncode == -signal.SIGKILL and not self._sandbox.kill_reason
         return ModelDied(f"model {self._name} died: {how}{self._last()}", how, killed=killed)
 
 

@@ -14,7 +14,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import DiskFailed, Exhausted
 from idunno.base.os_errors import reason
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.sandbox.host.limits import DISK_KEPT_BYTES, DISK_LEAST_BYTES, megabytes
+from idunno.sandbox.host.limits import DISK_QUOTA_MIN, DISK_RESERVE, megabytes
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.file_client import source_of
 from idunno.worker.storage.cache import Fetcher
@@ -83,7 +83,7 @@ async def _sink(path: str, size: int) -> AsyncIterator[Sink]:
         return disk.f_bavail * disk.f_frsize
 
     free = await on_disk(free_bytes)
-    if size > max(DISK_LEAST_BYTES, free - DISK_KEPT_BYTES):
+    if size > max(DISK_QUOTA_MIN, free - DISK_RESERVE):
         name = os.path.basename(path)
         raise Exhausted(f"{name} takes {megabytes(size)}, and the worker's disk has only {megabytes(free)} free")
     with await on_disk(lambda: open(path, "wb")) as file:

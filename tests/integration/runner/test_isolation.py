@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from idunno.ipc.control import Count, Run, Settle
 from idunno.ipc.inference import RowsRequest
 from idunno.models.signature import rules_of
-from idunno.runner.requests import PASSES
+from idunno.runner.requests import PASSES_NEEDED
 from tests.support.python_models import Process, serve  # noqa: F401
 from tests.support.samples.onnx_graphs import made
 from tests.support.samples.table_models import MODELS, deterministic, source
@@ -163,7 +163,7 @@ def test_the_type_of_a_merged_tensor_is_that_of_its_own_numbers(serve):
 def test_requests_are_not_checked_for_ever_and_table_code_gets_each_whole(serve):
     served = serve(CALLS.format("pd.DataFrame", "batch['x'] * 2"))
     process = Process(served.child.model())
-    for _ in range(PASSES):
+    for _ in range(PASSES_NEEDED):
         process([{"x": 1}, {"x": 2}])
     calls = calls_of(served)
     assert process([{"x": x} for x in range(4000)]) == [list(range(0, 8000, 2))]

@@ -24,7 +24,7 @@ from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import Count, Counted, Load, Loaded, Ran, Refused, Run, Stop
 from idunno.ipc.spawn import child_environment, ending
 from idunno.runner.agent_pipe import AgentPipe
-from idunno.runner.main import ModelRunner, Work
+from idunno.runner.main import ModelRunner, ServeLoop
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
 from idunno.worker.hosting import process as model_process
@@ -274,7 +274,7 @@ def test_a_stop_that_crossed_the_answer_means_nothing(tmp_path: Path) -> None:
     reading, writing = os.pipe()
     os.write(writing, control.encode(Stop()) + control.encode(Count("/x", "npy")))
     os.close(writing)
-    assert list(Work(AgentPipe(reading), lambda: None).requests()) == [Count("/x", "npy")]
+    assert list(ServeLoop(AgentPipe(reading), lambda: None).requests()) == [Count("/x", "npy")]
     os.close(reading)
 
 
@@ -439,7 +439,7 @@ def test_memory_is_not_freed_while_tasks_wait(monkeypatch: pytest.MonkeyPatch) -
     os.write(writing, control.encode(Count("/x", "npy")) * 3)
     os.close(writing)
     freed: list[int] = []
-    assert len(list(Work(AgentPipe(reading), lambda: freed.append(1)).requests())) == 3
+    assert len(list(ServeLoop(AgentPipe(reading), lambda: freed.append(1)).requests())) == 3
     os.close(reading)
     assert freed == []
 
@@ -455,7 +455,7 @@ def test_memory_is_freed_once_when_no_request_comes_for_a_while(monkeypatch: pyt
         os.close(writing)
 
     os.write(writing, asked)
-    requests = Work(AgentPipe(reading), free_memory).requests()
+    requests = ServeLoop(AgentPipe(reading), free_memory).requests()
     assert next(requests) == Count("/x", "npy")
     assert freed == []
     assert list(requests) == [Count("/x", "npy")]  # the second one came because memory was freed

@@ -158,7 +158,7 @@ async def test_a_process_that_passes_a_limit_is_ended_and_leaves_nothing(tmp_pat
     sandbox = await sandboxes.start("fixture", environment=environment(tmp_path, code))
     printed = await sandbox.pipes.stderr.read()
     await sandbox.close()
-    assert re.search(told, sandbox.passed), printed[-1000:]
+    assert re.search(told, sandbox.kill_reason), printed[-1000:]
     assert not list((tmp_path / "node" / "sandboxes").iterdir())
 
 

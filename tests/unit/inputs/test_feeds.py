@@ -110,22 +110,22 @@ CELLS = st.one_of(
 def test_rows_are_read_alike_together_and_alone(kind: str, rows: list[Any], as_table: bool) -> None:
     wanted = port((None, 2), kind)
     written = as_table and all(isinstance(cell, str) for row in rows for cell in row)
-    groups, bad = fed(Table(rows, written=written) if as_table else rows, wanted)
-    assert sorted([place for group in groups for place in group.places] + list(bad)) == list(range(len(rows)))
+    groups, bad = fed(Table(rows, all_text=written) if as_table else rows, wanted)
+    assert sorted([place for group in groups for place in group.indices] + list(bad)) == list(range(len(rows)))
     for place, row in enumerate(rows):
         alone = one(row, wanted)
         if place in bad:
             assert bad[place].error == alone
         else:
             (group,) = groups
-            assert repr(group.rows["x"][group.places.index(place)].tolist()) == repr(alone)
+            assert repr(group.rows["x"][group.indices.index(place)].tolist()) == repr(alone)
 
 
 def test_rows_of_other_shapes_and_other_whole_values_are_groups_of_their_own() -> None:
     tokens, scale = port((None, None), "int64", "ids"), port((), "float32", "scale", None)
     rows = [{"ids": [1, 2], "scale": 1}, {"ids": [3], "scale": 1}, {"ids": [4, 5], "scale": 1}, {"ids": [6, 7]}]
     groups, bad = fed([*rows, {"ids": [8, 9], "scale": 2}], tokens, scale)
-    assert [(list(group.places), group.rows["ids"].tolist(), group.whole["scale"].tolist()) for group in groups] == [
+    assert [(list(group.indices), group.rows["ids"].tolist(), group.shared["scale"].tolist()) for group in groups] == [
         ([0, 2], [[1, 2], [4, 5]], 1),
         ([1], [[3]], 1),
         ([4], [[8, 9]], 2),
@@ -135,8 +135,8 @@ def test_rows_of_other_shapes_and_other_whole_values_are_groups_of_their_own() -
 
 def test_a_tables_columns_go_to_the_inputs_in_their_order() -> None:
     name, age = port((None, 1), "text", "name"), port((None, 1), "float32", "age")
-    groups, bad = fed(Table([["Ann", "7"], Bad("has 3 cells"), ["Lee", ""]], written=True), name, age)
-    assert list(groups[0].places) == [0, 2]
+    groups, bad = fed(Table([["Ann", "7"], Bad("has 3 cells"), ["Lee", ""]], all_text=True), name, age)
+    assert list(groups[0].indices) == [0, 2]
     assert groups[0].rows["name"].tolist() == [["Ann"], ["Lee"]]
     assert str(groups[0].rows["age"].tolist()) == "[[7.0], [nan]]"
     assert bad == {1: Bad("has 3 cells")}
@@ -157,5 +157,5 @@ def test_an_array_of_text_is_fed_to_a_model_of_text() -> None:
 
 def test_only_the_rows_of_an_array_that_do_not_fit_are_refused() -> None:
     groups, bad = fed(np.array([[1, 2], [1, 300], [3, 4]]), port((None, 2), "uint8"))
-    assert list(groups[0].places) == [0, 2]
+    assert list(groups[0].indices) == [0, 2]
     assert "holds 300" in bad[1].error

@@ -279,6 +279,6 @@ def test_large_json_values_are_made_one_after_the_other(monkeypatch: pytest.Monk
     content = b"[1, 2, 3, 4]\n[5, 6, 7]\n[8, 9, 10, 11]\n"
     at_once = read(PATH, content, FOUR, "jsonl")
     assert isinstance(JsonLines(io.BytesIO(content), FOUR).read(0, 3, Budget()).rows, list)
-    monkeypatch.setattr(json_files, "AT_ONCE_BYTES", 10)
+    monkeypatch.setattr(json_files, "EAGER_BYTES_MAX", 10)
     assert not isinstance(JsonLines(io.BytesIO(content), FOUR).read(0, 3, Budget()).rows, list)
     assert read(PATH, content, FOUR, "jsonl") == at_once

@@ -86,7 +86,7 @@ def test_a_file_in_another_encoding_is_refused_with_its_line() -> None:
 
 
 def test_every_field_of_an_image_rule_is_explained() -> None:
-    for field in model_toml._IMAGE:
+    for field in model_toml._IMAGE_KEYS:
         assert field in model_toml.EXPECTED or field in model_toml.CHOICES, field
 
 

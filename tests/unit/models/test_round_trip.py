@@ -95,9 +95,9 @@ def same(signature: Signature) -> Any:
 
 
 def test_every_key_is_tried() -> None:
-    assert {*TOP, *PORT, "inputs", "outputs", "image"} == set(model_toml._TOP) - {"example"}  # no contract has it
-    assert {*PORT, "name"} == set(model_toml._INPUT)
-    assert set(IMAGES) == set(model_toml._IMAGE)
+    assert {*TOP, *PORT, "inputs", "outputs", "image"} == set(model_toml._TOP_KEYS) - {"example"}  # no contract has it
+    assert {*PORT, "name"} == set(model_toml._INPUT_KEYS)
+    assert set(IMAGES) == set(model_toml._IMAGE_KEYS)
 
 
 @given(

@@ -34,7 +34,7 @@ class Steps:
         request = StreamRequest(
             1, "json", [len(body)], False, 1e12, stream=stream, step=step, sequence=sequence, keep_s=60
         )
-        response, data = self.handler._step(request, memoryview(body), now_s)
+        response, data = self.handler._stream(request, memoryview(body), now_s)
         if response.refused:
             return f"{response.refused[0].code}: {response.refused[0].text}"
         return [json.loads(line) for line in b"".join(data).splitlines()]

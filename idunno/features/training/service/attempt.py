@@ -123,7 +123,7 @@ async def _run_script(sandbox: Sandbox, training: Training, output: OutputBuffer
         raise ModelFailed(f"{training.script} did not finish within its limit of {training.limit_s:g} s") from None
     if status := sandbox.transport.get_returncode():
         said = f"; last lines: {lines}" if (lines := output.last_lines()) else ""
-        raise ModelFailed(f"{training.script} failed: {sandbox.passed or ending(status)}{said}")
+        raise ModelFailed(f"{training.script} failed: {sandbox.kill_reason or ending(status)}{said}")
 
 
 async def _report_progress(progress: Progress, output: OutputBuffer) -> None:

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from idunno.gateway.inference.core.request import ROWS_MAX, ModelRoute, PackedRows
-from idunno.inputs.common.shapes import Shape, fitted, is_one
+from idunno.inputs.common.shapes import Shape, fitted, is_one_row
 from idunno.models.signature import Signature, TensorSpec, row_size
 
 CODES: Final = {
@@ -83,7 +83,7 @@ class Packer:
         rows = self._rows.get(shape)
         if rows is None:
             wanted = self._spec.row_shape
-            rows = 1 if is_one(shape, wanted) else shape[0] if fitted(shape[1:], wanted) is not None else 0
+            rows = 1 if is_one_row(shape, wanted) else shape[0] if fitted(shape[1:], wanted) is not None else 0
             if len(self._rows) < _SHAPES_MAX:
                 self._rows[shape] = rows
         return rows

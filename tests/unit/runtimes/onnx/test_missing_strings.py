@@ -59,13 +59,13 @@ def test_whole_numbers_are_categories_as_the_model_writes_them(tmp_path: Path, w
     right = [[1, 0, 0], [0, 1, 0], [0, 0, 1]]
     for rows in ([1, 2.0, None], ["1", "2.0", ""], ["1.0", "2", None]):
         assert codes(model, Chunk([0, 1, 2], rows)) == right
-    assert codes(model, Chunk([0, 1, 2], Table([["1"], ["2.0"], ["NA"]], written=True))) == right
+    assert codes(model, Chunk([0, 1, 2], Table([["1"], ["2.0"], ["NA"]], all_text=True))) == right
 
 
 def test_what_a_table_puts_around_a_category_is_not_part_of_it(tmp_path: Path) -> None:
     rows = [["01067"], [" 01067"], ["01067   "], ['="01067"']]
-    assert codes(encoder(tmp_path, plz=["01067"]), Chunk([0, 1, 2, 3], Table(rows, written=True))) == [[1]] * 4
-    assert codes(encoder(tmp_path, plz=[" 01067"]), Chunk([0, 1], Table(rows[:2], written=True))) == [[0], [1]]
+    assert codes(encoder(tmp_path, plz=["01067"]), Chunk([0, 1, 2, 3], Table(rows, all_text=True))) == [[1]] * 4
+    assert codes(encoder(tmp_path, plz=[" 01067"]), Chunk([0, 1], Table(rows[:2], all_text=True))) == [[0], [1]]
 
 
 @pytest.mark.parametrize("words", [["False", "True"], ["false", "true"]])

@@ -23,7 +23,7 @@ import msgspec
 from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
 from idunno.gateway.inference.core.packing import CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, PackedRows
-from idunno.models.signature import BYTES, JSON, TEXT, Signature, TensorSpec, declares_tensors, row_size, takes_whole
+from idunno.models.signature import BYTES, JSON, TEXT, Signature, TensorSpec, declares_tensors, row_size, takes_raw
 
 DATATYPES: Final = {
     "bool": "BOOL",
@@ -250,7 +250,7 @@ def _rows(found: Sequence[Values], signature: Signature) -> list[Any]:
     spec = signature.inputs[0]
     named = len(found) > 1 or (spec.meaning == "columns" and found[0].shape[1:] in ([], [1]) and not spec.columns)
     for one in found:
-        if one.shape[1:] == [1] and (named or (one.type == TEXT and takes_whole(signature))):
+        if one.shape[1:] == [1] and (named or (one.type == TEXT and takes_raw(signature))):
             one.shape = one.shape[:1]
         if one.type == TEXT and spec.type == JSON and not named:
             one.items = list(map(_value_in, one.items))
